@@ -13,9 +13,11 @@ pub fn redact_urls(text: &str) -> String {
     while let Some(at) = rest.find("://") {
         let (before, url) = rest.split_at(at + 3);
         kept.push_str(before);
-        let is_end =
-            |char: char| char.is_whitespace() || matches!(char, '"' | '\'' | '`' | '<' | '>');
+        let is_end = |char: char| char.is_whitespace() || matches!(char, '"' | '`' | '<' | '>');
         let end = url.find(is_end).unwrap_or(url.len());
+        // An apostrophe ends a quoted URL, but can also be part of a password.
+        let host_at = url[..end].rfind('@').unwrap_or(0);
+        let end = url[host_at..end].find('\'').map_or(end, |at| host_at + at);
         let (url, after) = url.split_at(end);
         kept.push_str(&redact_url(url));
         rest = after;

@@ -3,7 +3,6 @@
 use crate::audit::{OwnChange, OwnChangeRecorder};
 use crate::base::limits::STORE_CALL_TIMEOUT;
 use crate::base::name::KeyName;
-use crate::base::redaction::redact_urls;
 use crate::crypto::key_version::{KeyGenerationError, KeyVersion};
 use crate::crypto::signing_secret::{CLIENTS_KEY_CREATOR, is_created_by_server};
 use crate::crypto::version_mark::FIRST_VERSION;
@@ -157,9 +156,8 @@ pub async fn ensure_keys(
     let description = store.describe();
     // Skip the warning for an in-memory keystore, which is always new.
     if was_empty && is_first && !description.location.is_empty() {
-        let keystore = redact_urls(&description.to_string());
         tracing::warn!(
-            "the keystore is new: there were no keys in {keystore}. If the keystore should contain \
+            "the keystore is new: there were no keys in {description}. If the keystore should contain \
              keys, stop the server before it is used, and check that the volume is mounted and the \
              settings are correct"
         );

@@ -217,6 +217,11 @@ mod tests {
             Err(StoreError::NotFound)
         ));
         assert_eq!(store.describe().to_string(), "In Memory");
+        let with_password = StoreDescription {
+            location: "https://user:se'cret@host".to_owned(),
+            ..store.describe()
+        };
+        assert_eq!(with_password.to_string(), "In Memory: https://host");
         assert_eq!(store.status().await.expect("up"), LATENCY);
     }
 

@@ -57,6 +57,7 @@ use self::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
 use self::remote::CircuitView;
 use self::versions::{DeletedPage, StoredKey, versions_unsupported};
 use crate::base::name::KeyName;
+use crate::base::redaction::redact_urls;
 use crate::base::secret::SecretBytes;
 use crate::machine::AliasTarget;
 
@@ -209,11 +210,12 @@ pub struct StoreDescription {
     pub location: String,
 }
 
+/// Leaves out the passwords in URLs.
 impl fmt::Display for StoreDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.location.as_str() {
             "" => f.write_str(self.kind),
-            location => write!(f, "{}: {location}", self.kind),
+            location => write!(f, "{}: {}", self.kind, redact_urls(location)),
         }
     }
 }

@@ -117,7 +117,7 @@ pub async fn ensure_can_replace(
     predefined: &[KeyName<'_>],
 ) -> Result<(), KeystoreMismatch> {
     let loses = |problem| KeystoreMismatch {
-        next: redact_urls(&next.describe().to_string()),
+        next: next.describe().to_string(),
         problem,
     };
     // A central server doesn't export key values.
@@ -220,7 +220,7 @@ pub async fn ensure_same_or_complete(
         },
     };
     Err(KeystoreMismatch {
-        next: redact_urls(&next.describe().to_string()),
+        next: next.describe().to_string(),
         problem,
     })
 }

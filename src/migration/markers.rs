@@ -110,7 +110,7 @@ pub(super) fn marker_text(
 
 /// Returns the kind and location of `store`, without passwords.
 pub(super) fn describe_store(store: &dyn KeyStore) -> String {
-    redact_urls(&store.describe().to_string())
+    store.describe().to_string()
 }
 
 /// Reads the marker `name` from `store`. Returns `None` if there is no marker. A permanent error, such as a missing

@@ -25,18 +25,19 @@ use crate::keystore::remote::{
 /// Credentials for signing a request.
 pub(super) struct Credentials(StaticCredentials);
 
-/// Separates the access key, secret key and session token when they are packed into one string. None of them can
-/// contain this character.
+/// Separates the access key, secret key and session token when they are packed into one string. Credentials that contain
+/// this character are rejected.
 const SEPARATOR: char = '\n';
 
 impl Credentials {
-    /// Packs the credentials into one string, because a `Session` stores a single token.
+    /// Packs the credentials into one string, because a `Session` stores a single token. Trims each part, because a value
+    /// from a file often ends with a line break.
     fn pack(parts: &StaticCredentials) -> SecretString {
         let parts = [&parts.access_key, &parts.secret_key, &parts.session_token];
         let length: usize = parts.iter().map(|part| part.expose().len() + 1).sum();
         let mut packed = String::with_capacity(length);
         for part in parts {
-            packed.push_str(part.expose());
+            packed.push_str(part.expose().trim());
             packed.push(SEPARATOR);
         }
         SecretString::new(packed)
@@ -44,10 +45,10 @@ impl Credentials {
 
     /// Unpacks a string that [`Self::pack`] produced.
     pub(super) fn unpack(packed: &str) -> Result<Self, RemoteError> {
-        let mut parts = packed.split(SEPARATOR).map(str::to_owned);
+        let mut parts = packed.split_terminator(SEPARATOR).map(str::to_owned);
         let mut next = || parts.next().map(SecretString::new);
-        match (next(), next(), next()) {
-            (Some(access_key), Some(secret_key), Some(session_token)) => {
+        match (next(), next(), next(), next()) {
+            (Some(access_key), Some(secret_key), Some(session_token), None) => {
                 Ok(Self(StaticCredentials {
                     access_key,
                     secret_key,
@@ -169,6 +170,19 @@ impl Authenticator for AwsAuthenticator {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_break_never_turns_the_secret_key_into_the_session_token() {
+        let unpack = |id: &str| {
+            let found = SdkCredentials::new(id, "secret\r\n", None, None, "test");
+            Credentials::unpack(to_session_token(&found).secret.expose())
+        };
+        let trimmed = unpack("id\n").map(|found| found.for_sdk()).expect("valid");
+        assert_eq!(trimmed.access_key_id(), "id");
+        assert_eq!(trimmed.secret_access_key(), "secret");
+        assert_eq!(trimmed.session_token(), None);
+        assert!(unpack("i\nd").is_err());
+    }
 
     #[test]
     fn an_unknown_issuer_error_suggests_ssl_cert_file() {
