@@ -6,6 +6,7 @@ use crate::central::central;
 use crate::harness::certs::encode_base64;
 use crate::harness::http::Request;
 use crate::harness::server::{Server, TestDirectory};
+use crate::harness::wait::WAIT_TIMEOUT;
 use crate::transit::{Client, single_node_server};
 use crate::transit_keys::edge_with_transit;
 
@@ -61,6 +62,47 @@ async fn a_batch_has_one_result_for_each_item_in_order() {
         assert_eq!(response.status, 400, "{problem}");
         assert!(response.text().contains(problem), "{}", response.text());
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_nonce_is_ignored_and_the_response_of_encrypt_can_be_decrypted() {
+    let (_server, client) = start().await;
+    let mut body = json!({ "plaintext": "aGk=", "nonce": encode_base64(&[7; 12]) });
+    let mut encrypted = client.send_ok("POST", "transit/encrypt/k", &body).await;
+    assert_eq!(encrypted["key_version"], 1);
+    encrypted["nonce"] = body["nonce"].clone();
+    let decrypted = client
+        .send_ok("POST", "transit/decrypt/k", &encrypted)
+        .await;
+    assert_eq!(decrypted["plaintext"], "aGk=");
+    assert_eq!(
+        batch(&client, "decrypt", &[encrypted]).await[0]["plaintext"],
+        "aGk="
+    );
+
+    body["key_version"] = 1.into();
+    assert_eq!(
+        client.send("POST", "transit/encrypt/k", &body).await.status,
+        400
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_in_place_of_a_number_is_not_kept_in_memory() {
+    let (server, client) = start().await;
+    let before = server.peak_bytes();
+    let list = "{\"a\":0},".repeat(250_000);
+    for field in ["key_version", "bits", "partial_failure_response_code"] {
+        let mut request = Request::new("PUT", "/v1/transit/datakey/wrapped/k")
+            .header("X-Vault-Token", &client.token)
+            .body(format!("{{\"{field}\":[{list}0]}}"));
+        request.timeout = WAIT_TIMEOUT;
+        let response = client.dial.request(&request).await.expect("a response");
+        assert!(response.status <= 400, "{field}: {}", response.text());
+    }
+    // As JSON values, the 2 MB of the list would take more than 100 MiB.
+    let growth = server.peak_bytes().saturating_sub(before);
+    assert!(growth < 50 << 20, "{growth} bytes");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -464,6 +464,11 @@ impl Server {
         self.memory_bytes("RssAnon:")
     }
 
+    /// Returns the highest resident memory since the start, in bytes.
+    pub(crate) fn peak_bytes(&self) -> u64 {
+        self.memory_bytes("VmHWM:")
+    }
+
     fn memory_bytes(&self, field: &str) -> u64 {
         let path = format!("/proc/{}/status", self.child.id());
         let status = std::fs::read_to_string(path).expect("a status");

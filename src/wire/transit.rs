@@ -39,13 +39,13 @@ pub struct TransitRequest {
     /// Alternative field for the associated data.
     pub associated_data: Vec<u8>,
     /// Length of a data key in bits, not yet validated.
-    pub bits: Option<Value>,
+    pub bits: Option<weak::Unsigned>,
     /// Key version to encrypt with, not yet validated.
-    pub key_version: Option<Value>,
+    pub key_version: Option<weak::Unsigned>,
     /// Items of `batch_input`. If there are too many, only one more than the limit is kept.
     pub batch: Option<Vec<BatchItem>>,
     /// HTTP status for a batch in which only some items fail, not yet validated.
-    pub partial_failure_status: Option<Value>,
+    pub partial_failure_status: Option<weak::Unsigned>,
     /// Error message for the first invalid field, if any.
     pub fault: Option<&'static str>,
 }
@@ -98,11 +98,6 @@ impl TransitRequest {
             self.bits = map.next_value()?;
         } else if is_field(name, "key_version") {
             self.key_version = map.next_value()?;
-        } else if is_field(name, "nonce") {
-            if !object::raw_text(map)?.is_empty() {
-                self.fault
-                    .get_or_insert("provided nonce not allowed for this key");
-            }
         } else {
             return Ok(false);
         }

@@ -12,7 +12,7 @@ use crate::audit::Detail;
 use crate::base::limits::{INLINE_BODY_BYTES_MAX, TRANSIT_BATCH_ITEMS_MAX};
 use crate::keys::{KeyError, offload_if_large};
 use crate::keystore::StoreError;
-use crate::wire::transit::{BatchItem, BatchResult, TransitRequest, batch_response, weak};
+use crate::wire::transit::{BatchItem, BatchResult, TransitRequest, batch_response};
 
 /// Number of bytes that take about as long to encrypt as the fixed work for one item.
 const ITEM_COST_BYTES: usize = 1024;
@@ -93,7 +93,7 @@ fn partial_failure_status(body: &TransitRequest) -> Result<u16, ApiError> {
     let Some(requested) = &body.partial_failure_status else {
         return Ok(400);
     };
-    let status = weak::unsigned(requested).and_then(|status| u16::try_from(status).ok());
+    let status = requested.0.and_then(|status| u16::try_from(status).ok());
     status
         .filter(|status| (200..600).contains(status) && ![204, 205, 304].contains(status))
         .ok_or_else(|| {

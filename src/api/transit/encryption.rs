@@ -21,7 +21,6 @@ use crate::keys::{
 };
 use crate::wire::transit::{
     BatchResult, TransitRequest, ciphertext_response, parse_crypto_request, plaintext_response,
-    weak,
 };
 
 /// Prefix for a KES context that combines Vault's `context` and `associated_data`. Chosen so that no client sends it by
@@ -110,7 +109,8 @@ pub(super) async fn data_key(
             "batch_input is not supported for data keys; send one request for each",
         ));
     }
-    let bits = body.bits.as_ref().map(weak::unsigned);
+    check_key_version(&body)?;
+    let bits = body.bits.map(|bits| bits.0);
     let context = context_of(body);
     let (plaintext, ciphertext) = match bits {
         None | Some(Some(256)) => {
@@ -147,6 +147,7 @@ pub(super) async fn data_key(
 }
 
 fn encrypt_input(mut body: TransitRequest) -> Result<Encrypt, ApiError> {
+    check_key_version(&body)?;
     let plaintext = body.plaintext.take();
     Ok(Encrypt {
         plaintext: plaintext.ok_or_else(|| invalid_request("missing plaintext to encrypt"))?,
@@ -162,6 +163,7 @@ fn decrypt_input(mut body: TransitRequest) -> Result<Decrypt, ApiError> {
 }
 
 fn rewrap_input(mut body: TransitRequest) -> Result<Rewrap, ApiError> {
+    check_key_version(&body)?;
     Ok(Rewrap {
         ciphertext: ciphertext_of(&mut body)?,
         context: context_of(body),
@@ -180,6 +182,9 @@ async fn respond_to_batch<'r, R>(
 where
     R: UseRequest + KeyRequest<Target<'r> = KeyName<'r>>,
 {
+    if call != TransitOperation::Decrypt {
+        check_key_version(&body)?;
+    }
     let run = async |item| {
         let input = input(validate_request(item)?)?;
         let permission = Permission::<R>::of(&request.common)?;
@@ -208,13 +213,19 @@ async fn parse_request(body: Body) -> Result<TransitRequest, ApiError> {
     validate_request(parse_body(body, parse_crypto_request).await?)
 }
 
-/// Returns `request`, or an error if it is malformed or uses an unsupported feature.
+/// Returns `request`, or an error if it is malformed.
 fn validate_request(request: TransitRequest) -> Result<TransitRequest, ApiError> {
-    if let Some(fault) = request.fault {
-        return Err(invalid_request(fault));
+    match request.fault {
+        Some(fault) => Err(invalid_request(fault)),
+        None => Ok(request),
     }
-    match request.key_version.as_ref().map(weak::unsigned) {
-        None | Some(Some(0)) => Ok(request),
+}
+
+/// Rejects a request to encrypt with a particular key version. A request to decrypt may name any version, because the
+/// ciphertext decides.
+fn check_key_version(request: &TransitRequest) -> Result<(), ApiError> {
+    match request.key_version.map(|version| version.0) {
+        None | Some(Some(0)) => Ok(()),
         Some(_) => Err(invalid_request(
             "key_version is not supported; the latest version is always used",
         )),

@@ -1,6 +1,8 @@
 //! Decodes values as leniently as Vault, whose command line sends every value as text.
 
-use serde::de::Error;
+use std::fmt;
+
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
@@ -12,20 +14,78 @@ const SECONDS_PER_DAY: u64 = 24 * 3600;
 pub fn unsigned(value: &Value) -> Option<u64> {
     match value {
         Value::Null => Some(0),
-        Value::String(text) if text.is_empty() => Some(0),
-        Value::String(text) => text.parse().ok(),
+        Value::String(text) => parse_unsigned(text),
         value => value.as_u64(),
     }
 }
 
+/// A number as [`unsigned`] converts it, or `None` for any other value. Arrays and objects are skipped without being
+/// stored, so a field of this type takes no memory in a large request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Unsigned(pub Option<u64>);
+
+impl<'de> Deserialize<'de> for Unsigned {
+    fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
+        value.deserialize_any(UnsignedVisitor).map(Self)
+    }
+}
+
+struct UnsignedVisitor;
+
+impl<'de> Visitor<'de> for UnsignedVisitor {
+    type Value = Option<u64>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any value")
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Self::Value, E> {
+        Ok(Some(number))
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+        Ok(parse_unsigned(text))
+    }
+
+    fn visit_i64<E: Error>(self, _: i64) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_f64<E: Error>(self, _: f64) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_bool<E: Error>(self, _: bool) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, array: A) -> Result<Self::Value, A::Error> {
+        IgnoredAny.visit_seq(array).map(|_| None)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<Self::Value, A::Error> {
+        IgnoredAny.visit_map(object).map(|_| None)
+    }
+}
+
+fn parse_unsigned(text: &str) -> Option<u64> {
+    match text {
+        "" => Some(0),
+        text => text.parse().ok(),
+    }
+}
+
 /// Converts a duration to seconds: a number of seconds, a number of days such as `90d`, or a Go duration such as `1h30m`.
-/// Returns `None` for other values.
+/// Returns `None` for other values, and for a fraction of a second, because the result 0 would mean "no limit".
 pub fn seconds(value: &Value) -> Option<u64> {
     unsigned(value).or_else(|| {
         let text = value.as_str()?;
         match text.strip_suffix('d') {
             Some(days) => days.parse::<u64>().ok()?.checked_mul(SECONDS_PER_DAY),
-            None => Some(GoDuration::parse(text)?.to_std()?.as_secs()),
+            None => {
+                let duration = GoDuration::parse(text)?.to_std()?;
+                (duration.is_zero() || duration.as_secs() > 0).then_some(duration.as_secs())
+            }
         }
     })
 }
@@ -69,7 +129,11 @@ pub(super) fn unsigned_field<'de, D: Deserializer<'de>>(value: D) -> Result<Opti
 
 /// Deserializes a duration field as seconds, for use with `deserialize_with`.
 pub(super) fn seconds_field<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
-    field(value, seconds, "a duration such as 3600, 90m or 30d")
+    field(
+        value,
+        seconds,
+        "a duration of at least a second, such as 3600, 90m or 30d",
+    )
 }
 
 /// Deserializes a field with a list of texts or one comma-separated text, for use with `deserialize_with`.
@@ -98,11 +162,32 @@ mod tests {
             (json!(""), Some(0)),
             (json!("4294967296h"), None),
             (json!("-1h"), None),
+            (json!("500ms"), None),
+            (json!("0s"), Some(0)),
             (json!("h"), None),
             (json!("d"), None),
             (json!(true), None),
         ] {
             assert_eq!(seconds(&value), expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn a_number_is_read_in_the_same_way_with_and_without_a_buffer() {
+        for text in [
+            "7",
+            "\"7\"",
+            "\"\"",
+            "\"x\"",
+            "-1",
+            "1.5",
+            "true",
+            "[1,[]]",
+            "{\"a\":1}",
+        ] {
+            let value: Value = serde_json::from_str(text).expect(text);
+            let number: Unsigned = serde_json::from_str(text).expect(text);
+            assert_eq!(number.0, unsigned(&value), "{text}");
         }
     }
 
