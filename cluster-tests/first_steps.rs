@@ -122,10 +122,6 @@ fn only_a_terminal_gets_hints() {
         ("KES_API_KEY=app.apikey kes key ls", "the key itself"),
         ("kes policy assign app app.apikey", "kes identity of"),
         (
-            r#"kes policy create app - <<<'{"allow": ["/v1/key/genrate/*"]}'"#,
-            "genrate",
-        ),
-        (
             "kes key create $$; kes key rm --force $$; kes key restore $$",
             "Restored key",
         ),
@@ -138,6 +134,10 @@ fn only_a_terminal_gets_hints() {
     }
     for (script, advice) in [
         ("kes server", "kes init"),
+        (
+            r#"kes policy create app - <<<'{"deny": ["/v1/key/genrate/*"]}'"#,
+            "genrate",
+        ),
         ("kes init 3", "--nodes 3"),
         (
             r#"export KES_CLIENT_KEY=old.key; . "$1/admin.env"; kes cluster status"#,

@@ -3,10 +3,12 @@
 //!
 //! A standalone server reads policies only from its configuration file, and rejects these requests.
 
-use std::io::IsTerminal as _;
+use std::fmt;
 use std::path::Path;
 
-use serde_json::{Map, Value};
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 
 use super::args::NamesArgs;
 use super::arguments::Arguments;
@@ -43,6 +45,12 @@ pub(super) enum PolicyFileError {
     /// The file contains an unknown JSON field.
     #[error("unknown member {}", quote(.0))]
     UnknownMember(String),
+    /// `allow` or `deny` occurs twice with different rules.
+    #[error("member {} occurs twice, and only the last one would count; combine them", quote(.0))]
+    Repeated(String),
+    /// A path in `allow` has a value that seems to turn the rule off.
+    #[error("{} in 'allow' has the value false, but would be allowed; remove it, or move it to 'deny'", quote(.0))]
+    AllowedDespiteFalse(String),
     /// `allow` or `deny` has the wrong JSON type.
     #[error("'allow' and 'deny' must be lists of paths, or objects with paths as names")]
     Shape,
@@ -71,10 +79,8 @@ pub(super) async fn create(args: &NamesArgs) -> Result<(), Failure> {
         .write_policy(name, &policy)
         .await
         .or_failure(&context)?;
-    if std::io::stderr().is_terminal() {
-        for rule in ineffective_rules(&Policy::new(policy.allow.0, policy.deny.0)) {
-            print_labeled_error("WARNING:", &rule.to_string());
-        }
+    for rule in ineffective_rules(&Policy::new(policy.allow.0, policy.deny.0)) {
+        print_labeled_error("WARNING:", &rule.to_string());
     }
     Ok(())
 }
@@ -143,14 +149,26 @@ pub(super) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
 /// Parses a policy file strictly, because the server would silently ignore the parts that it doesn't recognize.
 fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
     let content = text::utf8(content.expose());
-    let members: Map<String, Value> = serde_json::from_slice(&content)?;
-    let is_known = |name: &str| {
-        POLICY_FILE_FIELDS
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(name))
-    };
-    if let Some(unknown) = members.keys().find(|name| !is_known(name)) {
-        return Err(PolicyFileError::UnknownMember(unknown.clone()));
+    let Members(members) = serde_json::from_slice(&content)?;
+    for (index, (name, value)) in members.iter().enumerate() {
+        let is = |other: &str| other.eq_ignore_ascii_case(name);
+        if !POLICY_FILE_FIELDS.into_iter().any(is) {
+            return Err(PolicyFileError::UnknownMember(name.clone()));
+        }
+        let differs = |(other, rules): &(String, Value)| is(other) && rules != value;
+        if (is("allow") || is("deny")) && members[..index].iter().any(differs) {
+            return Err(PolicyFileError::Repeated(name.clone()));
+        }
+        let mut rules = value
+            .as_object()
+            .filter(|_| is("allow"))
+            .into_iter()
+            .flatten();
+        if let Some((path, _)) =
+            rules.find(|(_, value)| **value == false || **value == "false" || **value == 0)
+        {
+            return Err(PolicyFileError::AllowedDespiteFalse(path.clone()));
+        }
     }
     let mut policy = parse_policy_request(&content).map_err(|_| PolicyFileError::Shape)?;
     // Trim the rules. API paths never start or end with whitespace, so an untrimmed rule would never match.
@@ -158,6 +176,30 @@ fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
         *patterns = patterns.iter().map(|rule| rule.trim().to_owned()).collect();
     }
     Ok(policy)
+}
+
+/// The members of a JSON object in their order, including repeated names.
+struct Members(Vec<(String, Value)>);
+
+impl<'de> Deserialize<'de> for Members {
+    fn deserialize<D: Deserializer<'de>>(object: D) -> Result<Self, D::Error> {
+        object.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<Self, A::Error> {
+        while let Some(member) = object.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
 }
 
 #[cfg(test)]
@@ -234,6 +276,14 @@ mod tests {
             (
                 r#"{"allow":"/v1/a"}"#,
                 "'allow' and 'deny' must be lists of paths, or objects with paths as names",
+            ),
+            (
+                r#"{"deny":["/v1/b"],"allow":["/v1/*"],"Deny":[]}"#,
+                "member \"Deny\" occurs twice, and only the last one would count; combine them",
+            ),
+            (
+                r#"{"allow":{"/v1/a":true,"/v1/b":false}}"#,
+                "\"/v1/b\" in 'allow' has the value false, but would be allowed; remove it, or move it to 'deny'",
             ),
             ("", "EOF while parsing a value at line 1 column 0"),
             ("{} x", "trailing characters at line 1 column 4"),
