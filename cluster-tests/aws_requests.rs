@@ -119,3 +119,37 @@ async fn rejections_name_their_cause() {
     .await;
     server.until_logged(&["add '/v1/key/create/*'"]);
 }
+
+/// SeaweedFS compares the ARN that it got at a write with that of a `Decrypt` without a key ID.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_settings_supply_the_arn_of_a_decryption_without_a_key_id() {
+    let mut cluster = cluster_with_all_apis().await;
+    let node = &mut cluster.nodes[0];
+    let (port, admin) = (node.port, AwsClient::named(node.port, "admin").await);
+    let call = async |operation, body: Value| expect(&admin, port, operation, &body, 200).await;
+    let generate = async |id: &str| {
+        call(
+            "GenerateDataKey",
+            json!({ "KeyId": id, "KeySpec": "AES_256" }),
+        )
+        .await
+    };
+    let is_readable = async |key: &Value| {
+        let decrypted = call(
+            "Decrypt",
+            json!({ "CiphertextBlob": key["CiphertextBlob"] }),
+        )
+        .await;
+        decrypted["KeyId"] == key["KeyId"]
+    };
+    let by_name = generate(KEY).await;
+    let by_arn = generate(&format!("arn:aws:kms:eu-west-1:011122223333:key/{KEY}")).await;
+    assert!(is_readable(&by_name).await && !is_readable(&by_arn).await);
+    node.server()
+        .until_logged(&["'aws_kms.region' and 'aws_kms.account'"]);
+
+    let settings = "aws_kms:\n  region: eu-west-1\n  account: 011122223333\n";
+    node.replace_in_config("aws_kms:\n", settings);
+    node.reload();
+    assert!(is_readable(&by_arn).await && is_readable(&generate(KEY).await).await);
+}

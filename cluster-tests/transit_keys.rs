@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::central::{EDGE, central, edge_config};
-use crate::harness::certs::api_key;
+use crate::harness::certs::{api_key, identity};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::rotation::{assert_decrypts, decrypt, encrypt, rotate, send, send_ok};
@@ -253,4 +253,48 @@ async fn a_new_key_has_the_requested_type_and_other_differences_get_a_warning() 
         vault.send_ok("GET", &path, &Value::Null).await
     };
     assert_eq!(list("&limit=0").await, list("").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deny_rule_also_applies_to_the_settings_of_another_operation() {
+    let server = cluster().await;
+    let dial = ClientSettings::named(server.port, "admin");
+    let policy = json!({
+        "allow": ["/v1/key/create/*", "/v1/key/schedule/*"],
+        "deny": ["/v1/key/schedule/fixed*", "/v1/key/edit/locked*"],
+    });
+    send_ok(&dial, "POST", "/v1/policy/write/own", &policy).await;
+    let assignment = json!({ "identity": identity("unknown") });
+    send_ok(&dial, "POST", "/v1/policy/assign/own", &assignment).await;
+    let admin = Client::admin(server.port);
+    let client = Client {
+        token: api_key("unknown"),
+        ..Client::admin(server.port)
+    };
+    let schedule = json!({ "auto_rotate_period": "1h" });
+    let [protect, unprotect] = [false, true].map(|allowed| json!({ "deletion_allowed": allowed }));
+    admin
+        .send_ok("POST", "transit/keys/locked-by-admin", &protect)
+        .await;
+    for (path, body, status) in [
+        ("fixed", &schedule, 403),
+        ("fixed", &protect, 200),
+        ("locked", &protect, 403),
+        ("locked", &schedule, 200),
+        ("locked/config", &protect, 403),
+        // Ceph sends this before it deletes a key. It changes nothing here.
+        ("locked/config", &unprotect, 204),
+        ("locked-by-admin/config", &unprotect, 403),
+        ("fixed/config", &schedule, 403),
+    ] {
+        let response = client
+            .send("POST", &format!("transit/keys/{path}"), body)
+            .await;
+        assert_eq!(
+            response.status,
+            status,
+            "{path} {body}: {}",
+            response.text()
+        );
+    }
 }

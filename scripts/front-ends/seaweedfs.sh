@@ -8,7 +8,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 kes=$(realpath "$1") suite=$(realpath "$2") python=${PYTHON:-python3}
 
-export DEV_CLUSTER_CONFIG=$'transit:\n  enabled: true\naws_kms:\n  enabled: true\n'
+export DEV_CLUSTER_CONFIG=$'transit:\n  enabled: true\naws_kms:\n  enabled: true\n  region: eu-west-2\n  account: 111122223333\n'
 . scripts/front-ends/cluster.sh
 xz -dc "$suite/weed.xz" >"$work/weed"
 chmod +x "$work/weed"
@@ -23,6 +23,8 @@ check() { # API ARGUMENT...
 check transit --token "$KES_API_KEY" --key objects --ca "$SSL_CERT_FILE"
 $kill_node
 credentials=$(aws_credentials)
-check aws --key alias/objects --access-key "$(sed -n 's/^AWS_ACCESS_KEY_ID=//p' <<<"$credentials")" \
-    --secret-key "$(sed -n 's/^AWS_SECRET_ACCESS_KEY=//p' <<<"$credentials")"
+for key in alias/objects arn:aws:kms:eu-west-2:111122223333:key/objects; do
+    check aws --key "$key" --access-key "$(sed -n 's/^AWS_ACCESS_KEY_ID=//p' <<<"$credentials")" \
+        --secret-key "$(sed -n 's/^AWS_SECRET_ACCESS_KEY=//p' <<<"$credentials")"
+done
 "$kes" key info objects

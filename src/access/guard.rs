@@ -371,15 +371,57 @@ impl Guard {
             }
             decided = self.decide(&request.identity, path);
         }
-        decided.map(drop).map_err(|denied| {
-            let reason = denied.to_string();
-            let problem = ClientProblem {
-                topic: path,
-                ..request.problem(ClientProblemKind::Denied, &reason, false)
-            };
-            self.log_problem(request, &problem);
-            Refusal::NotAllowed
-        })
+        decided
+            .map(drop)
+            .map_err(|denied| self.refuse_other_path(request, path, &denied))
+    }
+
+    /// Checks that no `deny` rule of the client matches `path`, which the request doesn't name but has the effect of.
+    /// No `allow` rule is needed.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal::NotAllowed`] if a rule matches.
+    pub fn check_deny_rules(&self, request: &Request<'_>, path: &str) -> Result<(), Refusal> {
+        let policies = self.authorizer.policies();
+        let assigned = policies.assigned_policy(&request.identity);
+        let Some(assigned) = assigned.filter(|_| !policies.is_admin(&request.identity)) else {
+            return Ok(());
+        };
+        let ignores_case = (self.ignores_case)();
+        let rule = match ignores_case {
+            true => assigned.policy.matching_deny_rule_ignoring_case(path),
+            false => assigned.policy.matching_deny_rule(path),
+        };
+        let Some(rule) = rule.cloned() else {
+            return Ok(());
+        };
+        let policy = Arc::clone(assigned.name);
+        let denied = AccessDenied::Rule { policy, rule };
+        Err(self.refuse_other_path(
+            request,
+            path,
+            &DenialReason {
+                denied,
+                ignores_case,
+            },
+        ))
+    }
+
+    /// Logs that the client may not use `path`, which is not the path of its request.
+    fn refuse_other_path(
+        &self,
+        request: &Request<'_>,
+        path: &str,
+        denied: &DenialReason<'_>,
+    ) -> Refusal {
+        let reason = denied.to_string();
+        let problem = ClientProblem {
+            topic: path,
+            ..request.problem(ClientProblemKind::Denied, &reason, false)
+        };
+        self.log_problem(request, &problem);
+        Refusal::NotAllowed
     }
 
     /// Returns whether the client would be allowed to call another `path`. Unlike [`Self::check_second_key`], this

@@ -487,6 +487,11 @@ impl RouteSettingsTable {
         Some(&self.aws).filter(|aws| aws.is_enabled)
     }
 
+    /// Returns the settings of the AWS KMS API, even if a reload has disabled the API during a request.
+    pub(super) fn aws_settings(&self) -> &AwsSettings {
+        &self.aws
+    }
+
     /// Returns the name of the key from which AWS client secrets are derived, even if the AWS KMS API is disabled.
     pub(super) fn clients_key(&self) -> &str {
         &self.aws.clients_key

@@ -20,6 +20,10 @@ pub struct AwsSettings {
     pub requires_certificate: bool,
     /// Hosts for which requests may be signed, each with or without a port. If empty, any host is accepted.
     pub hosts: Vec<String>,
+    /// Region in the ARNs of responses to requests without an ARN, or `None` for the default.
+    pub region: Option<String>,
+    /// Account in the ARNs of responses to requests without an ARN, or `None` for the default.
+    pub account: Option<String>,
 }
 
 impl Default for AwsSettings {
@@ -29,6 +33,8 @@ impl Default for AwsSettings {
             clients_key: "aws-kms-clients".to_owned(),
             requires_certificate: false,
             hosts: Vec::new(),
+            region: None,
+            account: None,
         }
     }
 }

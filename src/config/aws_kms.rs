@@ -20,6 +20,10 @@ pub struct AwsKmsConfig {
     pub requires_certificate: bool,
     /// Hosts for which requests may be signed. If empty, any host is accepted.
     pub hosts: Vec<String>,
+    /// Region in the ARNs of responses to requests without an ARN, or `None` for the default.
+    pub region: Option<String>,
+    /// Account in the ARNs of responses to requests without an ARN, or `None` for the default.
+    pub account: Option<String>,
 }
 
 /// Unvalidated values of the `aws_kms` section.
@@ -30,6 +34,8 @@ pub(super) struct RawAwsKmsConfig {
     clients_key: String,
     require_certificate: bool,
     hosts: Vec<String>,
+    region: String,
+    account: String,
 }
 
 impl RawAwsKmsConfig {
@@ -42,6 +48,8 @@ impl RawAwsKmsConfig {
             file.clients_key = reader.string(&mut aws_kms, "clients_key");
             file.require_certificate = reader.boolean(&mut aws_kms, "require_certificate");
             file.hosts = reader.comma_separated(&mut aws_kms, "hosts");
+            file.region = reader.string(&mut aws_kms, "region");
+            file.account = reader.string(&mut aws_kms, "account");
             reader.close(&aws_kms);
         }
         file
@@ -64,8 +72,21 @@ impl RawAwsKmsConfig {
                 address: (!self.address.is_empty()).then_some(self.address),
                 requires_certificate: self.require_certificate,
                 hosts: self.hosts,
+                region: arn_part("region", self.region)?,
+                account: arn_part("account", self.account)?,
             }),
             false => Err(ConfigError::AwsClientsKey(clients_key)),
         }
+    }
+}
+
+/// Validates the setting `name`, whose value becomes part of ARNs. Returns `None` if it is not set.
+fn arn_part(name: &'static str, value: String) -> Result<Option<String>, ConfigError> {
+    match value
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    {
+        true => Ok((!value.is_empty()).then_some(value)),
+        false => Err(ConfigError::AwsArnPart(name, value)),
     }
 }

@@ -120,6 +120,9 @@ pub enum ConfigError {
         "kesconf: invalid 'aws_kms.hosts' '{0}': must be a host name or address, with or without a port"
     )]
     AwsHost(String),
+    /// `aws_kms.region` or `aws_kms.account` can't be part of an ARN.
+    #[error("kesconf: invalid 'aws_kms.{0}' '{1}': only letters, digits and '-' are allowed")]
+    AwsArnPart(&'static str, String),
     /// A cache expiry is negative.
     #[error("kesconf: invalid {what} '{value}'")]
     NegativeExpiry {

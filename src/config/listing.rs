@@ -19,11 +19,13 @@ const PUBLIC_SECTIONS: [&str; 6] = [
 ];
 
 /// Settings that are not secret, by the end of their path.
-const PUBLIC_SETTINGS: [&str; 24] = [
+const PUBLIC_SETTINGS: [&str; 26] = [
     "address",
     "advertise",
+    "aws_kms.account",
     "aws_kms.clients_key",
     "aws_kms.hosts",
+    "aws_kms.region",
     "cluster.api",
     "cluster.id",
     "cluster.keep_deleted",

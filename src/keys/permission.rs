@@ -1,10 +1,11 @@
 //! Proof that a client may perform one operation on one key.
 
 use super::error::KeyError;
-use super::operation::{Encrypt, Generate, KeyRequest};
+use super::operation::{Encrypt, Generate, KeyRequest, Operation};
 use crate::access::{Guard, Refusal, Request};
 use crate::base::identity::Identity;
 use crate::base::name::KeyName;
+use crate::machine::KeyEdit;
 
 /// Permission to perform the operation `R` on the key that a request names.
 ///
@@ -73,6 +74,27 @@ impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
             target: self.target,
         };
         guard.allows(self.request, &path).then(permission)
+    }
+
+    /// Checks that no `deny` rule forbids the settings in `edit`. Some APIs change settings as part of another operation.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal::NotAllowed`] if `edit` has a schedule or attributes, and a rule denies the path that sets them.
+    pub fn check_deny_rules(&self, guard: &Guard, edit: &KeyEdit) -> Result<(), KeyError> {
+        let only_schedule = KeyEdit {
+            rotate_every: edit.rotate_every,
+            ..KeyEdit::default()
+        };
+        for (operation, is_needed) in [
+            (Operation::Schedule, edit.rotate_every.is_some()),
+            (Operation::Edit, *edit != only_schedule),
+        ] {
+            if is_needed {
+                guard.check_deny_rules(self.request, &operation.path_of(self.target.as_str()))?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the name of the key that the permission is for.

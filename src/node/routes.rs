@@ -21,6 +21,8 @@ pub(super) fn table(config: &Config) -> RouteSettingsTable {
         clients_key: config.aws_kms.clients_key.clone(),
         requires_certificate: config.aws_kms.requires_certificate,
         hosts: config.aws_kms.hosts.clone(),
+        region: config.aws_kms.region.clone(),
+        account: config.aws_kms.account.clone(),
     };
     RouteSettingsTable::new(&overrides.collect::<Vec<_>>(), transit, aws)
 }

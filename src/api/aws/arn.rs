@@ -1,5 +1,10 @@
 //! Key IDs and ARNs (Amazon Resource Names) of AWS KMS.
 
+use std::sync::Once;
+
+use crate::api::context::Api;
+use crate::api::settings::AwsSettings;
+
 /// Start of every alias in a request or response.
 pub(super) const ALIAS_PREFIX: &str = "alias/";
 
@@ -23,9 +28,34 @@ fn resource_of(id: &str) -> &str {
     }
 }
 
+/// Returns the ARN of the key `name` for the response to a request with the key ID `id`.
+pub(super) fn key_arn(api: &Api, id: Option<&str>, name: &str) -> String {
+    ArnScope::of(id, api.routes.load().aws_settings()).key(name)
+}
+
+/// Returns the ARN like [`key_arn`] for a response with a new ciphertext. Warns once if `Decrypt` without a key ID would
+/// return another ARN, because a ciphertext doesn't record the region and the account.
+pub(super) fn encrypting_key_arn(api: &Api, id: Option<&str>, name: &str) -> String {
+    static WARNING: Once = Once::new();
+    let routes = api.routes.load();
+    let [used, configured] = [id, None].map(|id| ArnScope::of(id, routes.aws_settings()));
+    if used != configured {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                "a client encrypts with '{}', but Decrypt without a KeyId returns '{}'. A client that compares both, such \
+                 as SeaweedFS, cannot read this data until you set 'aws_kms.region' and 'aws_kms.account'; see 'ARNs' \
+                 in aws-kms.md",
+                used.key(name),
+                configured.key(name)
+            );
+        });
+    }
+    used.key(name)
+}
+
 /// The partition, region and account in an ARN. They don't select a key, but clients compare the ARN in a response with the
 /// one that they have sent or stored.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct ArnScope<'a> {
     partition: &'a str,
     region: &'a str,
@@ -33,16 +63,20 @@ pub(super) struct ArnScope<'a> {
 }
 
 impl<'a> ArnScope<'a> {
-    /// Scope for requests without an ARN.
-    const DEFAULT: Self = Self {
-        partition: "aws",
-        region: "us-east-1",
-        account: "000000000000",
-    };
-
-    /// Returns the scope of the key ID `id` if it is a valid ARN, and the default scope otherwise.
-    pub(super) fn of(id: Option<&'a str>) -> Self {
-        id.and_then(Self::parse).unwrap_or(Self::DEFAULT)
+    /// Returns the scope of the key ID `id` if it is a valid ARN, and the scope of `settings` otherwise.
+    pub(super) fn of(id: Option<&'a str>, settings: &'a AwsSettings) -> Self {
+        id.and_then(Self::parse).unwrap_or_else(|| {
+            let region = settings.region.as_deref().unwrap_or("us-east-1");
+            Self {
+                partition: match region {
+                    _ if region.starts_with("cn-") => "aws-cn",
+                    _ if region.starts_with("us-gov-") => "aws-us-gov",
+                    _ => "aws",
+                },
+                region,
+                account: settings.account.as_deref().unwrap_or("000000000000"),
+            }
+        })
     }
 
     /// Accepts only characters that need no escaping in JSON.
@@ -119,7 +153,20 @@ mod tests {
             ("arn:aws:kms:a\"b:1:key/k", DEFAULT_ARN),
             ("arn:aws:kms", DEFAULT_ARN),
         ] {
-            assert_eq!(ArnScope::of(Some(id)).key("k"), expected, "{id}");
+            let settings = AwsSettings::default();
+            assert_eq!(ArnScope::of(Some(id), &settings).key("k"), expected, "{id}");
         }
+    }
+
+    #[test]
+    fn the_settings_supply_the_scope_of_a_request_without_an_arn() {
+        let settings = AwsSettings {
+            region: Some("cn-north-1".to_owned()),
+            account: Some("012".to_owned()),
+            ..AwsSettings::default()
+        };
+        let arn = |id| ArnScope::of(id, &settings).key("k");
+        assert_eq!(arn(None), "arn:aws-cn:kms:cn-north-1:012:key/k");
+        assert_eq!(arn(Some(DEFAULT_ARN)), DEFAULT_ARN);
     }
 }

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::arn::{ALIAS_PREFIX, ArnScope};
+use super::arn::{ALIAS_PREFIX, ArnScope, key_arn};
 use super::call::AwsOperation;
 use super::json;
 use crate::api::context::Api;
@@ -42,7 +42,8 @@ pub(super) async fn describe(
         return Err(ApiError::Unusable("PolicyName must be 'default'".into()));
     }
     let (known, purge_in_hours) = api.keys().describe_current_or_removed(permission).await?;
-    let scope = ArnScope::of(body.key_id.as_deref());
+    let routes = api.routes.load_full();
+    let scope = ArnScope::of(body.key_id.as_deref(), routes.aws_settings());
     let schedule = known.rotate_every_hours.filter(|every| *every > 0);
     Ok(json(&match call {
         AwsOperation::GetKeyRotationStatus => json!({
@@ -87,7 +88,7 @@ pub(super) async fn list_keys(
     let (names, next) = key_names(api, Permission::of(&request.common)?, page_size(body)).await?;
     let keys = names
         .iter()
-        .map(|name| json!({ "KeyId": name, "KeyArn": ArnScope::of(None).key(name) }));
+        .map(|name| json!({ "KeyId": name, "KeyArn": key_arn(api, None, name) }));
     Ok(page("Keys", keys.collect(), next))
 }
 
@@ -99,7 +100,8 @@ pub(super) async fn list_aliases(
     body: &AwsRequest,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<List>::of(&request.common)?;
-    let (mut items, scope) = (Vec::new(), ArnScope::of(None));
+    let routes = api.routes.load_full();
+    let (mut items, scope) = (Vec::new(), ArnScope::of(None, routes.aws_settings()));
     if let Some(start) = body
         .marker
         .as_deref()

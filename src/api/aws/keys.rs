@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::arn::ArnScope;
+use super::arn::{ArnScope, encrypting_key_arn, key_arn};
 use super::call::AwsOperation;
 use super::description::{describe, list_aliases, list_keys, metadata};
 use super::{aliases, blob, json, key_result_reply};
@@ -39,7 +39,7 @@ pub(super) async fn handle_operation(
     if let Some(message) = body.unsupported_feature() {
         return Err(invalid_request(message));
     }
-    let arn = |name| ArnScope::of(body.key_id.as_deref()).key(name);
+    let arn = |name| key_arn(api, body.key_id.as_deref(), name);
     let (keys, common) = (api.keys(), &request.common);
     let path = call.operation().path();
     let name = common.info.path.strip_prefix(path).unwrap_or_default();
@@ -122,18 +122,21 @@ async fn create(
             "only keys with KeySpec SYMMETRIC_DEFAULT, KeyUsage ENCRYPT_DECRYPT and Origin AWS_KMS are supported",
         ));
     }
-    let create = CreateWith(edit_of(AwsOperation::CreateKey, body)?, Cipher::preferred());
-    api.keys()
-        .change(Permission::of(&request.common)?, create)
-        .await?;
+    let edit = edit_of(AwsOperation::CreateKey, body)?;
+    let permission = Permission::<CreateWith>::of(&request.common)?;
+    permission.check_deny_rules(api.guard(), &edit)?;
+    let create = CreateWith(edit, Cipher::preferred());
+    api.keys().change(permission, create).await?;
     let known = KeyDescription {
         name: name.to_owned(),
         created_at: Timestamp::now().to_rfc3339(),
         description: body.description.clone().unwrap_or_default(),
         ..KeyDescription::default()
     };
+    let routes = api.routes.load();
+    let scope = ArnScope::of(None, routes.aws_settings());
     Ok(json(
-        &json!({ "KeyMetadata": metadata(&known, None, ArnScope::of(None)) }),
+        &json!({ "KeyMetadata": metadata(&known, None, scope) }),
     ))
 }
 
@@ -181,7 +184,7 @@ async fn encrypt(
     let encrypted = api.keys().use_key(permission, encrypt).await?;
     Ok(key_result_reply(&AwsCryptoResponse {
         ciphertext: Some(&blob::new(name, &encrypted.ciphertext)),
-        key: &ArnScope::of(body.key_id.as_deref()).key(name),
+        key: &encrypting_key_arn(api, body.key_id.as_deref(), name),
         ..AwsCryptoResponse::default()
     }))
 }
@@ -204,7 +207,7 @@ async fn decrypt(
     let plaintext = api.keys().use_key(permission, decrypt).await?.plaintext;
     Ok(key_result_reply(&AwsCryptoResponse {
         plaintext: Some(plaintext.expose()),
-        key: &ArnScope::of(body.key_id.as_deref()).key(key.as_str()),
+        key: &key_arn(api, body.key_id.as_deref(), key.as_str()),
         ..AwsCryptoResponse::default()
     }))
 }
@@ -243,8 +246,12 @@ async fn re_encrypt(
     let destination = destination.as_str();
     Ok(key_result_reply(&AwsCryptoResponse {
         ciphertext: Some(&blob::new(destination, &encrypted.ciphertext)),
-        key: &ArnScope::of(id).key(destination),
-        source_key: Some(&ArnScope::of(body.source_key_id.as_deref()).key(source.as_str())),
+        key: &encrypting_key_arn(api, id, destination),
+        source_key: Some(&key_arn(
+            api,
+            body.source_key_id.as_deref(),
+            source.as_str(),
+        )),
         ..AwsCryptoResponse::default()
     }))
 }
@@ -287,7 +294,7 @@ async fn data_key(
     Ok(key_result_reply(&AwsCryptoResponse {
         plaintext: with_plaintext.then(|| plaintext.expose()),
         ciphertext: Some(&blob::new(name, &ciphertext)),
-        key: &ArnScope::of(body.key_id.as_deref()).key(name),
+        key: &encrypting_key_arn(api, body.key_id.as_deref(), name),
         ..AwsCryptoResponse::default()
     }))
 }

@@ -55,6 +55,7 @@ pub(super) async fn create(
         is_protected: (settings.deletion_allowed == Some(false)).then_some(true),
         ..KeyEdit::default()
     };
+    permission.check_deny_rules(api.guard(), &edit)?;
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();
     match api
@@ -127,6 +128,11 @@ pub(super) async fn configure(
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let needed = api.keys().needed_settings(&permission, wanted).await?;
     if needed.every.is_some() || needed.is_protected.is_some() {
+        let edit = KeyEdit {
+            is_protected: needed.is_protected,
+            ..KeyEdit::default()
+        };
+        permission.check_deny_rules(api.guard(), &edit)?;
         api.keys().change(permission, needed).await?;
     }
     if is_ceph {
