@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tonic::{Request, Response, Status};
 
@@ -37,7 +38,7 @@ use crate::raft::peers::NodeDescription;
 use crate::raft::root_key_request::RootKeyRequest;
 use crate::raft::view::QuorumContactTracker;
 use crate::storage::{
-    Contradiction, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
+    Contradiction, Entry, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
 };
 use crate::wire::diagnosis::{NodeReport, ReportScope};
 
@@ -170,19 +171,21 @@ impl NodeServer {
         }
     }
 
-    /// Passes log entries to Raft. If the disk is nearly full, drops the entries and treats the request as a heartbeat.
+    /// Passes log entries to Raft. If the disk is nearly full, drops the first new entry with commands and all later entries.
     /// The leader then resends them.
+    ///
+    /// Blank entries and memberships use the reserved space: a new leader serves nothing until its blank entry is committed.
     async fn append(
         &self,
-        request: AppendEntriesRequest<TypeConfig>,
+        mut request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendEntriesResponse<NodeId>, Status> {
-        if request.entries.is_empty() || !self.storage.is_nearly_full() {
+        let Some(first_dropped) = self.first_entry_without_space(&request.entries) else {
             return self.raft.append_entries(request).await.map_err(stopped);
-        }
-        let before = request.prev_log_id;
-        let entries = Vec::new();
-        let heartbeat = AppendEntriesRequest { entries, ..request };
-        let response = self.raft.append_entries(heartbeat).await;
+        };
+        request.entries.truncate(first_dropped);
+        let last_kept = request.entries.last().map(|entry| entry.log_id);
+        let before = last_kept.or(request.prev_log_id);
+        let response = self.raft.append_entries(request).await;
         match response.map_err(stopped)? {
             // A partial success needs a previous log ID, and there is none at the start of the log. Return an error
             // instead.
@@ -197,6 +200,19 @@ impl NodeServer {
             }
             other => Ok(other),
         }
+    }
+
+    /// Returns the position of the first entry that a nearly full disk has no space for, or `None` if all can be written.
+    fn first_entry_without_space(&self, entries: &[Entry]) -> Option<usize> {
+        if !self.storage.is_nearly_full() {
+            return None;
+        }
+        // A new leader also sends entries that this node already has.
+        let last_index = self.raft.metrics().borrow().last_log_index;
+        entries.iter().position(|entry| {
+            Some(entry.log_id.index) > last_index
+                && matches!(entry.payload, EntryPayload::Normal(_))
+        })
     }
 
     /// Checks that the leader's log doesn't conflict with this node's committed entries, which Raft would otherwise

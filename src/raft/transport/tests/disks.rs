@@ -118,6 +118,23 @@ async fn nothing_is_committed_while_a_majority_has_full_disks() {
         .expect("applied");
 }
 
+/// A new leader serves nothing until a majority has its blank entry.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_commits_its_blank_entry_although_all_disks_are_full() {
+    let (nodes, disks) = start_three_voters(&config()).await;
+    let written = nodes[0].write(0).await;
+    for (node, disk) in nodes.iter().zip(&disks) {
+        let applied = within_test_timeout(node.storage.wait_applied(written)).await;
+        applied.expect("applied");
+        disk.fill(node, true);
+    }
+    nodes[0].raft.shutdown().await.expect("stopped");
+    for node in &nodes[1..] {
+        let applied = within_test_timeout(node.storage.wait_applied(written + 1)).await;
+        applied.expect("applied");
+    }
+}
+
 /// Returns the default timing of a server.
 fn default_timing() -> Arc<openraft::Config> {
     let settings = Settings {
