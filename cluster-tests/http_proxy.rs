@@ -58,7 +58,7 @@ async fn proxy_environment_variables_are_honored() {
     assert!(tunnels.load(Ordering::SeqCst) > 0);
 
     let before = tunnels.load(Ordering::SeqCst);
-    let excepted = status("https://kes.invalid:7373", "kes.invalid").await;
+    let excepted = status("https://kes.invalid:7373", "*.invalid:7373").await;
     assert!(!excepted.expect("a run").status.success());
     let local = format!("https://127.0.0.1:{}", server.port);
     let local = status(&local, "").await.expect("a run");

@@ -137,7 +137,12 @@ const LIBRARIES: &[LibraryUsageRule] = &[
     },
     LibraryUsageRule {
         names: &["reqwest"],
-        places: &["client/", "keystore/", "telemetry/otlp/"],
+        places: &[
+            "base/http_proxy.rs",
+            "client/",
+            "keystore/",
+            "telemetry/otlp/",
+        ],
     },
 ];
 
@@ -153,6 +158,7 @@ const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
 
 /// The only places that may read environment variables.
 const ENVIRONMENT: &[&str] = &[
+    "base/http_proxy.rs",
     "config/env.rs",
     "cli/",
     "telemetry/",

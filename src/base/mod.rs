@@ -12,6 +12,7 @@ pub(crate) mod disk_reads;
 pub mod duration;
 pub mod exit;
 pub mod free_space;
+pub mod http_proxy;
 pub mod identity;
 pub mod limits;
 pub mod name;

@@ -9,6 +9,7 @@ use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use super::endpoint::Endpoint;
 use super::error::{CONNECTION_REFUSED, ClientError};
 use crate::base::clock::Timestamp;
+use crate::base::http_proxy;
 use crate::crypto::system_roots;
 
 /// Converts a failed HTTP request's error to a `ClientError`.
@@ -20,10 +21,12 @@ pub(super) async fn to_client_error(
 ) -> ClientError {
     let method = go_method(method);
     let url = format!("{}{path}", endpoint.text);
+    let proxy = error.url().filter(|_| error.is_connect());
+    let proxy = proxy.map(http_proxy::error_prefix).unwrap_or_default();
     let connection = |cause: String| ClientError::Connection {
         method: method.clone(),
         url: url.clone(),
-        cause,
+        cause: format!("{proxy}{cause}"),
         is_timeout: error.is_timeout(),
     };
     if let Some(tls) = tls_error(error) {

@@ -13,6 +13,7 @@ use super::error::ClientError;
 use super::explain::{go_method, to_client_error};
 use super::tls::TlsConfigs;
 use crate::base::clock::Timestamp;
+use crate::base::http_proxy;
 use crate::base::secret;
 use crate::wire::cluster::is_cluster_only_path;
 use crate::wire::error::{NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
@@ -109,7 +110,7 @@ impl Transport {
                 .pool_idle_timeout(IDLE_TIMEOUT)
                 .user_agent(concat!("keswick/", env!("CARGO_PKG_VERSION")));
             let builder = match may_use_proxy {
-                true => builder,
+                true => builder.proxy(http_proxy::from_environment()),
                 false => builder.no_proxy(),
             };
             builder

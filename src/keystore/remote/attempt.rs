@@ -14,6 +14,7 @@ use super::client::HttpClient;
 use super::error::RemoteError;
 use super::request::Request;
 use super::response::RemoteResponse;
+use crate::base::http_proxy;
 use crate::base::trace::TRACEPARENT;
 use crate::base::{os_error, secret};
 use crate::telemetry::traces::{child_span, context_of};
@@ -87,7 +88,13 @@ impl HttpClient {
         let response = builder.send().instrument(span.clone()).await;
         let status = response.as_ref().ok().map(|response| response.status());
         record_status(&span, status);
-        response.map_err(|error| convert_reqwest_error(url, &error))
+        response.map_err(|error| match convert_reqwest_error(url, &error) {
+            RemoteError::Connect { origin, reason } if self.settings.uses_proxy => {
+                let reason = http_proxy::error_prefix(url) + &reason;
+                RemoteError::Connect { origin, reason }
+            }
+            error => error,
+        })
     }
 
     /// Returns the redirect target to follow, if any. Never follows a redirect from HTTPS to HTTP.

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use reqwest::Client;
 use reqwest::redirect::Policy;
-use reqwest::{Client, Url};
 
 use super::client::ClientSettings;
 use super::tls::SetUpError;
+use crate::base::http_proxy;
 
 /// How long an idle connection to an external keystore is kept.
 const REMOTE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,22 +70,9 @@ fn build_client(
         .pool_idle_timeout(REMOTE_IDLE_TIMEOUT)
         .pool_max_idle_per_host(idle_max)
         .user_agent(concat!("keswick/", env!("CARGO_PKG_VERSION")));
-    let uses_proxy = settings.uses_proxy && !settings.addresses.iter().all(is_loopback);
-    let builder = match uses_proxy {
-        true => builder,
+    let builder = match settings.uses_proxy {
+        true => builder.proxy(http_proxy::from_environment()),
         false => builder.no_proxy(),
     };
     builder.build().map_err(SetUpError::new)
-}
-
-fn is_loopback(url: &Url) -> bool {
-    match url.host_str() {
-        Some("localhost") => true,
-        Some(host) => {
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            host.parse::<std::net::IpAddr>()
-                .is_ok_and(|ip| ip.is_loopback())
-        }
-        None => false,
-    }
 }

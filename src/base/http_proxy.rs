@@ -1,0 +1,174 @@
+//! Chooses the HTTP proxy for a URL from `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`.
+//!
+//! `NO_PROXY` accepts the forms of Go, which MinIO KES used. The HTTP library knows only some of them.
+
+use std::net::IpAddr;
+use std::sync::LazyLock;
+
+use reqwest::{Proxy, Url};
+
+static ENVIRONMENT: LazyLock<ProxySettings> =
+    LazyLock::new(|| ProxySettings::read(|name| std::env::var(name).ok()));
+
+/// Returns the proxy settings of the environment for an HTTP client.
+pub fn from_environment() -> Proxy {
+    Proxy::custom(|url| ENVIRONMENT.proxy_for(url))
+}
+
+/// Returns a prefix for an error message that names the proxy for `url`. The prefix is empty if there is no proxy.
+pub fn error_prefix(url: &Url) -> String {
+    let proxy = ENVIRONMENT.proxy_for(url);
+    proxy.map_or_else(String::new, |proxy| {
+        // Cut off the user and the password, whichever characters they have.
+        let address = proxy.rsplit('@').next().unwrap_or_default();
+        format!("through the proxy {address}: ")
+    })
+}
+
+struct ProxySettings {
+    http: Option<String>,
+    https: Option<String>,
+    /// Entries of `NO_PROXY`, in lowercase.
+    exceptions: Vec<String>,
+}
+
+impl ProxySettings {
+    fn read(variable: impl Fn(&str) -> Option<String>) -> Self {
+        let values = |name: &str| [variable(name), variable(&name.to_lowercase())];
+        // In a CGI program, the client of the web server controls `HTTP_PROXY`.
+        let is_cgi = variable("REQUEST_METHOD").is_some();
+        let proxy = |name| {
+            let value = values(name).into_iter().flatten().next();
+            let value = value.filter(|value| !value.is_empty() && !is_cgi)?;
+            Some(match value.contains("://") {
+                true => value,
+                false => format!("http://{value}"),
+            })
+        };
+        let mut lists = values("NO_PROXY").into_iter().flatten();
+        let exceptions = lists.find(|list| !list.is_empty()).unwrap_or_default();
+        Self {
+            http: proxy("HTTP_PROXY").or_else(|| proxy("ALL_PROXY")),
+            https: proxy("HTTPS_PROXY").or_else(|| proxy("ALL_PROXY")),
+            exceptions: exceptions
+                .split(',')
+                .map(|entry| entry.trim().to_lowercase())
+                .collect(),
+        }
+    }
+
+    /// Returns the URL of the proxy for `url`, or `None` for a direct connection.
+    fn proxy_for(&self, url: &Url) -> Option<String> {
+        let proxy = match url.scheme() {
+            "https" => self.https.as_ref(),
+            _ => self.http.as_ref(),
+        }?;
+        let (host, port) = (url.host_str()?, url.port_or_known_default()?);
+        let is_local =
+            host == "localhost" || parse_ip(host).is_some_and(|ip| ip.to_canonical().is_loopback());
+        let is_exempt = |entry: &String| matches_entry(entry, host, port);
+        (!is_local && !self.exceptions.iter().any(is_exempt)).then(|| proxy.clone())
+    }
+}
+
+/// Returns whether an entry of `NO_PROXY` matches a server.
+fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
+    if let Some((network, bits)) = entry.split_once('/') {
+        return is_in_network(host, network, bits).unwrap_or(false);
+    }
+    let pattern = match entry.rsplit_once(':') {
+        // The colons of an IPv6 address don't introduce a port.
+        Some((pattern, wanted)) if parse_ip(entry).is_none() => match wanted.parse() == Ok(port) {
+            true => pattern,
+            false => return false,
+        },
+        _ => entry,
+    };
+    if pattern == "*" {
+        return true;
+    }
+    if let Some(ip) = parse_ip(host) {
+        return parse_ip(pattern) == Some(ip);
+    }
+    let domain = pattern.trim_start_matches('*').trim_start_matches('.');
+    match host.strip_suffix(domain).filter(|_| !domain.is_empty()) {
+        Some("") => !pattern.starts_with('*'),
+        Some(subdomain) => subdomain.ends_with('.'),
+        None => false,
+    }
+}
+
+/// Returns whether the first `bits` bits of two addresses are equal, or `None` if they can't be compared.
+fn is_in_network(host: &str, network: &str, bits: &str) -> Option<bool> {
+    let difference = match (parse_ip(host)?, parse_ip(network)?) {
+        (IpAddr::V4(host), IpAddr::V4(network)) => {
+            (host.to_bits() ^ network.to_bits()).leading_zeros()
+        }
+        (IpAddr::V6(host), IpAddr::V6(network)) => {
+            (host.to_bits() ^ network.to_bits()).leading_zeros()
+        }
+        _ => return None,
+    };
+    Some(difference >= bits.parse().ok()?)
+}
+
+fn parse_ip(text: &str) -> Option<IpAddr> {
+    let bare = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    bare.unwrap_or(text).parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxy_for(url: &str, variables: &[(&str, &str)]) -> Option<String> {
+        let settings = ProxySettings::read(|wanted| {
+            let found = variables.iter().find(|(name, _)| *name == wanted);
+            found.map(|(_, value)| (*value).to_owned())
+        });
+        settings.proxy_for(&Url::parse(url).expect("a URL"))
+    }
+
+    #[test]
+    fn no_proxy_accepts_the_forms_of_go() {
+        const NAME: &str = "https://vault.corp.test:8200";
+        const V4: &str = "https://192.0.2.10";
+        const V6: &str = "https://[2001:db8::1]:8200";
+        for (url, exceptions, is_direct) in [
+            (NAME, "", false),
+            (NAME, "other, Corp.Test", true),
+            (NAME, ".corp.test", true),
+            (NAME, "*.corp.test", true),
+            (NAME, ".vault.corp.test", true),
+            (NAME, "*.vault.corp.test", false),
+            (NAME, "orp.test", false),
+            (NAME, "vault.corp.test:8200", true),
+            (NAME, "vault.corp.test:443", false),
+            (V4, "*", true),
+            (V4, "192.0.2.10:443", true),
+            (V4, "2.10", false),
+            (V4, "192.0.2.0/24", true),
+            (V4, "192.0.3.0/24", false),
+            (V6, "2001:db8::1", true),
+            (V6, "[2001:db8::1]:8200", true),
+            (V6, "[2001:db8::1]:443", false),
+            (V6, "2001:db8::/32", true),
+            ("https://127.0.0.2", "", true),
+        ] {
+            let proxy = proxy_for(url, &[("HTTPS_PROXY", "p"), ("NO_PROXY", exceptions)]);
+            assert_eq!(proxy.is_none(), is_direct, "{url} with '{exceptions}'");
+        }
+    }
+
+    #[test]
+    fn the_variable_for_the_scheme_takes_precedence() {
+        let variables = [("https_proxy", "https://a"), ("ALL_PROXY", "b:3128")];
+        let proxy = |url| proxy_for(url, &variables);
+        assert_eq!(proxy("https://host").as_deref(), Some("https://a"));
+        assert_eq!(proxy("http://host").as_deref(), Some("http://b:3128"));
+        let variables = [("HTTP_PROXY", "a"), ("NO_PROXY", ""), ("no_proxy", "host")];
+        assert_eq!(proxy_for("http://host", &variables), None);
+    }
+}
