@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use crate::harness::certs::{api_key, decode_base64};
 use crate::harness::cluster::{Cluster, FEATURE_LEVEL};
-use crate::harness::files::contains_bytes;
+use crate::harness::files::{contains_bytes, named_files_below};
 use crate::harness::http::{ClientSettings, Connection, Request, Response};
-use crate::harness::server::{Server, TestDirectory};
+use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::single_node::{generate_root_key, single_node_config};
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::root_rotation::install_root_keys;
@@ -71,6 +71,12 @@ impl SingleNodeCluster {
         assert!(saved.status.success(), "{saved:?}");
         let content = std::fs::read(&path).expect("backup");
         (path, content)
+    }
+
+    /// Returns the contents of the files in the cluster's directory whose names start with `prefix`.
+    fn files_named(&self, prefix: &str) -> Vec<Vec<u8>> {
+        let files = named_files_below(self.run.dir(), |_| false, |name| name.starts_with(prefix));
+        files.into_iter().map(|(_, content)| content).collect()
     }
 
     async fn call(&self, method: &str, path: &str, body: &str) -> Response {
@@ -386,6 +392,88 @@ async fn a_backup_does_not_overwrite_one_with_far_more_keys() {
     assert_ne!(std::fs::read(&path).expect("the backup"), third);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_force_replaces_a_file_that_is_not_a_snapshot() {
+    let cluster = SingleNodeCluster::new(None);
+    cluster.create_many("key", 1).await;
+    let root_key = cluster.root_key();
+    let save =
+        |more: &[&str]| cluster.kes(&[&["cluster", "snapshot", "save", "-k"], more].concat());
+    let refused = save(&["root.key"]);
+    let complaint = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(1), "{complaint}");
+    assert!(complaint.contains("it is not a snapshot"), "{complaint}");
+    assert!(cluster.root_key() == root_key && cluster.files_named("root.key.").is_empty());
+
+    cluster.run.write("notes", "text");
+    cluster.run.write("empty", "");
+    for args in [&["--force", "notes"][..], &["notes"], &["empty"]] {
+        let saved = save(args);
+        assert!(
+            saved.status.success() && saved.stderr.is_empty(),
+            "{saved:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_cannot_be_compared_is_kept_under_another_name() {
+    let cluster = SingleNodeCluster::new(None);
+    cluster.create_many("key", 1).await;
+    let (_, mut damaged) = cluster.save();
+    damaged.pop();
+    for count in 1..=2 {
+        cluster.run.write("cluster.backup", &damaged);
+        assert_ne!(cluster.save().1, damaged);
+        assert_eq!(
+            cluster.files_named("cluster.backup."),
+            vec![damaged.clone(); count]
+        );
+    }
+    cluster.save();
+    assert_eq!(cluster.files_named("cluster.backup.").len(), 2);
+}
+
+/// After a refusal, the file `FILE.new` can have the only copy of a key too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_save_does_not_destroy_the_file_of_an_earlier_refusal() {
+    let lost = SingleNodeCluster::new(None);
+    lost.create_many("key", 1).await;
+    let ((_, first), (_, second)) = (lost.save(), lost.save());
+    let cluster = SingleNodeCluster::new(Some(&lost.root_key()));
+    cluster.run.write("backup", &first);
+    cluster.run.write("backup.new", &second);
+    let refused = cluster.kes(&["cluster", "snapshot", "save", "-k", "backup"]);
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert_eq!(cluster.files_named("backup.new."), [second]);
+    assert!(cluster.files_named("backup").contains(&first));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_is_shown_restored_and_merged_from_a_pipe() {
+    let old = SingleNodeCluster::new(None);
+    old.create_many("key", 3).await;
+    let new = SingleNodeCluster::new(Some(&old.root_key()));
+    new.run.write("backup", old.save().1);
+    for (command, printed) in [
+        ("show --key root.key -", "key-2"),
+        ("restore -k -", "\"keys\":3"),
+        ("merge -k -", "\"same\":3"),
+    ] {
+        let script = format!("cat backup | \"$0\" cluster snapshot {command}");
+        let mut shell = new
+            .run
+            .program("sh", &["-c", &script, env!("CARGO_BIN_EXE_kes")]);
+        shell.env("KES_SERVER", new.server.address().to_string());
+        let output = output_within(shell.env("KES_API_KEY", api_key("admin")), WAIT_TIMEOUT);
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            output.status.success() && text.contains(printed),
+            "{output:?}"
+        );
+    }
+}
+
 /// With an external keystore, the snapshot file has no keys. Every save warns about that, but succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn saving_a_backup_without_keys_prints_a_warning() {
@@ -686,7 +774,7 @@ fn a_snapshot_is_saved_to_standard_output_and_through_a_link() {
             .status
             .success()
     );
-    cluster.run.write("target", "old");
+    cluster.run.write("target", "");
     std::os::unix::fs::symlink("target", cluster.run.path("link")).expect("a link");
     let piped = cluster.kes(&["cluster", "snapshot", "save", "-k", "-"]);
     assert!(

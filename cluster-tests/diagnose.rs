@@ -333,6 +333,11 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
         kes(server, "admin", command);
         Some(server.run.read("support.tar")).filter(|text| text.matches("/error.log").count() == 3)
     });
+    let root_key = server.run.read("root.key");
+    let refused = kes(server, "admin", "cluster diagnose --bundle root.key");
+    let complaint = String::from_utf8_lossy(&refused.stderr);
+    assert!(complaint.contains("not a support bundle"), "{complaint}");
+    assert!(server.run.read("root.key") == root_key);
     assert_eq!(
         path.metadata().expect("a file").permissions().mode() & 0o777,
         0o600

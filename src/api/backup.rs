@@ -178,6 +178,7 @@ fn summary_of(merged: &MergeReport) -> MergeSummary {
         conflicts: TruncatedKeyList::of(&merged.conflicts),
         same: merged.same as u64,
         lost: merged.has_lost_keys,
+        needed: merged.may_be_needed,
         removed: TruncatedKeyList::of(&merged.removed),
         reasons: merged.reasons.iter().map(ToString::to_string).collect(),
     }

@@ -14,9 +14,11 @@ pub mod exit;
 pub mod free_space;
 pub mod http_proxy;
 pub mod identity;
+pub mod input_file;
 pub mod limits;
 pub mod name;
 pub mod os_error;
+pub mod output_file;
 pub mod phase;
 #[cfg(test)]
 pub(crate) mod polling;

@@ -54,7 +54,7 @@ pub(super) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
             ("findings.txt", text),
             ("findings.json", json(&diagnosis, true)?),
         ];
-        diagnose_bundle::write(path, summaries, &observed).await?;
+        diagnose_bundle::write(path, summaries, &observed)?;
     }
     ok.then_some(()).ok_or(Failure::NotReady)
 }

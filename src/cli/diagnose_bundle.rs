@@ -1,23 +1,27 @@
 //! Writes the archive of `kes diagnose --bundle`.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::failure::{Failure, OrFailure};
+use super::failure::Failure;
 use super::output::json;
 use crate::base::clock::Timestamp;
+use crate::base::os_error;
+use crate::base::output_file::{IfExists, OutputFile, PRIVATE, existing_start};
 use crate::base::printable::escape_lines_for_display;
 use crate::base::redaction::redact_keys;
-use crate::client::write_private_file;
 use crate::diagnosis::Observations;
+
+/// Folder in the archive that has all files.
+const FOLDER: &str = "kes-bundle/";
 
 /// Characters that are encoded in the name of a node's folder, so that a server can't choose another path.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
 /// Writes an archive with the named `summaries`, and a folder for each node that has reported.
-pub(super) async fn write(
+pub(super) fn write(
     path: &Path,
     summaries: [(&str, String); 2],
     observed: &Observations<'_>,
@@ -43,9 +47,24 @@ pub(super) async fn write(
         what: "failed to build the bundle",
         source,
     })?;
-    write_private_file(path, &archive)
-        .await
-        .or_failure("failed to write the bundle: ")
+    save(path, &archive).map_err(|error| {
+        let problem = os_error::describe("open", path, &error);
+        Failure::Refused(format!("failed to write the bundle: {problem}"))
+    })
+}
+
+/// Writes `archive` to `path`. Replaces only an empty file or an earlier bundle.
+fn save(path: &Path, archive: &[u8]) -> io::Result<()> {
+    let mut file = OutputFile::create(path, PRIVATE, IfExists::Replace)?;
+    // A tar archive starts with the name of its first file.
+    let start = existing_start(file.path(), FOLDER.len())?;
+    if !start.is_empty() && start != FOLDER.as_bytes() {
+        return Err(io::Error::other(
+            "the file exists, and is not a support bundle",
+        ));
+    }
+    file.write_all(archive)?;
+    file.finish()
 }
 
 /// Builds a tar archive from the names and texts of `files`.
@@ -60,7 +79,7 @@ fn pack(files: &[(String, String)]) -> io::Result<Vec<u8>> {
         header.set_gid(0);
         header.set_size(text.len() as u64);
         header.set_mtime(Timestamp::now().seconds.try_into().unwrap_or(0));
-        archive.append_data(&mut header, format!("kes-bundle/{name}"), text.as_bytes())?;
+        archive.append_data(&mut header, format!("{FOLDER}{name}"), text.as_bytes())?;
     }
     archive.into_inner()
 }

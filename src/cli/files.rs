@@ -1,10 +1,10 @@
 //! File access for commands: reads with a size limit, and writes with restricted permissions.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use crate::base::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
 use crate::base::secret::SecretBytes;
 
 /// Maximum size of a key or certificate file, in bytes.
@@ -17,6 +17,15 @@ pub(super) struct FileError {
     operation: &'static str,
     path: PathBuf,
     source: io::Error,
+}
+
+/// Returns a function that adds the operation and the path to an error.
+fn failed<'a>(operation: &'static str, path: &'a Path) -> impl Fn(io::Error) -> FileError + 'a {
+    move |source| FileError {
+        operation,
+        path: path.to_owned(),
+        source,
+    }
 }
 
 /// Returns the error text in the wording of MinIO KES, without Rust's `(os error 2)` suffix.
@@ -36,15 +45,8 @@ fn io_error_text(error: &io::Error) -> String {
 ///
 /// [`FileError`] if the file cannot be read or is larger than 1 MiB.
 pub(super) fn read(path: &Path) -> Result<SecretBytes, FileError> {
-    let failed = |operation: &'static str| {
-        move |source| FileError {
-            operation,
-            path: path.to_owned(),
-            source,
-        }
-    };
-    let file = File::open(path).map_err(failed("open"))?;
-    read_bounded(file).map_err(failed("read"))
+    let file = File::open(path).map_err(failed("open", path))?;
+    read_bounded(file).map_err(failed("read", path))
 }
 
 /// Reads all of standard input, which may contain secrets.
@@ -73,7 +75,7 @@ fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
 
 /// Writes a file that only its owner can read.
 ///
-/// With `replace`, an existing file is replaced atomically and its permissions are not kept.
+/// With `replace`, an existing regular file is replaced, and its permissions are not kept. A symbolic link is followed.
 ///
 /// # Errors
 ///
@@ -82,83 +84,19 @@ pub(super) fn write_private(path: &Path, content: &[u8], replace: bool) -> Resul
     write_all_private(&[(path, content)], replace)
 }
 
-/// Writes a file like [`write_private`], but doesn't sync its directory.
-fn create_or_replace(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
-    let failed = |source| FileError {
-        operation: "open",
-        path: path.to_owned(),
-        source,
-    };
-    if !replace {
-        return create(path, content, 0o600).map_err(failed);
-    }
-    let temporary = sibling(path, "tmp");
-    let written = create(&temporary, content, 0o600).and_then(|()| fs::rename(&temporary, path));
-    if written.is_err() {
-        // Ignore the error: the temporary file doesn't exist if creating it failed.
-        let _ = fs::remove_file(&temporary);
-    }
-    written.map_err(failed)
-}
-
 /// Writes several files like [`write_private`]: either all of them or none.
 ///
 /// # Errors
 ///
 /// [`FileError`] as for [`write_private`]. Replaced files are put back, if the file system supports hard links.
 pub(super) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
-    let [(path, content), rest @ ..] = files else {
-        return Ok(());
+    let if_exists = match replace {
+        true => IfExists::Replace,
+        false => IfExists::Fail,
     };
-    let backup = sibling(path, "old");
-    let existed = path.symlink_metadata().is_ok();
-    let has_backup = replace && fs::hard_link(path, &backup).is_ok();
-    let written = create_or_replace(path, content, replace).and_then(|()| {
-        let completed = sync_parent(path).and_then(|()| write_all_private(rest, replace));
-        completed.inspect_err(|_| {
-            // Ignore the errors: the caller reports the one that caused the rollback.
-            if has_backup {
-                let _ = fs::rename(&backup, path);
-            } else if !existed {
-                let _ = fs::remove_file(path);
-            }
-        })
-    });
-    if has_backup {
-        // Ignore the error: the rollback has renamed the backup.
-        let _ = fs::remove_file(&backup);
-    }
-    written
-}
-
-/// Syncs the directory that contains `path`. Until then, a power failure can remove a new file or directory.
-///
-/// # Errors
-///
-/// [`FileError`] if the disk reports a failure.
-pub(super) fn sync_parent(path: &Path) -> Result<(), FileError> {
-    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
-
-    let parent = path.parent().filter(|parent| *parent != Path::new(""));
-    let parent = parent.unwrap_or(Path::new("."));
-    match File::open(parent).and_then(|directory| directory.sync_all()) {
-        // Ignore these errors: a writable directory may be unreadable, and some file systems can't sync a directory.
-        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
-            Ok(())
-        }
-        synced => synced.map_err(|source| FileError {
-            operation: "sync",
-            path: parent.to_owned(),
-            source,
-        }),
-    }
-}
-
-/// Returns the path of a temporary file next to `path`.
-fn sibling(path: &Path, extension: &str) -> PathBuf {
-    let mut sibling = path.as_os_str().to_owned();
-    sibling.push(format!(".{}.{extension}", std::process::id()));
-    sibling.into()
+    let prepare = |(path, content): &(&Path, &[u8])| prepare(path, content, PRIVATE, if_exists);
+    let files: Vec<OutputFile> = files.iter().map(prepare).collect::<Result<_, _>>()?;
+    publish_all(files.into_iter())
 }
 
 /// Creates a new world-readable file.
@@ -167,37 +105,70 @@ fn sibling(path: &Path, extension: &str) -> PathBuf {
 ///
 /// [`FileError`] if the file exists or cannot be written. No partial file is left behind.
 pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let written = create(path, content, 0o644);
-    written.map_err(|source| FileError {
-        operation: "open",
-        path: path.to_owned(),
-        source,
-    })
+    publish_all(std::iter::once(prepare(
+        path,
+        content,
+        PUBLIC,
+        IfExists::Fail,
+    )?))
 }
 
-fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(path)?;
-    file.write_all(content)
-        .and_then(|()| file.sync_all())
-        .inspect_err(|_| {
-            let _ = fs::remove_file(path);
-        })
+/// Writes `content` under a temporary name.
+fn prepare(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    if_exists: IfExists,
+) -> Result<OutputFile, FileError> {
+    let mut file = OutputFile::create(path, mode, if_exists).map_err(failed("open", path))?;
+    file.write_all(content).map_err(failed("write", path))?;
+    Ok(file)
 }
 
-/// Returns whether two paths name the same directory entry, which need not exist yet.
-pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
-    let directory = |path: &Path| {
-        std::path::absolute(path)
-            .ok()?
-            .parent()?
-            .canonicalize()
-            .ok()
+/// Gives all files their final names, or restores the former state.
+fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileError> {
+    let Some(file) = files.next() else {
+        return Ok(());
     };
-    one.file_name() == other.file_name() && directory(one) == directory(other)
+    let path = file.path().to_owned();
+    let backup = output_file::temporary_sibling(&path);
+    let existed = output_file::exists(&path).map_err(failed("open", &path))?;
+    let has_backup = existed && fs::hard_link(&path, &backup).is_ok();
+    let published = file.publish().map_err(failed("open", &path));
+    let completed = published.and_then(|()| {
+        let completed = sync_parent(&path).and_then(|()| publish_all(files));
+        completed.inspect_err(|_| {
+            // Ignore the errors: the caller reports the one that caused the rollback.
+            if has_backup {
+                let _ = fs::rename(&backup, &path);
+            } else if !existed {
+                let _ = fs::remove_file(&path);
+            }
+        })
+    });
+    if has_backup {
+        // Ignore the error: the rollback has renamed the backup.
+        let _ = fs::remove_file(&backup);
+    }
+    completed
+}
+
+/// Syncs the directory that contains `path`. Until then, a power failure can remove a new file or directory.
+///
+/// # Errors
+///
+/// [`FileError`] if the disk reports a failure.
+pub(super) fn sync_parent(path: &Path) -> Result<(), FileError> {
+    output_file::sync_parent(path).map_err(failed("sync", path))
+}
+
+/// Returns whether two paths lead to the same directory entry, which need not exist yet.
+pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
+    let entry = |path: &Path| {
+        let path = std::path::absolute(output_file::replaceable_target(path).ok()?).ok()?;
+        Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
+    };
+    entry(one).is_some_and(|one| Some(one) == entry(other))
 }
 
 #[cfg(test)]

@@ -98,6 +98,14 @@ pub enum ClientError {
         /// Underlying I/O error.
         source: io::Error,
     },
+    /// No snapshot was saved, because the path has a file with other or unknown content.
+    #[error("{} was not replaced: {reason}; choose another name, or use '--force'", path.display())]
+    NoSnapshot {
+        /// Path of the existing file.
+        path: PathBuf,
+        /// What is known about the file.
+        reason: String,
+    },
     /// An existing snapshot file was kept, because it may hold data that the new snapshot lacks.
     #[error(
         "{} was not replaced: {reason}; the new snapshot was saved as {}; to replace the old one, use '--force'",

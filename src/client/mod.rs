@@ -33,7 +33,6 @@ use crate::wire::request;
 use crate::wire::response::{self, DataKey};
 use crate::wire::status::{self, ApiRoute, StatusResponse, VersionResponse};
 
-mod atomic_file;
 mod balance;
 mod cluster;
 mod diagnosis;
@@ -46,11 +45,11 @@ mod policies;
 mod restore;
 mod retry;
 mod snapshot;
+mod snapshot_target;
 mod stream;
 pub(crate) mod tls;
 mod transport;
 
-pub use atomic_file::write_private_file;
 pub use endpoint::without_scheme;
 pub use error::ClientError;
 pub use snapshot::SavedSnapshot;

@@ -16,6 +16,7 @@ use super::error::ClientError;
 use super::snapshot::SNAPSHOT_BYTES_MAX;
 use super::transport::{Call, ServerResponse};
 use super::{Client, PATH_SEGMENT, RESPONSE_BYTES_MAX, read};
+use crate::base::input_file;
 use crate::wire::cluster::{self, MergeSummary, RESTORE_CHUNK_BYTES_MAX, RestoreSummary};
 
 /// Size limit for a merge response. Large enough for three lists of [`cluster::MERGED_NAMES_MAX`] key names.
@@ -101,10 +102,13 @@ impl Client {
     }
 }
 
-/// Opens a snapshot file. Fails if it is not a regular file, is empty or is too large.
+/// Opens a snapshot file or standard input. Fails if a file is not a regular file, is empty or is too large.
 async fn open(path: &Path) -> Result<File, ClientError> {
     let failed = |operation: &'static str| move |source| ClientError::file(operation, path, source);
-    let file = File::open(path).await.map_err(failed("open"))?;
+    let file = File::from_std(input_file::open(path).map_err(failed("open"))?);
+    if input_file::is_standard_input(path) {
+        return Ok(file);
+    }
     let metadata = file.metadata().await.map_err(failed("stat"))?;
     let problem = match metadata.len() {
         _ if !metadata.is_file() => "not a regular file",

@@ -2,18 +2,17 @@
 
 use std::fmt;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use reqwest::Method;
-use tokio::fs::File;
-use tokio::io::AsyncReadExt as _;
 
-use super::atomic_file::AtomicFile;
 use super::error::ClientError;
+use super::snapshot_target::{KeptSnapshot, NewSnapshot, existing_snapshot_head};
 use super::transport::{Call, ServerResponse};
 use super::{Client, RESPONSE_BYTES_MAX, read};
 use crate::base::clock::Timestamp;
+use crate::base::output_file::{IfExists, OutputFile, PRIVATE, replaceable_target};
 use crate::crypto::at_rest::{BACKUP_HEAD_BYTES, BackupHeader};
 use crate::wire::cluster::{self, SNAPSHOT_CONTENT_TYPE, SnapshotSummary};
 
@@ -37,6 +36,8 @@ pub struct SavedSnapshot {
     pub summary: Option<SnapshotSummary>,
     /// Set if the snapshot came from a single server's local data, and may therefore lack recent changes.
     pub old: Option<StaleSnapshot>,
+    /// Set if the earlier snapshot at the same path was renamed instead of replaced.
+    pub kept: Option<KeptSnapshot>,
 }
 
 /// Details of a possibly stale snapshot, taken from a single server's local data.
@@ -60,10 +61,10 @@ impl fmt::Display for StaleSnapshot {
 }
 
 /// Header and summary of a snapshot file.
-struct SnapshotInfo {
-    header: BackupHeader,
+pub(super) struct SnapshotInfo {
+    pub(super) header: BackupHeader,
     /// `None` if the server cannot decrypt the snapshot, or is too old to inspect it.
-    summary: Option<SnapshotSummary>,
+    pub(super) summary: Option<SnapshotSummary>,
 }
 
 /// Passes the body of `answer` to `write`. Returns the size of the snapshot and its first bytes.
@@ -90,65 +91,47 @@ async fn download(
     }
 }
 
-/// Returns the file to which the symbolic link at `path` leads, or `path` itself if it is not a link.
-async fn link_target(path: &Path) -> Result<PathBuf, ClientError> {
-    match tokio::fs::symlink_metadata(path).await {
-        Ok(file) if file.is_symlink() => {
-            let target = tokio::fs::canonicalize(path).await;
-            target.map_err(|source| ClientError::file("open", path, source))
-        }
-        _ => Ok(path.to_owned()),
-    }
-}
-
 impl Client {
     /// `GET /v1/cluster/snapshot`: writes a snapshot file to `path`, or to its target if it is a symbolic link.
     ///
     /// The file appears only when it is complete, and only its owner can read it. If the cluster cannot make a
     /// snapshot, a single server makes one from its local data.
     ///
-    /// An existing file is replaced. This requires `force` if the existing snapshot is from another cluster or has far
-    /// more keys, if it has keys that the cluster has lost, or if a single server made the new one.
+    /// With `force`, any existing regular file is replaced. Otherwise [`super::snapshot_target`] decides.
     ///
     /// # Errors
     ///
-    /// [`ClientError::File`] or [`ClientError::NotReplaced`], in addition to the errors of any call. After any error,
-    /// the existing file is unchanged.
+    /// [`ClientError::File`], [`ClientError::NoSnapshot`] or [`ClientError::NotReplaced`], in addition to the errors of
+    /// any call.
     pub async fn save_snapshot(
         &self,
         path: &Path,
         force: bool,
     ) -> Result<SavedSnapshot, ClientError> {
-        let path = &link_target(path).await?;
-        let (answer, old_data) = self.request_snapshot_with_fallback().await?;
-        let mut draft = AtomicFile::create(path).await?;
-        let (bytes, head) = download(self, answer, async |chunk| draft.write(chunk).await).await?;
-        let new = self.inspect(head).await;
-        if let Some(new) = new.as_ref().filter(|_| !force)
-            && let Some(old) = self.inspect(read_file_head(path).await).await
-            && let Some(reason) = match reason_not_to_replace(&old, new, old_data.as_ref()) {
-                None => self.keys_only_in(path, &old).await,
-                reason => reason,
-            }
-        {
-            let mut instead = path.as_os_str().to_owned();
-            instead.push(".new");
-            let instead = PathBuf::from(instead);
-            draft.set_final_path(instead.clone());
-            draft.finish().await?;
-            let path = path.to_owned();
-            return Err(ClientError::NotReplaced {
-                path,
-                reason,
-                instead,
-            });
+        let failed = |operation| move |source| ClientError::file(operation, path, source);
+        let target = replaceable_target(path).map_err(failed("open"))?;
+        if !force {
+            existing_snapshot_head(&target)?;
         }
-        draft.finish().await?;
-        let summary = new.and_then(|new| new.summary);
+        let (answer, old) = self.request_snapshot_with_fallback().await?;
+        let file = OutputFile::create(&target, PRIVATE, IfExists::Replace);
+        let mut file = file.map_err(failed("open"))?;
+        let write = async |chunk: &[u8]| file.write_all(chunk).map_err(failed("write"));
+        let (bytes, head) = download(self, answer, write).await?;
+        let info = self.inspect(head).await;
+        let new = NewSnapshot {
+            info: info.as_ref(),
+            stale: old.as_ref(),
+        };
+        let kept = match force {
+            true => file.finish().map(|()| None).map_err(failed("write"))?,
+            false => self.place_snapshot(file, &new).await?,
+        };
         Ok(SavedSnapshot {
             bytes,
-            summary,
-            old: old_data,
+            summary: info.and_then(|info| info.summary),
+            old,
+            kept,
         })
     }
 
@@ -171,25 +154,8 @@ impl Client {
             bytes,
             summary,
             old,
+            kept: None,
         })
-    }
-
-    /// Compares the snapshot file at `path` with the cluster. Returns why the file may have the only copy of a key, or
-    /// `None` if nothing indicates that.
-    async fn keys_only_in(&self, path: &Path, old: &SnapshotInfo) -> Option<String> {
-        old.summary
-            .as_ref()
-            .filter(|summary| summary.keys > 0 && !summary.keys_elsewhere)?;
-        match self.merge_snapshot(path, true).await {
-            Ok(compared) => compared.lost.then(|| {
-                "the old snapshot has keys or versions that the cluster has lost; add them with 'kes cluster snapshot \
-                 merge'"
-                    .to_owned()
-            }),
-            // The file is corrupted, or the server is unable to compare it.
-            Err(error) if error.status().is_some_and(|status| status != 503) => None,
-            Err(error) => Some(format!("failed to compare the old snapshot with the cluster: {error}")),
-        }
     }
 
     /// Requests a snapshot from the cluster, and falls back to a single server's local data on 503.
@@ -222,7 +188,7 @@ impl Client {
 
     /// Parses the snapshot file header in `head`, and asks the server to summarize the snapshot. Returns `None` if the
     /// header is invalid.
-    async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
+    pub(super) async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
         let header = BackupHeader::read(&mut head.as_slice()).ok()?;
         let call = Call::new(Method::POST, INSPECT).with_body(head);
         let summary = async {
@@ -257,130 +223,5 @@ impl Client {
                 "kes: invalid server response: expected a snapshot, not '{other}'"
             ))),
         }
-    }
-}
-
-/// Returns the first bytes of the file at `path`, or an empty vector if it can't be opened.
-async fn read_file_head(path: &Path) -> Vec<u8> {
-    let mut head = Vec::new();
-    if let Ok(file) = File::open(path).await {
-        let mut beginning = file.take(BACKUP_HEAD_BYTES as u64);
-        // Ignore the error: an unreadable file is not compared with the new snapshot.
-        let _ = beginning.read_to_end(&mut head).await;
-    }
-    head
-}
-
-/// Returns why the existing snapshot file should not be overwritten, or `None` if overwriting is safe.
-///
-/// A regular backup job is blocked only if many keys were lost, or if the new snapshot may be stale (`old_data`).
-fn reason_not_to_replace(
-    old: &SnapshotInfo,
-    new: &SnapshotInfo,
-    old_data: Option<&StaleSnapshot>,
-) -> Option<String> {
-    let keys = |known: &SnapshotInfo| known.summary.as_ref().map(|summary| summary.keys);
-    let (old_keys, new_keys) = (keys(old), keys(new));
-    if old_keys == Some(0) {
-        return None;
-    }
-    if old.header.cluster_id != new.header.cluster_id {
-        let id = old.header.cluster_id;
-        return Some(format!("the old snapshot is of another cluster, {id}"));
-    }
-    if let Some(old_data) = old_data {
-        return Some(format!("the new snapshot may be older: {old_data}"));
-    }
-    match (old_keys, new_keys?) {
-        (Some(old), new) if new < old.div_ceil(2) => Some(format!(
-            "the old snapshot has {old} keys, and the new one {new}"
-        )),
-        (Some(_), _) => None,
-        // The old snapshot is encrypted with a root key that the server no longer has.
-        (None, 0) if !new.summary.as_ref()?.keys_elsewhere => {
-            Some("the new snapshot has no keys".to_owned())
-        }
-        (None, _) => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, RootKey, Sealer};
-
-    /// Builds test snapshot metadata with the given cluster ID and key count. If `keys` is `None`, the summary is
-    /// omitted.
-    fn backup(cluster: u8, keys: Option<u64>) -> SnapshotInfo {
-        let key = RootKey::generate().expect("a root key");
-        let sealer = Sealer::new(&key, ClusterId([cluster; 16]), 1);
-        let writer = sealer.seal_backup(Vec::new(), &[1; BACKUP_RANDOM_BYTES]);
-        let sealed = writer.and_then(|writer| writer.finish()).expect("sealed");
-        let summary = |keys| SnapshotSummary {
-            keys,
-            ..SnapshotSummary::default()
-        };
-        SnapshotInfo {
-            header: BackupHeader::read(&mut sealed.as_slice()).expect("a header"),
-            summary: keys.map(summary),
-        }
-    }
-
-    #[test]
-    fn replacing_a_backup_is_rejected_only_if_keys_would_be_lost() {
-        for (old, new, expected) in [
-            ((1, Some(9)), (1, Some(9)), None),
-            ((1, Some(9)), (1, Some(5)), None),
-            ((1, Some(1)), (1, Some(1)), None),
-            ((1, Some(0)), (1, Some(0)), None),
-            ((1, Some(0)), (2, Some(0)), None),
-            ((1, None), (1, Some(1)), None),
-            ((1, Some(9)), (1, None), None),
-            (
-                (1, Some(9)),
-                (1, Some(4)),
-                Some("the old snapshot has 9 keys, and the new one 4"),
-            ),
-            (
-                (1, Some(1)),
-                (1, Some(0)),
-                Some("the old snapshot has 1 keys, and the new one 0"),
-            ),
-            (
-                (1, None),
-                (1, Some(0)),
-                Some("the new snapshot has no keys"),
-            ),
-            (
-                (1, Some(1)),
-                (2, Some(9)),
-                Some("the old snapshot is of another cluster, 01010101010101010101010101010101"),
-            ),
-        ] {
-            let found = reason_not_to_replace(&backup(old.0, old.1), &backup(new.0, new.1), None);
-            assert_eq!(found.as_deref(), expected, "{old:?} {new:?}");
-        }
-    }
-
-    #[test]
-    fn with_an_external_keystore_an_empty_backup_replaces_an_undecryptable_one() {
-        let mut new = backup(1, Some(0));
-        if let Some(summary) = &mut new.summary {
-            summary.keys_elsewhere = true;
-        }
-        assert_eq!(reason_not_to_replace(&backup(1, None), &new, None), None);
-    }
-
-    #[test]
-    fn a_stale_snapshot_does_not_replace_an_existing_file() {
-        let old_data = StaleSnapshot {
-            reason: "no leader".to_owned(),
-            complete_until: Timestamp::parse_rfc3339("2026-12-20T23:00:00Z"),
-        };
-        let found =
-            reason_not_to_replace(&backup(1, Some(1)), &backup(1, Some(9)), Some(&old_data));
-        let expected = "the new snapshot may be older: saved by a single server without the others, and changes after \
-            2026-12-20T23:00:00Z may be missing (no leader)";
-        assert_eq!(found.as_deref(), Some(expected));
     }
 }

@@ -104,6 +104,8 @@ pub struct BackupScheduler<N = RaftHandle> {
     status: BackupStatus,
     /// Whether the node could not get the latest state at its last attempt.
     is_cut_off: bool,
+    /// Whether the cluster had never stored anything when a file was last due.
+    is_unused: bool,
     /// Unix time and message of the last failure, if the directory has no newer file.
     failure: Option<(i64, String)>,
     /// Whether the last attempt to list the directory failed.
@@ -128,6 +130,7 @@ impl<N: BackupNode> BackupScheduler<N> {
             overview,
             status: BackupStatus::default(),
             is_cut_off: false,
+            is_unused: false,
             failure: None,
             is_unreadable: false,
             clock_correction: 0,
@@ -173,6 +176,11 @@ impl<N: BackupNode> BackupScheduler<N> {
         let state = self.node.confirmed_state().await;
         self.is_cut_off = state.is_none();
         self.announce(state.is_some(), false);
+        // During a restore, a file of the new, empty cluster would look like the latest snapshot of the old one.
+        self.is_unused = state.as_ref().is_some_and(State::is_unused);
+        if self.is_unused {
+            return;
+        }
         let Some(state) =
             state.filter(|state| state.cluster_id() == Some(cluster) && self.is_first(&others))
         else {
@@ -231,6 +239,7 @@ impl<N: BackupNode> BackupScheduler<N> {
                 .map(|age| now.saturating_sub_unsigned(age)),
             since: (**self.overview.load())
                 .as_ref()
+                .filter(|_| !self.is_unused)
                 .map_or(now, |known| known.since),
             directory: schedule.directory.display().to_string(),
             error: self.failure.as_ref().map(|(_, message)| message.clone()),

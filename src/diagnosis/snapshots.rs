@@ -21,7 +21,7 @@ pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         }
         if scheduled.files_with_lost_keys > 0 {
             let message = format!(
-                "the files *.lost-keys in '{}' have keys that the cluster has lost",
+                "the files *.lost-keys in '{}' have keys, or settings of keys, that the cluster has lost",
                 scheduled.directory
             );
             let action = "run 'kes cluster snapshot merge FILE', then remove the file; see 'Scheduled snapshots' in snapshots.md";

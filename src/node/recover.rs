@@ -1,8 +1,6 @@
 //! `kes cluster recover`: inspects a stopped node, or makes it the only member of its cluster.
 
-use std::fs::OpenOptions;
-use std::io::{BufWriter, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 
 use super::cluster::PreparedCluster;
@@ -10,6 +8,7 @@ use super::error::NodeError;
 use super::unseal::UnwrapRetry;
 use crate::base::clock::Timestamp;
 use crate::base::os_error;
+use crate::base::output_file::{IfExists, OutputFile, PRIVATE};
 use crate::base::task;
 use crate::cluster::{KeyShareCollector, write_backup};
 use crate::config;
@@ -60,21 +59,12 @@ impl RecoveryPreview {
         let named =
             |error: &dyn std::fmt::Display| recovery_error(format!("{}: {error}", path.display()));
         let keyring = self.keyring.clone();
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)
-            .map_err(|error| named(&os_error::reason(&error)))?;
-        let mut output = BufWriter::new(&file);
-        let written = write_backup(&self.state, keyring, &mut output);
-        let written = written.map_err(|error| named(&error));
-        let flushed = output.flush().and_then(|()| file.sync_all());
-        let flushed = flushed.map_err(|error| named(&os_error::reason(&error)));
-        written.and(flushed).inspect_err(|_| {
-            // Remove the incomplete file, which this function created.
-            let _ = std::fs::remove_file(path);
-        })
+        let failed = |error: std::io::Error| named(&os_error::reason(&error));
+        let file = OutputFile::create(path, PRIVATE, IfExists::Fail).map_err(failed)?;
+        let mut output = BufWriter::new(file);
+        write_backup(&self.state, keyring, &mut output).map_err(|error| named(&error))?;
+        let file = output.into_inner().map_err(|error| error.into_error());
+        file.and_then(OutputFile::finish).map_err(failed)
     }
 }
 

@@ -1,13 +1,12 @@
 //! Opens a snapshot file without a running server.
 
-use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
 use super::cluster::PreparedCluster;
 use super::error::NodeError;
 use super::unseal::UnwrapRetry;
-use crate::base::os_error;
+use crate::base::{input_file, os_error};
 use crate::cluster::{KeyShareCollector, OpenBackupError, read_backup};
 use crate::config;
 use crate::crypto::at_rest::Keyring;
@@ -35,7 +34,7 @@ pub async fn configured_root_keys(path: &Path) -> Result<Keyring, NodeError> {
 ///
 /// A message for the operator if the file cannot be read, decrypted or restored.
 pub fn open_snapshot_file(path: &Path, keyring: Keyring) -> Result<State, String> {
-    let file = File::open(path).map_err(|error| os_error::reason(&error))?;
+    let file = input_file::open(path).map_err(|error| os_error::reason(&error))?;
     read_backup(BufReader::new(file), keyring).map_err(|error| match error {
         OpenBackupError::UnknownRootKey { key_id, .. } => {
             format!("it needs root key {key_id}; name a file with that key in '--key'")

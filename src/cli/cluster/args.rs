@@ -323,10 +323,11 @@ pub(in crate::cli) struct SnapshotShowArgs {
 #[command(
     override_usage = "kes cluster snapshot save [options] <file>",
     after_help = "The snapshot is encrypted with the root key of the cluster; keep a copy of that key in another\n\
-                  place. The file appears once it is complete, and replaces an older one. If the older one is a\n\
-                  snapshot of another cluster, or has more than twice as many keys, it is kept, the new snapshot\n\
-                  is saved as FILE.new, and the command fails. Without a quorum, a single server saves the data\n\
-                  that it has, and a warning says how old that may be. The file '-' is standard output.\n\n\
+                  place. The file appears once it is complete, and replaces only an older snapshot or an empty\n\
+                  file. If the older one is of another cluster, has lost keys or more than twice as many keys, it\n\
+                  stays, the new snapshot is saved as FILE.new, and the command fails. If it cannot be compared,\n\
+                  it is kept as FILE.*.unverified. Without a quorum, a single server saves the data that it has,\n\
+                  and a warning says how old that may be. The file '-' is standard output.\n\n\
                   Examples:\n    $ kes cluster snapshot save /backup/kes-$(date +%F)"
 )]
 pub(in crate::cli) struct SnapshotSaveArgs {
@@ -342,7 +343,8 @@ pub(in crate::cli) struct SnapshotSaveArgs {
 #[command(
     override_usage = "kes cluster snapshot restore [options] <file>",
     after_help = "The nodes must have the root key that the snapshot is encrypted with. The cluster must have no\n\
-                  keys, policies or identities; those left by an interrupted restore are replaced."
+                  keys, policies or identities; those left by an interrupted restore are replaced.\n\
+                  The file '-' is standard input."
 )]
 pub(in crate::cli) struct RestoreArgs {
     #[command(flatten)]

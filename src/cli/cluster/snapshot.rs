@@ -67,6 +67,11 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
 }
 
 fn print_warnings(saved: &SavedSnapshot) {
+    if let Some(kept) = &saved.kept {
+        let (path, reason) = (kept.path.display(), &kept.reason);
+        let warning = format!("the old snapshot is kept as {path} until you remove it: {reason}");
+        print_labeled_error("WARNING:", &warning);
+    }
     if let Some(old) = &saved.old {
         print_labeled_error(
             "WARNING:",

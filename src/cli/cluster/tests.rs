@@ -372,13 +372,15 @@ async fn a_node_without_a_cluster_shows_no_cluster_details() {
 
 #[tokio::test]
 async fn changes_print_nothing_and_errors_name_the_operation() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let save = format!("snapshot save {}/file", directory.path().display());
     let lines = [
         ("join n4 h:7374", "failed to add member \"n4\": "),
         ("promote n4", "failed to promote member \"n4\": "),
         ("remove n4", "failed to remove member \"n4\": "),
         ("leave", "failed to leave the cluster: "),
         ("root-key rotate", "failed to rotate the root key: "),
-        ("snapshot save /no/file", "failed to save snapshot: "),
+        (&save, "failed to save snapshot: "),
         (
             "snapshot restore Cargo.toml",
             "failed to restore snapshot: ",
@@ -467,8 +469,14 @@ async fn results_are_printed_as_rows_or_as_json() {
             "{\"keys\":3,\"policies\":2,\"identities\":1}\n",
         ),
     ] {
+        // The fake server's data is no real snapshot, so a second save wouldn't replace it.
+        let prepare = || {
+            std::fs::write(&file, if *line == restore { "sealed" } else { "" }).expect("written");
+        };
+        prepare();
         let text = run_and_capture(line, &server, &people).await;
         assert_eq!(text, Ok(for_people), "{line}");
+        prepare();
         let text = run_and_capture(line, &server, &PIPE).await;
         assert_eq!(text.as_deref(), Ok(for_programs), "{line}");
     }

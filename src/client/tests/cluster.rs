@@ -154,7 +154,8 @@ async fn a_snapshot_file_is_readable_only_by_its_owner() {
     let (client, _) = client(&[&server]);
     let place = TestDir::new();
     let path = place.file("backup");
-    std::fs::write(&path, "older").expect("written");
+    // An empty file, as `mktemp` creates it.
+    std::fs::write(&path, "").expect("written");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("changed");
     assert_eq!(
         client
@@ -191,7 +192,7 @@ async fn a_failed_snapshot_download_keeps_the_existing_file() {
     let mut problems = Vec::new();
     for _ in 0..4 {
         let failed = client
-            .save_snapshot(&path, false)
+            .save_snapshot(&path, true)
             .await
             .expect_err("no snapshot");
         problems.push(failed.to_string());
@@ -219,7 +220,6 @@ async fn a_snapshot_replaces_only_regular_files() {
     let place = TestDir::new();
     for (path, problem) in [
         (place.0.path().to_owned(), "not a regular file"),
-        (PathBuf::from("/dev/null"), "not a regular file"),
         (place.file("no/backup"), "no such file or directory"),
     ] {
         let refused = client.save_snapshot(&path, false).await.expect_err(problem);

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::loss::loss_since;
 use super::merge_plan::{MergeConflict, Plan, Step, plan};
 use super::{RestoreCoordinator, RestoreError};
 use crate::audit::{OwnChange, OwnChangeRecorder};
@@ -40,6 +41,8 @@ pub struct MergeReport {
     /// Whether the snapshot uses keys or versions that the cluster had lost, as opposed to deleted. False if the cluster
     /// has forgotten too many deletions to tell.
     pub has_lost_keys: bool,
+    /// Whether the snapshot may hold the only copy of a key or of its settings. `None` except after a dry run.
+    pub may_be_needed: Option<bool>,
 }
 
 impl MergeReport {
@@ -87,7 +90,14 @@ impl RestoreCoordinator {
     /// `Busy`.
     pub async fn compare(&self, id: RestoreId) -> Result<MergeReport, RestoreError> {
         let _turn = self.acquire_permit()?;
-        Ok(self.open_and_compare(id).await?.1)
+        let (snapshot, report) = self.open_and_compare(id).await?;
+        let (cluster, seals) = (self.raft.state(), Arc::clone(&self.seals));
+        let loss =
+            move || Ok(loss_since(&snapshot, &cluster, &seals).map_err(OpenBackupError::Seal)?);
+        Ok(MergeReport {
+            may_be_needed: Some(self.blocking(loss).await?.is_some()),
+            ..report
+        })
     }
 
     /// Adds missing keys to the cluster from the uploaded snapshot. `recorder` writes an audit record for each name.

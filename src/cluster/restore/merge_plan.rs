@@ -71,6 +71,8 @@ pub(in crate::cluster) struct Plan {
     pub(in crate::cluster) has_unknown_secret: bool,
     /// Whether a key that is removed, in the snapshot or in the cluster, has a secret that only the snapshot knows.
     pub(in crate::cluster) has_unknown_removed_secret: bool,
+    /// Whether a key that both sides use has attributes or added keys in the snapshot that it never had in the cluster.
+    pub(in crate::cluster) has_unknown_settings: bool,
 }
 
 impl Plan {
@@ -225,6 +227,7 @@ impl Planner<'_> {
                     let is_used = is_added(&known) || known.key.id() == target;
                     self.merge_versions(part, known, is_current && is_used, plan)?;
                     if is_current && !is_used {
+                        plan.has_unknown_settings = true;
                         plan.conflicts.insert(MergeConflict::NotAdded);
                     }
                 }
@@ -477,6 +480,7 @@ impl Planner<'_> {
         let Some(mut attributes) = entry.key.attributes.clone().filter(|_| is_missing) else {
             return;
         };
+        plan.has_unknown_settings |= is_current;
         let wanted = attributes.aliases.len();
         attributes
             .aliases

@@ -20,10 +20,10 @@ use crate::base::limits::DATA_DISK_RESERVE_BYTES;
 use crate::base::os_error;
 use crate::cluster::backup::{BackupError, write_backup};
 use crate::cluster::opened_backup::{OpenBackupError, OpenedBackup};
-use crate::cluster::restore::merge_plan::plan;
+use crate::cluster::restore::loss::{Loss, loss_since};
 use crate::cluster::seals::RecordSealer;
 use crate::crypto::at_rest::{ClusterId, Keyring};
-use crate::machine::{DeletedKey, DeletedStage, State};
+use crate::machine::State;
 use crate::storage::NodeId;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -31,6 +31,8 @@ const SUFFIX: &str = ".snapshot";
 const LOST_KEYS_SUFFIX: &str = ".lost-keys";
 const LOST_KEYS_REASON: &str =
     "it has keys that the cluster has lost; see 'kes cluster snapshot merge --dry-run'";
+const LOST_SETTINGS_REASON: &str = "it has aliases, deletion protections, tags or added keys that the cluster has lost; \
+    see 'kes cluster snapshot merge --dry-run'";
 const UNVERIFIED_SUFFIX: &str = ".unverified";
 const FORGOTTEN_DELETIONS_REASON: &str =
     "it has keys that the cluster lacks, which may be lost or deleted on purpose";
@@ -136,9 +138,13 @@ impl BackupDirectory {
             let is_expired = index + 1 >= self.keep;
             // Compare the previous file now, while the cluster still remembers which keys were deleted since.
             let is_previous = index == 0;
-            if is_expired || is_previous {
-                self.review(file, is_previous, is_expired, state, seals)
-                    .map_err(|error| self.io_error(error))?;
+            if (is_expired || is_previous)
+                && let Err(error) = self.review(file, is_previous, is_expired, state, seals)
+                // Another node that shares the directory may have removed the file.
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                let reason = os_error::reason(&error);
+                tracing::warn!(file = %file.display(), "this node can't check or remove this older snapshot, and skips it: {reason}");
             }
         }
         Ok(())
@@ -239,35 +245,17 @@ impl BackupDirectory {
     }
 }
 
-/// Returns the suffix and the reason with which a file of the state `old` must be kept. Returns `None` if a file of the state
-/// `current` lacks only keys that were deleted in between, or whose time for a restore is over.
+/// Returns the suffix and the reason with which a file of the state `old` must be kept, or `None` if it may be removed.
 fn reason_to_keep(
     old: &State,
     current: &State,
     seals: &RecordSealer,
 ) -> Result<Option<(&'static str, &'static str)>, OpenBackupError> {
-    let new = current.for_backup();
-    let is_restorable = |key: &DeletedKey| matches!(key.stage, DeletedStage::Kept { until } if until > current.hours());
-    let (undecided, mut has_unknown_removed_key) =
-        ((UNVERIFIED_SUFFIX, FORGOTTEN_DELETIONS_REASON), false);
-    let names = old.key_names().into_iter();
-    for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {
-        let plan = plan(old, &new, seals, name)?;
-        if plan.has_unknown_secret {
-            return Ok(Some(match new.remembers_deletions_since(old) {
-                true => (LOST_KEYS_SUFFIX, LOST_KEYS_REASON),
-                false => undecided,
-            }));
-        }
-        let is_needed = [old, &new].iter().any(|state| {
-            state
-                .deleted_keys_of(name)
-                .any(|(_, key)| is_restorable(key))
-        });
-        has_unknown_removed_key |= is_needed && plan.has_unknown_removed_secret;
-    }
-    // The cluster doesn't remember which keys it has purged, so it can't tell them from removed keys that it has lost.
-    Ok(has_unknown_removed_key.then_some(undecided))
+    Ok(loss_since(old, current, seals)?.map(|loss| match loss {
+        Loss::Keys => (LOST_KEYS_SUFFIX, LOST_KEYS_REASON),
+        Loss::Settings => (LOST_KEYS_SUFFIX, LOST_SETTINGS_REASON),
+        Loss::Undecided => (UNVERIFIED_SUFFIX, FORGOTTEN_DELETIONS_REASON),
+    }))
 }
 
 /// A file that rejects writes which would take the space that the node's database needs.

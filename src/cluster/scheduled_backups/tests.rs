@@ -15,7 +15,7 @@ use crate::cluster::samples;
 use crate::cluster::versions::seal_version;
 use crate::crypto::key_version::KeyVersion;
 use crate::machine::level::supported;
-use crate::machine::{KeyRecord, Op, SealedVersion};
+use crate::machine::{KeyEdit, KeyRecord, Op, SealedVersion};
 
 const INTERVAL: i64 = 6 * 3600;
 const KEEP: usize = 2;
@@ -81,7 +81,14 @@ struct Site {
 }
 
 impl Site {
+    /// Creates a cluster with one key.
     fn new(directories: usize) -> Self {
+        let mut site = Self::unused(directories);
+        site.create("first");
+        site
+    }
+
+    fn unused(directories: usize) -> Self {
         let seals = Arc::new(samples::seals(&[1]));
         let world = World {
             now: 1_800_000_000,
@@ -412,4 +419,60 @@ async fn the_error_about_a_missing_directory_ends_when_the_directory_is_created(
     fs::create_dir(site.directory(2)).expect("created");
     site.pass(1).await;
     assert_eq!(error(&site), None);
+}
+
+#[tokio::test]
+async fn a_cluster_gets_its_first_file_when_it_has_stored_something() {
+    let mut site = Site::unused(1);
+    site.pass(3 * INTERVAL).await;
+    site.pass(3 * INTERVAL).await;
+    assert_eq!(site.files("snapshot").len(), 0);
+    let scheduler = site.nodes[0].as_ref().expect("a node");
+    let overview = Option::clone(&scheduler.overview.load()).expect("an overview");
+    assert_eq!(overview.age(site.world.borrow().now), 0);
+    site.create("deleted");
+    let name = "deleted".to_owned();
+    site.apply(Op::DeleteKey { name });
+    site.pass(1).await;
+    assert_eq!(site.files("snapshot").len(), 1);
+}
+
+#[tokio::test]
+async fn a_file_with_a_protection_is_kept_only_if_the_cluster_has_lost_it() {
+    for is_lost in [true, false] {
+        let mut site = Site::new(1);
+        let (key, old_disk) = (site.requests, site.world.borrow().state.clone());
+        let protect = |is_protected| Op::EditKey {
+            name: "first".to_owned(),
+            key,
+            edit: KeyEdit {
+                is_protected: Some(is_protected),
+                ..KeyEdit::default()
+            },
+        };
+        site.apply(protect(true));
+        site.pass(INTERVAL).await;
+        match is_lost {
+            true => site.world.borrow_mut().state = old_disk,
+            false => site.apply(protect(false)),
+        }
+        site.pass(INTERVAL).await;
+        assert_eq!(site.files("lost-keys").len(), usize::from(is_lost));
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_cannot_be_opened_does_not_stop_the_cleanup() {
+    let mut site = Site::new(1);
+    site.pass(INTERVAL).await;
+    site.pass(INTERVAL).await;
+    // No user can open a link to itself, not even root.
+    let [older, newer] = <[PathBuf; 2]>::try_from(site.files("snapshot")).expect("two files");
+    fs::remove_file(&newer).expect("removed");
+    std::os::unix::fs::symlink(&newer, &newer).expect("a link");
+    site.pass(INTERVAL).await;
+    assert!(!older.exists() && newer.is_symlink());
+    for node in site.nodes.iter().flatten() {
+        assert!(node.failure.is_none());
+    }
 }

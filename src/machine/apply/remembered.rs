@@ -13,7 +13,7 @@ use crate::machine::command::{Op, Proposal, RequestId};
 use crate::machine::level::FINAL_REJECTIONS_LEVEL;
 use crate::machine::outcome::{Outcome, Rejection};
 use crate::machine::record::{Header, RecordId, RecordKind, StoredRequestOutcome};
-use crate::machine::{State, codec, state};
+use crate::machine::{RecordCounts, State, codec, state};
 
 /// Number of successful outcomes that are kept when the limit is reached.
 const SUCCESSES_KEPT: usize = CLUSTER_RESPONSES_MAX / 2;
@@ -23,6 +23,13 @@ const SUCCESSES_KEPT: usize = CLUSTER_RESPONSES_MAX / 2;
 const REJECTIONS_KEPT: usize = CLUSTER_RESPONSES_MAX / 8;
 
 impl State {
+    /// Returns whether the cluster has never stored a key, a policy or an identity.
+    pub fn is_unused(&self) -> bool {
+        // Every deletion leaves an outcome, and the latest successful outcomes are always kept.
+        self.counts() == RecordCounts::default()
+            && self.answers.values().all(|answer| answer.is_rejection())
+    }
+
     /// Returns whether this state remembers every key that was deleted since the state `earlier`.
     pub fn remembers_deletions_since(&self, earlier: &Self) -> bool {
         let later = self

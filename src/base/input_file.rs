@@ -1,0 +1,26 @@
+//! Opens a binary file whose path the user has chosen, or standard input.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _};
+use std::os::fd::AsFd as _;
+use std::path::Path;
+
+/// Returns whether `path` stands for standard input.
+pub fn is_standard_input(path: &Path) -> bool {
+    path == Path::new("-") || path == Path::new("/dev/stdin")
+}
+
+/// Opens the file at `path`, or standard input if `path` stands for it.
+///
+/// # Errors
+///
+/// Fails if the file can't be opened, or if standard input is a terminal.
+pub fn open(path: &Path) -> io::Result<File> {
+    match io::stdin() {
+        _ if !is_standard_input(path) => File::open(path),
+        stdin if stdin.is_terminal() => Err(io::Error::other(
+            "standard input is a terminal; redirect it from a file or a program",
+        )),
+        stdin => stdin.as_fd().try_clone_to_owned().map(File::from),
+    }
+}

@@ -1,0 +1,338 @@
+//! Decides what happens to an existing file when a snapshot is saved at its path. A file is replaced only if it is known
+//! to hold nothing that would be lost.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::error::ClientError;
+use super::snapshot::{SnapshotInfo, StaleSnapshot};
+use super::{Client, retry};
+use crate::base::os_error;
+use crate::base::output_file::{OutputFile, existing_start, rename_without_replacing, sync_parent};
+use crate::crypto::at_rest::{BACKUP_HEAD_BYTES, BackupError, BackupHeader};
+use crate::wire::cluster::MergeSummary;
+
+/// Maximum number of attempts to compare a file while other jobs use the same server.
+const COMPARISON_ATTEMPTS_MAX: usize = 4;
+
+/// An earlier snapshot file that was renamed instead of replaced.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct KeptSnapshot {
+    /// New path of the file.
+    pub path: PathBuf,
+    /// Why the file may still be needed.
+    pub reason: String,
+}
+
+/// What to do with the existing file.
+#[derive(PartialEq, Eq, Debug)]
+enum Verdict {
+    /// The file is missing or empty, or the new snapshot has everything that matters.
+    Replace,
+    /// The file can't be compared with the cluster. It gets another name, and the command succeeds.
+    Keep(String),
+    /// The file is probably better than the new snapshot. It stays, and the command fails.
+    Refuse(String),
+}
+
+/// A snapshot that has been downloaded, but has no name yet.
+pub(super) struct NewSnapshot<'a> {
+    /// `None` if this release can't read the header.
+    pub(super) info: Option<&'a SnapshotInfo>,
+    /// Set if a single server has made the snapshot from its local data.
+    pub(super) stale: Option<&'a StaleSnapshot>,
+}
+
+/// Returns the start of the snapshot file at `path`, which is empty if the file is missing or empty.
+///
+/// # Errors
+///
+/// [`ClientError::NoSnapshot`] if the file is not a snapshot, or can't be read.
+pub(super) fn existing_snapshot_head(path: &Path) -> Result<Vec<u8>, ClientError> {
+    let reason = match existing_start(path, BACKUP_HEAD_BYTES) {
+        Ok(head) if head.is_empty() => return Ok(head),
+        Ok(head) => match BackupHeader::read(&mut head.as_slice()) {
+            Err(BackupError::NotABackup) => "it is not a snapshot".to_owned(),
+            _ => return Ok(head),
+        },
+        Err(error) => format!("it can't be read: {}", os_error::reason(&error)),
+    };
+    let path = path.to_owned();
+    Err(ClientError::NoSnapshot { path, reason })
+}
+
+impl Client {
+    /// Gives `file` its name without destroying an earlier snapshot that may be needed. Returns that snapshot if it had to
+    /// be renamed.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::NotReplaced`] if the existing file stays. `file` is then saved under another name.
+    pub(super) async fn place_snapshot(
+        &self,
+        mut file: OutputFile,
+        new: &NewSnapshot<'_>,
+    ) -> Result<Option<KeptSnapshot>, ClientError> {
+        let path = file.path().to_owned();
+        let reason = match self.judge(&path, new).await? {
+            Verdict::Replace => return finish(file, None),
+            Verdict::Keep(reason) => return finish(file, Some(reason)),
+            Verdict::Refuse(reason) => reason,
+        };
+        // An earlier run may have saved the only copy of a key under the other name.
+        let mut instead = with_suffix(&path, ".new");
+        let keep_because = match self.judge(&instead, new).await {
+            Ok(Verdict::Replace) => None,
+            Ok(Verdict::Keep(reason) | Verdict::Refuse(reason)) => Some(reason),
+            // Leave a file alone that is not a snapshot.
+            Err(_) => {
+                instead = unique_name(&instead, "snapshot");
+                None
+            }
+        };
+        file.set_path(instead.clone());
+        let kept = finish(file, keep_because)?;
+        let reason = match kept {
+            Some(kept) => format!(
+                "{reason}; the former {} is now {}",
+                instead.display(),
+                kept.path.display()
+            ),
+            None => reason,
+        };
+        Err(ClientError::NotReplaced {
+            path,
+            reason,
+            instead,
+        })
+    }
+
+    async fn judge(&self, path: &Path, new: &NewSnapshot<'_>) -> Result<Verdict, ClientError> {
+        let head = existing_snapshot_head(path)?;
+        if head.is_empty() {
+            return Ok(Verdict::Replace);
+        }
+        let (Some(old), Some(info)) = (self.inspect(head).await, new.info) else {
+            let reason = "one of the two snapshots has the format of a later release";
+            return Ok(Verdict::Keep(reason.to_owned()));
+        };
+        Ok(match reason_not_to_replace(&old, info, new.stale) {
+            Some(reason) => Verdict::Refuse(reason),
+            None => self.compare_with_cluster(path, &old).await,
+        })
+    }
+
+    /// Looks for keys that only the snapshot file at `path` has, with a dry run of a merge.
+    async fn compare_with_cluster(&self, path: &Path, old: &SnapshotInfo) -> Verdict {
+        let summary = old.summary.as_ref();
+        if summary.is_some_and(|old| old.keys == 0 && old.keys_elsewhere) {
+            return Verdict::Replace;
+        }
+        // The prefix keeps a file named `-` from being taken for standard input.
+        let path = Path::new(".").join(path);
+        let mut compared = self.merge_snapshot(&path, true).await;
+        for _ in 1..COMPARISON_ATTEMPTS_MAX {
+            // A server compares one file at a time. It responds with 404 or 409 if another job has interfered.
+            let status = compared.as_ref().err().and_then(ClientError::status);
+            if summary.is_none() || !matches!(status, Some(404 | 409)) {
+                break;
+            }
+            (self.pause)(retry::delay()).await;
+            compared = self.merge_snapshot(&path, true).await;
+        }
+        match compared {
+            Ok(compared) if compared.lost => Verdict::Refuse(
+                "the old snapshot has keys or versions that the cluster has lost; add them with 'kes cluster snapshot \
+                 merge'"
+                    .to_owned(),
+            ),
+            Ok(compared) if may_be_needed(&compared) => Verdict::Keep(
+                "it has keys or settings that the cluster lacks; see 'kes cluster snapshot merge --dry-run'".to_owned(),
+            ),
+            Ok(_) => Verdict::Replace,
+            Err(error) => {
+                let reason = format!("failed to compare the old snapshot with the cluster: {error}");
+                let is_unavailable = error.status().is_none_or(|status| status == 503);
+                let has_keys = summary.is_some_and(|old| old.keys > 0 && !old.keys_elsewhere);
+                match is_unavailable && has_keys {
+                    true => Verdict::Refuse(reason),
+                    false => Verdict::Keep(reason),
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether a compared snapshot file may hold the only copy of a key. Older servers don't report that, so any key
+/// that is missing or differs counts.
+fn may_be_needed(compared: &MergeSummary) -> bool {
+    let differences = compared.missing.count + compared.conflicts.count;
+    compared.needed.unwrap_or(differences > 0)
+}
+
+/// Publishes `file`. With `keep_because`, first gives the existing file a unique name.
+fn finish(
+    file: OutputFile,
+    keep_because: Option<String>,
+) -> Result<Option<KeptSnapshot>, ClientError> {
+    let path = file.path().to_owned();
+    let failed = |operation| {
+        let path = &path;
+        move |source: io::Error| ClientError::file(operation, path, source)
+    };
+    let kept = keep_because.map(|reason| KeptSnapshot {
+        path: unique_name(&path, "unverified"),
+        reason,
+    });
+    if let Some(kept) = &kept {
+        // Prefer a second link, so that the path has a snapshot at every moment.
+        let linked = std::fs::hard_link(&path, &kept.path);
+        let moved = linked.or_else(|_| rename_without_replacing(&path, &kept.path));
+        moved
+            .and_then(|()| sync_parent(&path))
+            .map_err(failed("rename"))?;
+    }
+    file.finish().map_err(failed("write"))?;
+    Ok(kept)
+}
+
+/// Returns `path` followed by the time, a random number and `extension`.
+fn unique_name(path: &Path, extension: &str) -> PathBuf {
+    let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
+    with_suffix(
+        path,
+        &format!(".{time}-{:08x}.{extension}", fastrand::u32(..)),
+    )
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Returns why the existing snapshot file should not be overwritten, or `None` if overwriting is safe.
+///
+/// A regular backup job is blocked only if many keys were lost, or if the new snapshot may be stale (`old_data`).
+fn reason_not_to_replace(
+    old: &SnapshotInfo,
+    new: &SnapshotInfo,
+    old_data: Option<&StaleSnapshot>,
+) -> Option<String> {
+    let keys = |known: &SnapshotInfo| known.summary.as_ref().map(|summary| summary.keys);
+    let (old_keys, new_keys) = (keys(old), keys(new));
+    if old_keys == Some(0) {
+        return None;
+    }
+    if old.header.cluster_id != new.header.cluster_id {
+        let id = old.header.cluster_id;
+        return Some(format!("the old snapshot is of another cluster, {id}"));
+    }
+    if let Some(old_data) = old_data {
+        return Some(format!("the new snapshot may be older: {old_data}"));
+    }
+    match (old_keys, new_keys?) {
+        (Some(old), new) if new < old.div_ceil(2) => Some(format!(
+            "the old snapshot has {old} keys, and the new one {new}"
+        )),
+        (Some(_), _) => None,
+        // The old snapshot is encrypted with a root key that the server no longer has.
+        (None, 0) if !new.summary.as_ref()?.keys_elsewhere => {
+            Some("the new snapshot has no keys".to_owned())
+        }
+        (None, _) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock::Timestamp;
+    use crate::crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, RootKey, Sealer};
+    use crate::wire::cluster::SnapshotSummary;
+
+    /// Builds test snapshot metadata with the given cluster ID and key count. If `keys` is `None`, the summary is
+    /// omitted.
+    fn backup(cluster: u8, keys: Option<u64>) -> SnapshotInfo {
+        let key = RootKey::generate().expect("a root key");
+        let sealer = Sealer::new(&key, ClusterId([cluster; 16]), 1);
+        let writer = sealer.seal_backup(Vec::new(), &[1; BACKUP_RANDOM_BYTES]);
+        let sealed = writer.and_then(|writer| writer.finish()).expect("sealed");
+        let summary = |keys| SnapshotSummary {
+            keys,
+            ..SnapshotSummary::default()
+        };
+        SnapshotInfo {
+            header: BackupHeader::read(&mut sealed.as_slice()).expect("a header"),
+            summary: keys.map(summary),
+        }
+    }
+
+    #[test]
+    fn replacing_a_backup_is_rejected_only_if_keys_would_be_lost() {
+        for (old, new, expected) in [
+            ((1, Some(9)), (1, Some(9)), None),
+            ((1, Some(9)), (1, Some(5)), None),
+            ((1, Some(1)), (1, Some(1)), None),
+            ((1, Some(0)), (1, Some(0)), None),
+            ((1, Some(0)), (2, Some(0)), None),
+            ((1, None), (1, Some(1)), None),
+            ((1, Some(9)), (1, None), None),
+            (
+                (1, Some(9)),
+                (1, Some(4)),
+                Some("the old snapshot has 9 keys, and the new one 4"),
+            ),
+            (
+                (1, Some(1)),
+                (1, Some(0)),
+                Some("the old snapshot has 1 keys, and the new one 0"),
+            ),
+            (
+                (1, None),
+                (1, Some(0)),
+                Some("the new snapshot has no keys"),
+            ),
+            (
+                (1, Some(1)),
+                (2, Some(9)),
+                Some("the old snapshot is of another cluster, 01010101010101010101010101010101"),
+            ),
+        ] {
+            let found = reason_not_to_replace(&backup(old.0, old.1), &backup(new.0, new.1), None);
+            assert_eq!(found.as_deref(), expected, "{old:?} {new:?}");
+        }
+    }
+
+    #[test]
+    fn with_an_external_keystore_an_empty_backup_replaces_an_undecryptable_one() {
+        let mut new = backup(1, Some(0));
+        if let Some(summary) = &mut new.summary {
+            summary.keys_elsewhere = true;
+        }
+        assert_eq!(reason_not_to_replace(&backup(1, None), &new, None), None);
+    }
+
+    #[test]
+    fn a_conflict_keeps_the_file_unless_the_server_knows_that_nothing_is_lost() {
+        let mut compared = MergeSummary::default();
+        assert!(!may_be_needed(&compared));
+        compared.conflicts.count = 1;
+        assert!(may_be_needed(&compared));
+        compared.needed = Some(false);
+        assert!(!may_be_needed(&compared));
+    }
+
+    #[test]
+    fn a_stale_snapshot_does_not_replace_an_existing_file() {
+        let old_data = StaleSnapshot {
+            reason: "no leader".to_owned(),
+            complete_until: Timestamp::parse_rfc3339("2026-12-20T23:00:00Z"),
+        };
+        let found =
+            reason_not_to_replace(&backup(1, Some(1)), &backup(1, Some(9)), Some(&old_data));
+        let expected = "the new snapshot may be older: saved by a single server without the others, and changes after \
+            2026-12-20T23:00:00Z may be missing (no leader)";
+        assert_eq!(found.as_deref(), Some(expected));
+    }
+}
