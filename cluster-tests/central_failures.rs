@@ -42,6 +42,20 @@ fn start_edge(centrals: &[&Server]) -> (Server, ClientSettings) {
     (edge, admin)
 }
 
+/// Starts an edge server that lists two clusters, and waits until it has chosen one. It uses the cluster that responds
+/// first, which is moved to the start of `clusters`.
+fn start_edge_of_two(clusters: &mut [Server; 2]) -> (Server, ClientSettings) {
+    let (edge, admin) = start_edge(&clusters.each_ref());
+    edge.until_logged(&["is not used"]);
+    let is_unused = |cluster: &Server| {
+        let remark = format!("127.0.0.1:{} is not used", cluster.port);
+        edge.stderr().contains(&remark)
+    };
+    clusters.sort_by_key(is_unused);
+    assert_eq!(clusters.each_ref().map(is_unused), [false, true]);
+    (edge, admin)
+}
+
 fn write_config(edge: &Server, config: &str) {
     edge.run
         .write("edge.yml", edge.run.fill_placeholders(config, edge.port));
@@ -49,9 +63,9 @@ fn write_config(edge: &Server, config: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_of_another_cluster_is_not_used() {
-    let (mut first, other) = (start_cluster(), start_cluster());
-    let (edge, admin) = start_edge(&[&first, &other]);
-    edge.until_logged(&[&format!("127.0.0.1:{} is not used", other.port)]);
+    let mut clusters = [start_cluster(), start_cluster()];
+    let (edge, admin) = start_edge_of_two(&mut clusters);
+    let [mut first, other] = clusters;
     send_ok(&admin, "PUT", "/v1/key/create/k", &Value::Null).await;
     let ciphertext = encrypt(&admin, "k").await;
 
@@ -84,8 +98,9 @@ async fn a_server_of_another_cluster_is_not_used() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reload_while_the_first_cluster_is_down_does_not_switch_to_the_other_one() {
-    let (mut first, other) = (start_cluster_without(""), start_cluster_without(""));
-    let (edge, admin) = start_edge(&[&first, &other]);
+    let mut clusters = [start_cluster_without(""), start_cluster_without("")];
+    let (edge, admin) = start_edge_of_two(&mut clusters);
+    let [mut first, other] = clusters;
     send_ok(&admin, "PUT", "/v1/key/create/k", &Value::Null).await;
     let at_other = ClientSettings::named(other.port, "admin");
     until_status(200, async || {

@@ -175,7 +175,9 @@ fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
     cluster.until_printed("kes cluster status", "Level      3");
     cluster.output("kes key create k; kes key rotate k; kes key version disable k 1");
     let prompt = |command: &str| {
-        let terminal = Terminal::spawn(&mut cluster.shell(&format!("exec kes key {command}")));
+        // Tests that run in the background inherit an ignored SIGINT, and `kes` can prompt before it installs its handler.
+        let script = format!("exec env --default-signal=INT kes key {command}");
+        let terminal = Terminal::spawn(&mut cluster.shell(&script));
         wait_for(command, WAIT_TIMEOUT, || {
             terminal.output_so_far().contains("[y/N]").then_some(())
         });
