@@ -88,7 +88,7 @@ follow README.md 'Stop the containers'
 
 step "plain 'docker compose up', and Ctrl-C"
 eval "$(commands "$manual" 'Start the cluster and the object store' | grep '()')"
-# Start it in its own process group, which gets the signal as it would from a terminal.
+# Enable job control, or the shell would make the background job ignore SIGINT.
 set -m
 docker compose up >"$logs/up.log" 2>&1 &
 set +m
@@ -96,7 +96,8 @@ up=$!
 are_healthy() { [ "$(inspect_nodes '{{.State.Health.Status}}')" = 'healthy healthy healthy' ]; }
 retry 180 are_healthy
 check_cluster
-kill -INT -- "-$up"
+# Signal only the Compose plugin. Without a terminal, `docker` forwards its own signal, and a second one kills the containers.
+pkill -INT -P "$up"
 wait "$up" || true
 have_stopped() { [ "$(inspect_nodes '{{.State.Status}}:{{.State.ExitCode}}')" = 'exited:0 exited:0 exited:0' ]; }
 retry 60 have_stopped
