@@ -1,0 +1,39 @@
+"""An HTTPS connection that stays open, because handshakes would take most of the check's processor time."""
+
+import http.client
+import ssl
+from pathlib import Path
+
+from outcome import Outcome
+from server import TIMEOUT
+
+# Routes whose responses never end.
+STREAMS = ("/v1/log/audit", "/v1/log/error")
+
+
+class Connection:
+    def __init__(self, port: int, directory: Path, certificate: str | None) -> None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(directory / "server.crt")
+        if certificate:
+            context.load_cert_chain(directory / f"{certificate}.crt", directory / f"{certificate}.key")
+        self.https = http.client.HTTPSConnection("127.0.0.1", port, context=context, timeout=TIMEOUT)
+
+    def send(self, route: str, body: bytes | None, headers: dict[str, str]) -> Outcome:
+        """Sends a request. The status is 0 if the server is unreachable."""
+        method, path = route.split()
+        is_reused = self.https.sock is not None
+        try:
+            self.https.request(method, path, body, headers)
+            with self.https.getresponse() as response:
+                if path in STREAMS:
+                    response.close()
+                    self.close()
+                return Outcome(response.status < 300, response.status, response.read(), route)
+        except (OSError, http.client.HTTPException) as error:
+            self.close()
+            # The server may have closed the connection since the previous request.
+            return self.send(route, body, headers) if is_reused else Outcome(False, 0, repr(error).encode(), route)
+
+    def close(self) -> None:
+        self.https.close()
