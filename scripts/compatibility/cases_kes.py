@@ -10,7 +10,7 @@ def keys(client: Client) -> None:
     imports = variants({"key": KEY, "cipher": "AES256"}, cipher=("ChaCha20", "AES256-GCM_SHA256"))
     for number, body in enumerate([*imports, {"bytes": KEY, "algorithm": "AES256"}]):
         client.kes(f"PUT /v1/key/import/imported-{number}", body)
-    for path in ("describe/key", "describe/imported-0", "list/", "list/*", "list/key*", "list/none*"):
+    for path in ("describe/key", "describe/key?versions", "describe/imported-0", "list/", "list/*", "list/key*", "list/none*"):
         client.kes(f"GET /v1/key/{path}")
     for body in variants({"plaintext": PLAINTEXT}, plaintext="", context=(CONTEXT, ""), version=("", 1)):
         client.kes("PUT /v1/key/encrypt/key", body)
@@ -33,11 +33,11 @@ def lifecycle(client: Client) -> None:
         client.kes("PUT /v1/key/schedule/life", body)
     for change in [None, *variants({}, version=1)]:
         client.kes("PUT /v1/key/disable/life", change)
-        client.kes("GET /v1/key/describe/life")
+        client.kes("GET /v1/key/describe/life?versions")
         client.kes("PUT /v1/key/enable/life", change)
     for body in variants({"description": "text"}, tags={"a": "b", "c": "d"}, remove_tags=["a"], deletion_allowed=False):
         client.kes("PUT /v1/key/edit/life", body)
-    client.kes("GET /v1/key/describe/life")
+    client.kes("GET /v1/key/describe/life?versions")
 
     client.kes("PUT /v1/key/create/versions")
     client.kes("PUT /v1/key/rotate/versions")

@@ -20,7 +20,8 @@ CONSTANT = {
 
 # Fields and metrics that are not compared, because their presence depends on timing or on the machine.
 VOLATILE = re.compile(
-    r"\.(findings|clients|pending|former_leaders)\[\]|\.old_records|^kes_(http_request_failure|snapshot_timestamp_seconds)"
+    r"\.(findings|clients|pending|former_leaders)\[\]|\.(last_use|old_records)"
+    r"|^kes_(http_request_failure|snapshot_timestamp_seconds)"
 )
 
 
