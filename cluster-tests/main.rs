@@ -63,6 +63,7 @@ mod membership;
 mod metrics_export;
 mod migrate_command;
 mod migration;
+mod new_cluster;
 mod old_disks;
 mod outage;
 mod policies;

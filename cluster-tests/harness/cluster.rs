@@ -201,6 +201,22 @@ impl Node {
         self.run.kes(self.port, &api_key("admin"), args)
     }
 
+    /// Runs `kes` with the words of `line` as the admin, checks that it succeeds, and returns its standard output.
+    #[track_caller]
+    pub(crate) fn kes_ok(&self, line: &str) -> String {
+        let output = self.kes(&Vec::from_iter(line.split(' ').chain(["-k"])));
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Runs `kes` with the words of `line` as the admin, checks that it fails, and returns all of its output.
+    #[track_caller]
+    pub(crate) fn kes_error(&self, line: &str) -> String {
+        let output = self.kes(&Vec::from_iter(line.split(' ').chain(["-k"])));
+        assert!(!output.status.success(), "{line}: {output:?}");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    }
+
     /// Waits until the key `name` exists. Nodes create predefined keys after they have become ready, and respond with 503
     /// until then.
     pub(crate) async fn until_key_exists(&self, name: &str) {

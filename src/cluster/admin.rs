@@ -354,6 +354,7 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError::Cluster`] if this node can't catch up with the leader.
     pub async fn feature_level(&self) -> Result<Level, MembershipError> {
+        self.raft.until_first_level().await?;
         self.raft.read_barrier().await?;
         Ok(self.raft.with_state(State::level))
     }

@@ -130,6 +130,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Executes a key command by proposing the corresponding Raft log entries.
     async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
+        self.raft.until_first_level().await.map_err(unavailable)?;
         let name = command.name().as_str();
         let setting = |change| {
             self.change_key(name, move |name, key| Op::ChangeSetting {

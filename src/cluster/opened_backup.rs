@@ -155,7 +155,8 @@ impl OpenedBackup {
         std::iter::from_fn(move || next_batch(&mut operations))
     }
 
-    fn operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
+    /// Returns the operations that restore the snapshot. The first one begins the restore.
+    pub(super) fn operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
         let begin = self.cluster_id().map(|cluster_id| Op::BeginRestore {
             restore_id,
             cluster_id,

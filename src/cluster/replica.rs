@@ -36,6 +36,11 @@ pub trait Replica: Send + Sync + 'static {
     /// Waits until this node has applied everything that the leader has committed. See [`RaftHandle::read_barrier`].
     fn read_barrier(&self) -> impl Future<Output = Result<(), ClusterError>> + Send;
 
+    /// Waits until a cluster that has just been founded has its feature level. See [`RaftHandle::until_first_level`].
+    fn until_first_level(&self) -> impl Future<Output = Result<(), ClusterError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Returns whether this node has been out of contact with a quorum for too long. See [`RaftHandle::is_stale`].
     fn is_stale(&self) -> bool;
 
@@ -124,6 +129,7 @@ pub(super) async fn check_name_level(
 ) -> Result<(), ProposeError> {
     let is_allowed = || replica.with_state(State::level) >= level_of_name(name);
     if !is_allowed() {
+        replica.until_first_level().await?;
         replica.read_barrier().await?;
     }
     match is_allowed() {
@@ -159,6 +165,10 @@ impl Replica for RaftHandle {
 
     async fn read_barrier(&self) -> Result<(), ClusterError> {
         Self::read_barrier(self).await
+    }
+
+    async fn until_first_level(&self) -> Result<(), ClusterError> {
+        Self::until_first_level(self).await
     }
 
     fn is_stale(&self) -> bool {

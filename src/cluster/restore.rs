@@ -7,6 +7,7 @@
 pub(super) mod loss;
 mod merge;
 pub(super) mod merge_plan;
+mod unused_clients_key;
 mod upload;
 
 use std::sync::{Arc, Weak};
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 
 pub use self::merge::MergeReport;
 pub use self::merge_plan::MergeConflict;
+use self::unused_clients_key::UnusedClientsKey;
 use self::upload::Upload;
 pub use self::upload::UploadError;
 use super::opened_backup::{OpenBackupError, OpenedBackup, first_rejection};
@@ -210,8 +212,14 @@ impl RestoreCoordinator {
     pub async fn commit(&self, id: RestoreId) -> Result<RecordCounts, RestoreError> {
         let _turn = self.acquire_permit()?;
         let upload = self.take_upload(id).await?;
-        self.check_empty().await?;
         let backup = self.open(upload).await?;
+        let clients_key = self.check_empty().await?;
+        if clients_key
+            .as_ref()
+            .is_some_and(|key| !key.is_replaced_by(backup.state()))
+        {
+            return Err(RestoreError::NotEmpty(self.raft.state().counts()));
+        }
         let counts = backup.counts();
         if counts.keys > 0 && self.raft.with_state(State::keys_elsewhere) {
             return Err(RestoreError::KeysElsewhere(counts.keys));
@@ -225,6 +233,10 @@ impl RestoreCoordinator {
             identities = counts.identities,
             "restoring a snapshot; all nodes return 503 until it completes"
         );
+        if let Some((key, begin)) = clients_key.zip(backup.operations(id).next()) {
+            // Ignore the outcomes: the first batch repeats `begin`, and fails if the cluster is not empty.
+            self.propose_with_retries(key.replacement(begin)?).await?;
+        }
         for batch in backup.batches(id) {
             let outcomes = self.propose_with_retries(new_proposals(batch)?).await?;
             first_rejection(&outcomes).map_err(|rejection| match rejection {
@@ -255,20 +267,23 @@ impl RestoreCoordinator {
         .await
     }
 
-    /// Checks that the cluster is empty, apart from the data of an unfinished restore.
-    async fn check_empty(&self) -> Result<(), RestoreError> {
+    /// Checks that the cluster is empty, apart from the data of an unfinished restore, or from the returned key.
+    async fn check_empty(&self) -> Result<Option<UnusedClientsKey>, RestoreError> {
         match self.raft.read_barrier().await {
             Err(ClusterError::NotMember) => return Err(RestoreError::NoCluster),
             barrier => barrier?,
         };
+        self.raft.until_first_level().await?;
         self.raft.with_state(|state| {
             if state.cluster_id().is_none() {
                 return Err(ClusterError::NotMember.into());
             }
             let counts = state.counts();
             match state.restore_in_progress().is_some() || counts == RecordCounts::default() {
-                true => Ok(()),
-                false => Err(RestoreError::NotEmpty(counts)),
+                true => Ok(None),
+                false => UnusedClientsKey::find(state, &self.seals)
+                    .map(Some)
+                    .ok_or(RestoreError::NotEmpty(counts)),
             }
         })
     }

@@ -223,6 +223,20 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
+/// Returns the creator of the key `name`, or `None` if its value is not a valid key.
+pub(super) fn creator_of(
+    seals: &RecordSealer,
+    state: &State,
+    name: &str,
+    record: &KeyRecord,
+) -> Result<Option<String>, SealError> {
+    let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
+    let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
+    Ok(KeyVersion::decode(value.expose())
+        .ok()
+        .map(|key| key.created_by))
+}
+
 fn next(state: &State, name: &str) -> Option<NextVersion> {
     let key = state.key(name)?.request_id;
     let number = state.next_version(name)?;
@@ -237,8 +251,8 @@ fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
     }
     let required = MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
     let reason = format!(
-        "this requires feature level {level}, and the cluster has level {}. A new cluster raises it by itself \
-         within seconds; otherwise update all members to {required}, then run 'kes cluster upgrade'",
+        "this requires feature level {level}, and the cluster has level {}; update all members to \
+         {required}, then run 'kes cluster upgrade'",
         state.level()
     );
     Err(unsupported(CLUSTER_STORE, reason))

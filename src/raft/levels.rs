@@ -3,6 +3,7 @@
 //! After that, no node can be downgraded to a release without that level. The leader therefore first waits for
 //! `cluster.raise_level_after`, during which an upgrade can be rolled back.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -12,7 +13,9 @@ use super::error::{ClusterError, ProposeError};
 use super::handle::RaftHandle;
 use super::membership::MembershipError;
 use super::peers::NodeDescription;
+use super::retry::until_view_changes;
 use super::view::MemberView;
+use crate::base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::machine::level::{Level, supported};
 use crate::machine::{MinimumRelease, Op};
 
@@ -21,6 +24,9 @@ const LEVEL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Shorter interval between feature level checks right after startup, so that a new cluster doesn't have to wait.
 const LEVEL_INTERVAL_AT_FIRST: Duration = Duration::from_millis(200);
+
+/// How long changes wait for the first feature level of a new cluster. A founder that has stopped prevents the level.
+const FIRST_LEVEL_WAIT: Duration = Duration::from_secs(5);
 
 /// The delay that a node reports if only an operator may raise the level.
 const NEVER: Duration = Duration::from_secs(u64::MAX);
@@ -67,6 +73,8 @@ pub(super) struct FeatureLevelTracker {
     after: Option<Duration>,
     /// Whether this process took part in founding the cluster. If so, there is no upgrade that could be rolled back.
     is_new: AtomicBool,
+    /// End of the wait for the first feature level. Not set until this node knows its cluster.
+    first_level_deadline: OnceLock<Instant>,
 }
 
 impl FeatureLevelTracker {
@@ -77,6 +85,7 @@ impl FeatureLevelTracker {
             age_at_start: age,
             after,
             is_new: AtomicBool::new(false),
+            first_level_deadline: OnceLock::new(),
         }
     }
 
@@ -96,6 +105,17 @@ impl FeatureLevelTracker {
     /// Records that this process took part in founding the cluster, so the level can be raised without a delay.
     pub(super) fn record_founding(&self) {
         self.is_new.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that this node knows its cluster. If the node is a founder, the wait for the first feature level begins.
+    pub(super) fn record_cluster_known(&self) {
+        let own = self.support();
+        let wait = match own.age == Duration::MAX && own.level > 0 && self.after.is_some() {
+            true => FIRST_LEVEL_WAIT,
+            false => Duration::ZERO,
+        };
+        self.first_level_deadline
+            .get_or_init(|| Instant::now() + wait);
     }
 
     /// Returns the longest delay that this node or one of the `others` demands, or `None` if one of them allows only an
@@ -177,6 +197,33 @@ fn lacking_members_error(level: Level, lacking: &[String]) -> MembershipError {
 }
 
 impl RaftHandle {
+    /// Waits until a cluster that has just been founded has its feature level. Returns immediately in other clusters.
+    ///
+    /// Without the level, the cluster would reject rotations and restores, and deletions would be final.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError`] if the new cluster is unavailable.
+    pub async fn until_first_level(&self) -> Result<(), ClusterError> {
+        if !self.awaits_first_level() {
+            return Ok(());
+        }
+        self.read_barrier().await?;
+        let raised = async {
+            while self.awaits_first_level() {
+                until_view_changes(&self.shared.view, VIEW_INTERVAL).await;
+            }
+        };
+        let raised = tokio::time::timeout(PROPOSE_TIMEOUT, raised).await;
+        raised.map_err(|_| ClusterError::TimedOut)
+    }
+
+    fn awaits_first_level(&self) -> bool {
+        let deadline = self.shared.levels.first_level_deadline.get();
+        self.with_state(|state| state.level() == 0)
+            && deadline.is_none_or(|deadline| Instant::now() < *deadline)
+    }
+
     /// Returns the current feature level, and why the next one is not active yet. Queries the other members if this
     /// node supports a higher level.
     pub async fn level_view(&self) -> FeatureLevelStatus {
@@ -270,7 +317,7 @@ pub(super) async fn manage_feature_level(handle: RaftHandle) {
     loop {
         handle.raise_level_if_due().await;
         // Check often at first, because the nodes of a new cluster start at about the same time.
-        let pause = match began.elapsed() < LEVEL_INTERVAL {
+        let pause = match began.elapsed() < LEVEL_INTERVAL || handle.awaits_first_level() {
             true => LEVEL_INTERVAL_AT_FIRST,
             false => LEVEL_INTERVAL,
         };

@@ -503,6 +503,7 @@ async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn, was_empt
                      another cluster if their volumes are not mounted"
                 );
             }
+            shared.levels.record_cluster_known();
             if let Some(configured) = settings.cluster_id.filter(|configured| *configured != id) {
                 // Only warn: restoring a snapshot file changes the ID, and must not prevent the next start.
                 tracing::warn!(

@@ -158,6 +158,7 @@ impl RestoreCoordinator {
     /// Checks that this node has all of the cluster's keys, so that a local miss can be trusted.
     async fn check_complete(&self) -> Result<(), RestoreError> {
         self.raft.read_barrier().await?;
+        self.raft.until_first_level().await?;
         self.raft.with_state(|state| {
             if state.cluster_id().is_none() {
                 return Err(ClusterError::NotMember.into());

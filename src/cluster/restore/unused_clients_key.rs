@@ -1,0 +1,52 @@
+//! Lets a restore replace the key `aws_kms.clients_key`, which a new cluster creates by itself.
+//!
+//! That key only derives the secrets of AWS KMS clients. While the cluster has nothing else, no data depends on it.
+
+use crate::cluster::seals::RecordSealer;
+use crate::cluster::versions::creator_of;
+use crate::crypto::signing_secret::CLIENTS_KEY_CREATOR;
+use crate::machine::{KeyRecord, Op, Proposal, RecordCounts, State};
+use crate::raft::{ProposeError, new_proposals};
+
+/// The key for the secrets of AWS KMS clients, in a cluster that stores nothing else.
+pub(super) struct UnusedClientsKey {
+    name: String,
+    record: KeyRecord,
+}
+
+impl UnusedClientsKey {
+    /// Returns `None` if `cluster` stores anything else, or if the key has been used, rotated or edited.
+    pub(super) fn find(cluster: &State, seals: &RecordSealer) -> Option<Self> {
+        let (name, _) = cluster.keys_from("").next()?;
+        let key = cluster.named_keys(name).current?;
+        let one_key = RecordCounts {
+            keys: 1,
+            ..RecordCounts::default()
+        };
+        let is_unused =
+            cluster.counts() == one_key && key.last_uses.is_empty() && key.attributes.is_none();
+        let creator = creator_of(seals, cluster, name, &key.record).ok()??;
+        (is_unused && creator == CLIENTS_KEY_CREATOR).then(|| Self {
+            name: name.to_owned(),
+            record: key.record,
+        })
+    }
+
+    /// Returns whether `snapshot` has a key with the same name.
+    pub(super) fn is_replaced_by(&self, snapshot: &State) -> bool {
+        snapshot.key(&self.name).is_some()
+    }
+
+    /// Returns the proposals of one log entry that deletes the key and begins the restore. If the cluster rejects
+    /// `begin`, the last proposal puts the key back.
+    pub(super) fn replacement(self, begin: Op) -> Result<Vec<Proposal>, ProposeError> {
+        let Self { name, record } = self;
+        let mut proposals = vec![Proposal {
+            // Derive the request ID from the key, so that a concurrent restore can't delete the restored key.
+            request_id: !record.request_id,
+            op: Op::DeleteKey { name: name.clone() },
+        }];
+        proposals.extend(new_proposals([begin, Op::CreateKey { name, record }])?);
+        Ok(proposals)
+    }
+}
