@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::command::{ChangeOutcome, KeyCommand};
 use super::memory::MemoryStore;
+use super::remote::RemoteError;
 use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
@@ -42,6 +43,8 @@ pub(crate) struct FaultStore {
     failing: AtomicBool,
     /// While true, `status` succeeds but all other operations fail with "permission denied".
     refusing: AtomicBool,
+    /// HTTP status for listings, and for reads of the names that contain the text.
+    rejected_reads: watch::Sender<Option<(&'static str, u16)>>,
     /// While true, operations are paused before they run.
     held: watch::Sender<bool>,
     /// Kind of operation whose response is held back after the operation has run.
@@ -67,6 +70,7 @@ impl FaultStore {
             inner,
             failing: AtomicBool::new(false),
             refusing: AtomicBool::new(false),
+            rejected_reads: watch::Sender::new(None),
             held: watch::Sender::new(false),
             held_answers: watch::Sender::new(None),
             late: Mutex::default(),
@@ -83,6 +87,27 @@ impl FaultStore {
     /// Sets whether every operation except `status` is refused.
     pub(crate) fn set_refusing(&self, refusing: bool) {
         self.refusing.store(refusing, Ordering::SeqCst);
+    }
+
+    /// Makes listings fail with an HTTP status, and also reads of the names that contain the text. `None` ends the fault.
+    pub(crate) fn reject_reads(&self, rule: Option<(&'static str, u16)>) {
+        self.rejected_reads.send_replace(rule);
+    }
+
+    /// Applies the rule of [`Self::reject_reads`] to a read of `name`, or to a listing if `name` is `None`.
+    fn check_read(&self, name: Option<KeyName<'_>>) -> Result<(), StoreError> {
+        match *self.rejected_reads.borrow() {
+            Some((text, status)) if name.is_none_or(|name| name.as_str().contains(text)) => {
+                let (what, message) = ("read".to_owned(), "injected".to_owned());
+                Err(RemoteError::Refused {
+                    what,
+                    status,
+                    message,
+                }
+                .into_store("fault"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Pauses or resumes operations. A paused operation has not run yet.
@@ -189,7 +214,10 @@ impl KeyStore for FaultStore {
     }
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        Box::pin(self.fault(Operation::Get, self.inner.get(name)))
+        Box::pin(self.fault(Operation::Get, async move {
+            self.check_read(Some(name))?;
+            self.inner.get(name).await
+        }))
     }
 
     fn list<'a>(
@@ -199,6 +227,7 @@ impl KeyStore for FaultStore {
         limit: usize,
     ) -> StoreFuture<'a, Page> {
         let listed = async move {
+            self.check_read(None)?;
             let mut page = self.inner.list(prefix, start, limit).await?;
             let late = self.listing_faults();
             if let Some((name, until)) = &late.lacks

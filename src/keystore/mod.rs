@@ -54,7 +54,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use self::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
-use self::remote::CircuitView;
+use self::remote::{CircuitView, RemoteError};
 use self::versions::{DeletedPage, StoredKey, versions_unsupported};
 use crate::base::name::KeyName;
 use crate::base::redaction::redact_urls;
@@ -168,6 +168,20 @@ impl StoreError {
         matches!(
             self,
             Self::Unsupported { .. } | Self::RejectedByCentral { status: 501, .. }
+        )
+    }
+
+    /// Returns whether a service has denied access. Most services use status 403 for that, and AWS uses 400.
+    pub fn is_access_denied(&self) -> bool {
+        let Self::Failed { source, .. } = self else {
+            return false;
+        };
+        matches!(
+            source.downcast_ref(),
+            Some(RemoteError::Refused {
+                status: 400 | 401 | 403,
+                ..
+            })
         )
     }
 

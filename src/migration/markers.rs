@@ -13,7 +13,7 @@ use crate::base::secret::SecretBytes;
 use crate::crypto::random;
 use crate::keystore::kes::KesStore;
 use crate::keystore::unavailable::cluster_unavailable;
-use crate::keystore::{KeyStore, StoreError};
+use crate::keystore::{KeyStore, StoreError, StoreFuture};
 
 /// Marker line indicating that the other keystore may or may not be in use.
 const PERHAPS: &str = "perhaps";
@@ -67,6 +67,24 @@ pub enum KeystoreUnusable {
     Store(#[from] StoreError),
 }
 
+impl KeystoreUnusable {
+    /// Returns whether the markers are unknown because the keystore has denied every call so far.
+    pub fn is_access_denied(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_access_denied())
+    }
+}
+
+/// The keystore has responded, but neither with a marker nor with its absence.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "failed to read the entry '{name}', which shows whether a migration is unfinished: {cause}. If this persists and \
+     the keystore has all keys, set `allow_missing_keys: true` in the section `keystore`"
+)]
+struct UnreadableMarker {
+    name: KeyName<'static>,
+    cause: StoreError,
+}
+
 /// Parsed content of a migration marker.
 pub(super) struct MigrationMarker {
     /// Kind and location of the other keystore.
@@ -113,21 +131,73 @@ pub(super) fn describe_store(store: &dyn KeyStore) -> String {
     store.describe().to_string()
 }
 
-/// Reads the marker `name` from `store`. Returns `None` if there is no marker. A permanent error, such as a missing
-/// permission, also returns `None`, because it would have prevented writing the marker too.
-pub(super) async fn read(
+/// Reads the marker `name` once. Returns `None` only if the keystore reports that there is no marker.
+async fn read_once(
     store: &dyn KeyStore,
     name: KeyName<'static>,
 ) -> Result<Option<SecretBytes>, StoreError> {
     if KesStore::downcast(store).is_some() {
         return Ok(None);
     }
-    match timeout(STORE_CALL_TIMEOUT, store.get(name)).await {
-        Ok(Ok(text)) => Ok(Some(text)),
-        Ok(Err(error)) if error.is_transient() => Err(error),
-        Ok(Err(_)) => Ok(None),
-        Err(_elapsed) => Err(cluster_unavailable("keystore timed out")),
+    match within_timeout(store.get(name)).await {
+        Ok(text) => Ok(Some(text)),
+        Err(StoreError::NotFound | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
+            Ok(None)
+        }
+        Err(error) if error.is_transient() || error.is_access_denied() => Err(error),
+        // Report the error as transient, because services respond with status 500 while they start.
+        Err(cause) => Err(StoreError::Unavailable {
+            store: "keystore",
+            source: UnreadableMarker { name, cause }.into(),
+        }),
     }
+}
+
+async fn within_timeout<T>(call: StoreFuture<'_, T>) -> Result<T, StoreError> {
+    let result = timeout(STORE_CALL_TIMEOUT, call).await;
+    result.unwrap_or_else(|_elapsed| Err(cluster_unavailable("keystore timed out")))
+}
+
+/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may never read it.
+///
+/// A keystore can also deny all calls for a moment. A denial therefore counts as absence only if it is repeated after
+/// another call has succeeded: a read of the key `readable`, or else a listing.
+async fn read_with(
+    store: &dyn KeyStore,
+    name: KeyName<'static>,
+    readable: Option<KeyName<'_>>,
+) -> Result<Option<SecretBytes>, StoreError> {
+    match read_once(store, name).await {
+        Err(error) if error.is_access_denied() => {}
+        read => return read,
+    }
+    let other_call = match readable {
+        Some(key) => within_timeout(store.get(key)).await.map(drop),
+        None => within_timeout(store.list("", None, 1)).await.map(drop),
+    };
+    match other_call {
+        Ok(()) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    match read_once(store, name).await {
+        Err(error) if error.is_access_denied() => {
+            tracing::warn!(
+                %error,
+                "the credentials may not read the entry '{name}', so an unfinished migration of this keystore would \
+                 not be noticed"
+            );
+            Ok(None)
+        }
+        read => read,
+    }
+}
+
+/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may list keys but not read it.
+pub(super) async fn read(
+    store: &dyn KeyStore,
+    name: KeyName<'static>,
+) -> Result<Option<SecretBytes>, StoreError> {
+    read_with(store, name, None).await
 }
 
 /// Deletes the marker `name`. Succeeds if it is already gone.
@@ -213,7 +283,27 @@ pub async fn ensure_in_use(
     store: &dyn KeyStore,
     allows_missing_keys: bool,
 ) -> Result<(), KeystoreUnusable> {
-    let notes = read_both(store).await?;
+    ensure_in_use_with(store, allows_missing_keys, None).await
+}
+
+/// Like [`ensure_in_use`], for credentials that may read the key `readable`, but perhaps no marker and no listing.
+pub(super) async fn ensure_in_use_with(
+    store: &dyn KeyStore,
+    allows_missing_keys: bool,
+    readable: Option<KeyName<'_>>,
+) -> Result<(), KeystoreUnusable> {
+    let read = async |name| match read_with(store, name, readable).await {
+        Err(StoreError::Unavailable { source, .. })
+            if allows_missing_keys && source.is::<UnreadableMarker>() =>
+        {
+            Ok(None)
+        }
+        read => read,
+    };
+    let notes = [
+        read(KeyName::INCOMPLETE).await?,
+        read(KeyName::MOVED).await?,
+    ];
     if !allows_missing_keys {
         check_markers(store, &notes)?;
     }
@@ -246,7 +336,7 @@ pub async fn ensure_in_use(
 ///
 /// # Errors
 ///
-/// [`StoreError`] if `store` fails with a transient error.
+/// [`StoreError`] if `store` fails, unless it denies access.
 pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Result<(), StoreError> {
     let noted = match store.list("", None, 1).await {
         Ok(page) if !page.names.is_empty() => return Ok(()),
@@ -261,8 +351,11 @@ pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Resul
         Err(error) => Err(error),
     };
     match noted {
-        Err(error) if error.is_transient() => Err(error),
-        _ => Ok(()),
+        Err(StoreError::Exists | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
+            Ok(())
+        }
+        Err(error) if error.is_access_denied() => Ok(()),
+        noted => noted,
     }
 }
 
@@ -313,5 +406,15 @@ mod tests {
         store.set_failing(true);
         let refused = ensure_in_use(&*store, false).await;
         assert!(matches!(refused, Err(KeystoreUnusable::Store(_))));
+    }
+
+    #[tokio::test]
+    async fn a_server_error_is_not_treated_as_a_missing_marker() {
+        let store = FaultStore::new();
+        store.reject_reads(Some(("", 500)));
+        let refused = ensure_in_use(&*store, false).await;
+        assert!(matches!(refused, Err(KeystoreUnusable::Store(error)) if error.is_transient()));
+        assert!(mark_incomplete(&*store, &MemoryStore::new()).await.is_err());
+        ensure_in_use(&*store, true).await.expect("allowed");
     }
 }

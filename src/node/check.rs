@@ -115,7 +115,12 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
             _ if config.allow_missing_keys => {}
             [from, to] => check_pair(&**from, &**to).await?,
             // In a migration this is the old keystore, because the directory of the new one doesn't exist yet.
-            [store] => check_in_use(&**store).await?,
+            [store] => match check_in_use(&**store).await {
+                Err(error) if error.is_access_denied() => findings.unchecked.push(
+                    "whether a migration is unfinished, because the keystore denies access to its markers".to_owned(),
+                ),
+                checked => checked?,
+            },
             _ => {}
         }
         Ok::<_, NodeError>(())

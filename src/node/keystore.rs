@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::TryFutureExt as _;
 use tokio::runtime::Handle;
 
 use super::cluster::{
@@ -22,7 +23,8 @@ use crate::keystore::connecting::ConnectingKeyStore;
 use crate::keystore::replacement::{KeystoreMismatch, ensure_can_replace, ensure_same_or_complete};
 use crate::keystore::{KeyStore, StoreDescription};
 use crate::migration::{
-    LiveMigration, can_serve_alone, ensure_distinct, ensure_in_use, ensure_pair,
+    LiveMigration, can_serve_alone, checked_at_first_use, checked_for_use, ensure_distinct,
+    ensure_pair,
 };
 
 /// Name of the configuration section with the old keystore of a migration.
@@ -99,10 +101,11 @@ impl PreparedKeyLocation {
         let store = Arc::clone(&keystore.store);
         let connect = move || connect_for_use(keystore.clone(), allow_missing_keys);
         let store = match connect().await {
-            Ok(()) => store,
+            Ok(store) => store,
             // Start the node anyway: the other nodes may need its vote, and the keys may be in the cluster.
             Err(error) if error.is_transient() && opening == KeystoreOpening::Start => {
-                connect_in_background(store, error, connect)
+                let store = checked_at_first_use(store, allow_missing_keys);
+                connect_in_background(store, error, move || connect().map_ok(drop))
             }
             Err(error) => return Err(error),
         };
@@ -180,13 +183,14 @@ async fn open(
     Ok(PreparedKeyLocation::Migrating { from, to })
 }
 
-/// Connects to a keystore, and checks that no migration has marked it as incomplete or moved.
+/// Connects to a keystore, and checks that no migration has marked it as incomplete or moved. Returns the keystore to
+/// serve.
 async fn connect_for_use(
     keystore: UnconnectedKeystore,
     allow_missing_keys: bool,
-) -> Result<(), NodeError> {
+) -> Result<Arc<dyn KeyStore>, NodeError> {
     keystore.connect().await?;
-    Ok(ensure_in_use(&*keystore.store, allow_missing_keys).await?)
+    Ok(checked_for_use(keystore.store, allow_missing_keys).await?)
 }
 
 /// Connects to both keystores of a migration at startup, and returns them.
@@ -280,8 +284,7 @@ impl PreparedKeystore {
         let store: Arc<dyn KeyStore> = match self.store {
             PreparedKeyLocation::Open(keystore) => {
                 let connect = async || connect_for_use(keystore.clone(), allow_missing_keys).await;
-                retry_while_unavailable(connect, &on_wait).await?;
-                keystore.store
+                retry_while_unavailable(connect, &on_wait).await?
             }
             PreparedKeyLocation::Migrating { from, to } => {
                 let connect = async || connect_pair(&from, &to, allow_missing_keys).await;
@@ -359,7 +362,7 @@ impl PreparedKeystore {
         match (self.store, cluster) {
             (PreparedKeyLocation::Open(keystore), None) => {
                 let store = migration.cut_over_to(keystore.store, &self.prints).await?;
-                ensure_in_use(&*store, self.allow_missing_keys).await?;
+                let store = checked_for_use(store, self.allow_missing_keys).await?;
                 Ok(NextKeystore {
                     store,
                     secrets: None,
