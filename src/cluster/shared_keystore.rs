@@ -11,7 +11,7 @@
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -45,6 +45,9 @@ const KEYSTORE_VERIFY_ATTEMPTS: u32 = 4;
 /// Minimum delay before verifying the keystore again after another node's probe didn't match.
 const KEYSTORE_REVERIFY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How long a probe waits for the removal of its temporary entry. A slower removal continues in the background.
+const ENTRY_REMOVAL_WAIT: Duration = Duration::from_secs(1);
+
 /// Sends keystore probes to the other members of the cluster.
 pub trait MemberProber: Send + Sync + 'static {
     /// Sends `probe` to the other members and returns their names and responses. See [`RaftHandle::probe_members`].
@@ -67,11 +70,11 @@ impl MemberProber for RaftHandle {
 pub struct SharedKeyStore<M: MemberProber = RaftHandle> {
     store: Arc<dyn KeyStore>,
     members: M,
-    /// Names of keys that probably exist. Probes use them to avoid listing the keystore.
-    names: Vec<String>,
+    /// Reference to this keystore for the task that verifies it.
+    this: Weak<Self>,
     state: Mutex<State>,
     /// Allows one verification at a time.
-    turn: tokio::sync::Mutex<()>,
+    turn: Arc<tokio::sync::Mutex<()>>,
     /// Whether a new verification is scheduled because another node's probe didn't match this keystore.
     is_reverification_scheduled: AtomicBool,
 }
@@ -79,8 +82,8 @@ pub struct SharedKeyStore<M: MemberProber = RaftHandle> {
 struct State {
     standing: VerificationStatus,
     asked_at: Option<Instant>,
-    /// Whether the keys of a majority have matched, and the probe with a temporary entry was then cancelled or has not ended.
-    is_entry_probe_pending: bool,
+    /// Names of keys that probably exist. Probes use them to avoid listing the keystore.
+    names: Vec<String>,
     /// When the last probe with a temporary entry failed, if other nodes have missed such an entry and not seen one since.
     entry_missed_at: Option<Instant>,
 }
@@ -121,21 +124,22 @@ pub enum NotShared {
 
 impl<M: MemberProber> SharedKeyStore<M> {
     /// Wraps `store`. `names` lists keys that probably exist in it.
-    pub fn new(store: Arc<dyn KeyStore>, members: M, names: Vec<String>) -> Self {
+    pub fn new(store: Arc<dyn KeyStore>, members: M, mut names: Vec<String>) -> Arc<Self> {
+        names.truncate(KEYS_COMPARED_MAX);
         let state = State {
             standing: VerificationStatus::Unproven,
             asked_at: None,
-            is_entry_probe_pending: false,
+            names,
             entry_missed_at: None,
         };
-        Self {
+        Arc::new_cyclic(|this| Self {
             store,
             members,
-            names,
+            this: Weak::clone(this),
             state: Mutex::new(state),
-            turn: tokio::sync::Mutex::default(),
+            turn: Arc::default(),
             is_reverification_scheduled: AtomicBool::new(false),
-        }
+        })
     }
 
     /// Downcasts `store`. Returns `None` if it is not a `SharedKeyStore`.
@@ -239,7 +243,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// and retries, because they may have been starting up.
     async fn reverify(&self) {
         let called_at = Instant::now();
-        let _turn = self.turn.lock().await;
+        let turn = Arc::clone(&self.turn).lock_owned().await;
         let (asked_at, is_unproven) = {
             let state = self.state();
             (
@@ -254,7 +258,20 @@ impl<M: MemberProber> SharedKeyStore<M> {
             }
             tokio::time::sleep_until(next).await;
         }
-        let standing = self.probe_keys_and_entry().await;
+        let Some(this) = self.this.upgrade() else {
+            return;
+        };
+        // Verify in a task, because a slow keystore needs more time than any caller waits.
+        let verification = task::spawn(async move {
+            this.record_verification(this.probe_keys_and_entry().await);
+            drop(turn);
+        });
+        // Ignore the error: the runtime is shutting down, and the last result still applies.
+        let _ = verification.await;
+    }
+
+    /// Records the result of a verification. `None` keeps the last result.
+    fn record_verification(&self, standing: Option<VerificationStatus>) {
         let mut state = self.state();
         state.asked_at = Some(Instant::now());
         let Some(standing) = standing else { return };
@@ -271,29 +288,21 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// Compares some keys with the other nodes and, if they match, a temporary entry. Returns `None` if the last result
     /// still applies.
     async fn probe_keys_and_entry(&self) -> Option<VerificationStatus> {
-        // A member with a slow keystore can delay each probe so much that a caller has time for only one of them.
-        let is_pending = self.state().is_entry_probe_pending;
-        if !is_pending {
-            let (standing, others) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
-            // A directory has been tested with a marker file. Two services can both be empty, or have copies of the keys.
-            if standing != VerificationStatus::Proven || others == 0 || self.store.files().is_some()
-            {
-                return Some(standing);
-            }
+        let (standing, others) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
+        // A directory has been tested with a marker file. Two services can both be empty, or have copies of the keys.
+        if standing != VerificationStatus::Proven || others == 0 || self.store.files().is_some() {
+            return Some(standing);
         }
         // Create entries less often, because they cost money or leave records in some keystores.
         let missed_at = self.state().entry_missed_at;
         if missed_at.is_some_and(|at| at.elapsed() < KEYSTORE_REVERIFY_INTERVAL) {
             return None;
         }
-        self.state().is_entry_probe_pending = true;
         let (standing, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
         let is_unproven = standing == VerificationStatus::Unproven;
         let is_missed = matches!(standing, VerificationStatus::Apart(_))
             || (is_unproven && missed_at.is_some());
-        let mut state = self.state();
-        (state.is_entry_probe_pending, state.entry_missed_at) =
-            (false, is_missed.then(Instant::now));
+        self.state().entry_missed_at = is_missed.then(Instant::now);
         // A keystore that has been found to be a copy stays rejected until the other nodes see an entry.
         (!is_unproven || !is_missed).then_some(standing)
     }
@@ -366,20 +375,23 @@ impl<M: MemberProber> SharedKeyStore<M> {
             files.remove_marker(mark).await;
         }
         if let Some(entry) = entry {
-            entry.remove().await;
+            let _ = tokio::time::timeout(ENTRY_REMOVAL_WAIT, task::spawn(entry.remove())).await;
         }
         answers
     }
 
     /// Returns a sample of the keys in the keystore, and whether the keystore is known to be empty.
     async fn sample_keys(&self) -> (Vec<(String, SecretBytes)>, bool) {
-        let expected = self.names.iter().take(KEYS_COMPARED_MAX).cloned().collect();
+        let expected = self.state().names.clone();
         let keys = self.values(expected).await;
         if !keys.is_empty() {
             return (keys, false);
         }
         match sample_names(&*self.store).await {
-            LookupResult::There(names) => (self.values(names).await, false),
+            LookupResult::There(names) => {
+                self.state().names.clone_from(&names);
+                (self.values(names).await, false)
+            }
             LookupResult::Absent => (Vec::new(), true),
             LookupResult::Unknown(_) => (Vec::new(), false),
         }

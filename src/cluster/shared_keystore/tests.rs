@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicU32;
 
 use super::*;
-use crate::keystore::fault_store::FaultStore;
+use crate::keystore::fault_store::{FaultStore, Operation};
 use crate::keystore::fs::FsStore;
 use crate::keystore::memory::MemoryStore;
 
@@ -40,7 +40,7 @@ impl FakePeers {
             nodes: Arc::clone(&self.nodes),
             own: own.clone(),
         };
-        let node = Arc::new(SharedKeyStore::new(store, members, Vec::new()));
+        let node = SharedKeyStore::new(store, members, Vec::new());
         self.nodes().push((own, FakePeer::Node(Arc::clone(&node))));
         node
     }
@@ -220,6 +220,20 @@ async fn a_member_with_a_hanging_keystore_does_not_prevent_the_verification() {
     assert_eq!(store.entry_count(), 0, "nothing is left behind");
 }
 
+#[tokio::test(start_paused = true)]
+async fn slow_listings_and_deletions_do_not_prevent_the_verification() {
+    let (store, fellows) = (FaultStore::new(), FakePeers::default());
+    store.create(name("key"), value()).await.expect("created");
+    let [first, ..] = [(); 3].map(|()| fellows.add(Arc::clone(&store) as Arc<dyn KeyStore>));
+    let status = || tokio::time::timeout(Duration::from_secs(3), first.status());
+    store.hold_responses(Some(Operation::List));
+    assert!(status().await.is_err());
+    store.hold_responses(Some(Operation::Delete));
+    status().await.expect("in time").expect("ready");
+    first.verification_result().expect("verified");
+    assert_eq!(store.calls(Operation::List), 1);
+}
+
 /// Two prefixes of one service can both be empty, or have copies of the same keys.
 #[tokio::test(start_paused = true)]
 async fn a_migration_distinguishes_keystore_services_with_the_same_keys() {
@@ -349,7 +363,7 @@ async fn a_verification_is_revoked_when_a_majority_sees_another_keystore() {
     for (at, node) in [(1, &second), (2, &third)] {
         let members = node.members.clone();
         let moved = SharedKeyStore::new(Arc::clone(&new), members, Vec::new());
-        fellows.set(at, FakePeer::Node(Arc::new(moved)));
+        fellows.set(at, FakePeer::Node(moved));
     }
     last.get(name("key")).await.expect("not heard of yet");
     let FakePeer::Node(second) = fellows.nodes()[1].1.clone() else {

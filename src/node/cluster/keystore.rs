@@ -21,7 +21,7 @@ impl RunningCluster {
             predefined_keys,
             ..
         } = external;
-        Arc::new(SharedKeyStore::new(store, raft, predefined_keys))
+        SharedKeyStore::new(store, raft, predefined_keys)
     }
 
     /// Builds this node's keystore. It is backed by the external keystore, by the cluster's own storage, or by both if
