@@ -10,7 +10,8 @@ use crate::harness::certs::api_key;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::ClientSettings;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
-use crate::rotation::{rotate, send};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::rotation::send;
 
 /// Returns for each of `ports` whether it accepts the secret of `client`.
 async fn accepted(client: &AwsClient, ports: &[u16]) -> Vec<bool> {
@@ -41,7 +42,18 @@ async fn replace_secrets(run: &TestDirectory, ports: &[u16]) -> (AwsClient, AwsC
     let (all, none) = (vec![true; ports.len()], vec![false; ports.len()]);
     let old = AwsClient::named(ports[0], "allowall").await;
     assert_eq!(accepted(&old, ports).await, all);
-    let printed = change(run, ports[0], &["--replace"]).expect("replaced");
+    let refused =
+        change(run, ports[0], &["--replace", "--clients-key=other"]).expect_err("refused");
+    assert!(
+        refused.contains("its own 'aws_kms.clients_key'"),
+        "{refused}"
+    );
+    let printed = change(
+        run,
+        ports[0],
+        &["--replace", "--clients-key=aws-kms-clients"],
+    )
+    .expect("replaced");
     assert!(printed.contains("The old secrets work until"), "{printed}");
     let new = AwsClient::named(ports[ports.len() - 1], "allowall").await;
     assert_ne!(new, old);
@@ -64,14 +76,26 @@ async fn replace_secrets(run: &TestDirectory, ports: &[u16]) -> (AwsClient, AwsC
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_of_a_cluster_follow_a_replacement() {
     let mut cluster = Cluster::prepare(3);
+    cluster.add_cluster_setting("rotate_keys: 24h");
     cluster.append_config_section(ENABLED);
     cluster.start_all();
     cluster.until_all_ready().await;
-    // Wait for the feature level.
     cluster.nodes[0].until_key_exists("aws-kms-clients").await;
-    rotate(&cluster.nodes[0].dial(), "aws-kms-clients").await;
     let ports = Vec::from_iter(cluster.nodes.iter().map(|node| node.port));
     let (old, new) = replace_secrets(&cluster.nodes[0].run, &ports).await;
+    for (name, hours) in [
+        ("aws-kms-clients", json!(24)),
+        ("aws-kms-clients--aws-secrets-1", Value::Null),
+    ] {
+        let key = cluster.nodes[0]
+            .call("GET", &format!("/v1/key/describe/{name}?versions"))
+            .await
+            .json();
+        assert_eq!(
+            (&key["name"], &key["rotate_every_hours"]),
+            (&json!(name), &hours)
+        );
+    }
     cluster.nodes[1].kill();
     cluster.nodes[1].start();
     cluster.until_all_ready().await;
@@ -91,9 +115,9 @@ async fn servers_on_one_directory_and_an_edge_server_follow_a_replacement() {
     let refused = change(&run, edge.port, &["--replace"]).expect_err("refused");
     assert!(refused.contains("central server"), "{refused}");
     replace_secrets(&run, &[first.port, second.port, edge.port]).await;
-    let changes = records_of(&run, "/v1/identity/aws-secrets", 4);
+    let changes = records_of(&run, "/v1/identity/aws-secrets", 5);
     assert_eq!(
-        changes[0]["change"],
+        changes[1]["change"],
         "AWS secrets replaced; the old ones work for 86400 s"
     );
     assert_eq!(
@@ -126,4 +150,32 @@ async fn a_signature_counts_only_for_listed_hosts_and_with_a_required_certificat
             assert_eq!(response.status, status, "{setting}: {}", response.text());
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_admin_restores_a_record_that_is_lost_after_a_migration() {
+    const RECORD: &str = "aws-kms-clients--aws-secrets-1";
+    let mut cluster = Cluster::prepare(1);
+    let node = &mut cluster.nodes[0];
+    node.replace_in_config("cluster:\n", &format!("{ENABLED}cluster:\n"));
+    node.start();
+    node.until_key_exists("aws-kms-clients").await;
+    node.kes_ok("identity aws --replace --keep-old 0s");
+    let current = AwsClient::named(node.port, "allowall").await;
+    node.set_keystore("keystore:\n  fs:\n    path: {RUN}/keys\n", true);
+    node.reload();
+    for step in ["to-keystore", "cut-over"] {
+        let is_done = || {
+            node.kes(&["cluster", "migrate", step, "-k"])
+                .status
+                .success()
+        };
+        wait_for(step, WAIT_TIMEOUT, || is_done().then_some(()));
+    }
+    node.stop();
+    std::fs::remove_file(node.run.path("keys").join(RECORD)).expect("removed");
+    node.start();
+    node.until_ready().await;
+    node.kes_ok(&format!("key restore {RECORD}"));
+    assert_eq!(accepted(&current, &[node.port]).await, [true]);
 }

@@ -14,7 +14,7 @@ use crate::base::name::{KeyName, OwnedKeyName};
 use crate::crypto::signing_secret::{SecretAge, message_for};
 use crate::keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX, KeyError};
 use crate::machine::level::AWS_SECRET_REPLACEMENT_LEVEL;
-use crate::wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse};
+use crate::wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY};
 use crate::wire::go_json::to_go_json;
 
 /// Replaces the secrets, or changes when the old ones end. Responds when all servers know the change.
@@ -26,6 +26,19 @@ pub(super) async fn change(
     let body = serde_json::from_slice::<AwsSecretsRequest>(&body.complete()?);
     let body =
         body.map_err(|error| ApiError::Unusable(format!("invalid request body: {error}").into()))?;
+    let (keys, clients_key) = (api.keys().clone(), clients_key(api)?);
+    let expected = request
+        .head
+        .query
+        .and_then(|query| query.strip_prefix(CLIENTS_KEY_QUERY));
+    if expected.is_some_and(|name| name != clients_key.as_str()) {
+        return Err(KeyError::refused(format!(
+            "this server can only change the secrets of its own 'aws_kms.clients_key', '{}'; for the key of an edge \
+             server, see 'In front of a central server' in aws-kms.md",
+            clients_key.as_str()
+        ))
+        .into());
+    }
     check_feature_level(api).await?;
     let change = AwsSecretsChange {
         replaces: body.replace,
@@ -37,7 +50,6 @@ pub(super) async fn change(
     };
     let detail = format!("{what}; the old ones work for {} s", body.keep_old_seconds);
     request.common.add_detail("change", Detail::Text(detail));
-    let (keys, clients_key) = (api.keys().clone(), clients_key(api)?);
     let work = async move {
         Ok(keys
             .change_aws_secrets(clients_key.borrowed(), change)

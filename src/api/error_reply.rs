@@ -14,7 +14,7 @@ use crate::cluster::{
     RotationError, SealError, UploadError,
 };
 use crate::crypto::at_rest::BackupError as SealedBackupError;
-use crate::keys::{DISK_FULL, OVERLOADED, StatusAndMessage, cluster_error_response};
+use crate::keys::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
 use crate::raft::{ClusterError, MembershipError, ProposeError};
 use crate::telemetry::levels::Module;
 use crate::wire;
@@ -159,6 +159,9 @@ pub(super) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         ),
         ApiError::InvalidImportBody => fixed(400, "invalid import key request body"),
         ApiError::Unusable(text) => (400, text.clone()),
+        ApiError::NoClientsKey(error @ KeyError::AwsSecretsUnknown(_)) => {
+            error.status_and_message()
+        }
         ApiError::NoClientsKey(_) => fixed(503, "clients cannot be identified at the moment"),
         ApiError::WrongKey => fixed(400, "the ciphertext was encrypted with another key"),
         ApiError::PolicyNotFound => fixed(404, wire::error::POLICY_NOT_FOUND),
@@ -313,7 +316,6 @@ mod tests {
     use super::*;
     use crate::cache::LoadError;
     use crate::gateway::StoreCall;
-    use crate::keys::KeyError;
     use crate::keystore::StoreError;
 
     fn assert_overloaded(error: &ApiError) {

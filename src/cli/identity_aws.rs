@@ -5,9 +5,10 @@ use super::args::IdentityAwsArgs;
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::identity::identity_of;
-use super::output::Output;
+use super::output::{Output, print_stderr};
 use super::time;
 use crate::base::identity::Identity;
+use crate::base::name::KeyName;
 use crate::crypto::signing_secret::{message_for, secret_of};
 use crate::wire::aws_secrets::AwsSecretsRequest;
 
@@ -32,7 +33,8 @@ pub(super) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     };
     let client = connect::connect(args.insecure)?.client;
     let message = message_for(identity.as_str());
-    let secret = client.hmac(&args.clients_key, message.as_bytes()).await;
+    let clients_key = args.clients_key.as_deref().unwrap_or("aws-kms-clients");
+    let secret = client.hmac(clients_key, message.as_bytes()).await;
     let secret = secret.or_failure("failed to derive the secret access key: ")?;
     Output::detect().print(&format!(
         "AWS_ACCESS_KEY_ID={identity}\nAWS_SECRET_ACCESS_KEY={}\n",
@@ -47,6 +49,10 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
             "--replace and --keep-old concern all clients, and take no identity",
         ));
     }
+    let clients_key = args.clients_key.as_deref().map(|name| {
+        KeyName::parse(name).ok_or_else(|| usage("--clients-key is not a valid key name"))
+    });
+    let clients_key = clients_key.transpose()?;
     let seconds = args.keep_old.map_or(Some(KEEP_OLD_SECONDS), |time| {
         u32::try_from(time.to_std()?.as_secs()).ok()
     });
@@ -55,8 +61,11 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
         keep_old_seconds: seconds.ok_or_else(|| usage("--keep-old is negative or too long"))?,
     };
     let client = connect::connect(args.insecure)?.client;
-    let changed = client.change_aws_secrets(&request).await;
+    let changed = client.change_aws_secrets(&request, clients_key).await;
     let changed = changed.or_failure("failed to change the AWS secrets: ")?;
+    print_stderr(
+        "Note: an edge server follows only with the same 'aws_kms.clients_key' and release 0.4.0 or newer; see aws-kms.md\n",
+    );
     let new = match args.replace {
         true => "All clients have new secrets; 'kes identity aws IDENTITY' prints them\n",
         false => "",

@@ -15,11 +15,12 @@ use tokio::sync::OnceCell;
 use zeroize::Zeroizing;
 
 use crate::base::clock::{Clock, SystemClock};
+use crate::base::name::KeyName;
 use crate::base::redaction::has_key_prefix;
 use crate::base::secret::SecretBytes;
 use crate::crypto::api_key::ApiKey;
 use crate::wire::aws_secrets::{
-    AWS_SECRETS_PATH, AwsSecretsRequest, AwsSecretsResponse, parse_aws_secrets,
+    AWS_SECRETS_PATH, AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY, parse_aws_secrets,
 };
 use crate::wire::go_json::to_go_json;
 use crate::wire::identity::{self, IdentityDescription, SelfDescription};
@@ -471,8 +472,12 @@ impl Client {
     pub async fn change_aws_secrets(
         &self,
         change: &AwsSecretsRequest,
+        clients_key: Option<KeyName<'_>>,
     ) -> Result<AwsSecretsResponse, ClientError> {
-        let call = Call::new(Method::POST, AWS_SECRETS_PATH).with_body(to_go_json(change));
+        let query =
+            clients_key.map_or_else(String::new, |name| format!("?{CLIENTS_KEY_QUERY}{name}"));
+        let call = Call::new(Method::POST, format!("{AWS_SECRETS_PATH}{query}"))
+            .with_body(to_go_json(change));
         let call = call.with_timeout(Duration::from_secs(60));
         self.send_and_parse(&call, RESPONSE_BYTES_MAX, parse_aws_secrets)
             .await

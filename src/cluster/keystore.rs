@@ -21,6 +21,8 @@ use crate::base::clock::Timestamp;
 use crate::base::limits::KEEP_DELETED_HOURS;
 use crate::base::name::KeyName;
 use crate::base::secret::SecretBytes;
+use crate::crypto::aws_secret_record::{Salts, parse_name};
+use crate::crypto::key_version::KeyVersion;
 use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use crate::keystore::versions::{DeletedPage, StoredKey};
 use crate::keystore::{
@@ -256,6 +258,10 @@ impl<R: Replica> RaftKeyStore<R> {
             .await
             .map_err(propose_error)?;
         let request_id = request_id().map_err(propose_error)?;
+        let rotate_every = match is_aws_secret_record(name, value) {
+            true => 0,
+            false => self.rules.rotate_every,
+        };
         for _ in 0..SEAL_ATTEMPTS_MAX {
             self.until_founded().await?;
             self.raft
@@ -273,7 +279,10 @@ impl<R: Replica> RaftKeyStore<R> {
                 created_by: String::new(),
             };
             let op = create(name.to_owned(), record);
-            match self.create_with_settings(request_id, op, edit).await {
+            match self
+                .create_with_settings(request_id, op, rotate_every, edit)
+                .await
+            {
                 Ok(Outcome::Created) => return Ok(()),
                 // Retry, because the root key was rotated before the proposal was applied.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
@@ -284,15 +293,15 @@ impl<R: Replica> RaftKeyStore<R> {
         Err(unavailable(ClusterError::TimedOut))
     }
 
-    /// Proposes the creation of a key. The same log entry sets the default rotation schedule, if there is one, and applies
-    /// `edit`.
+    /// Proposes the creation of a key. The same log entry schedules a rotation `every` so many hours, unless that is 0,
+    /// and applies `edit`.
     async fn create_with_settings(
         &self,
         request_id: RequestId,
         op: Op,
+        every: u32,
         edit: Option<&KeyEdit>,
     ) -> Result<Outcome, ProposeError> {
-        let every = self.rules.rotate_every;
         let has_schedule = every > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL;
         let (Op::CreateKey { name, .. }, true) = (&op, has_schedule || edit.is_some()) else {
             return self.raft.propose(request_id, op).await;
@@ -457,6 +466,13 @@ impl<R: Replica> RaftKeyStore<R> {
         })
         .await
     }
+}
+
+/// Returns whether the key only records a change to the secrets of AWS KMS clients, and encrypts nothing.
+fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
+    parse_name(name).is_some()
+        && KeyVersion::decode(value.expose())
+            .is_ok_and(|key| Salts::parse(&key.created_by).is_some())
 }
 
 impl<R: Replica> KeyStore for RaftKeyStore<R> {

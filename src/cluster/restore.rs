@@ -4,6 +4,7 @@
 //! While the data is being written, the cluster responds with 503. An interrupted restore must be started over, which
 //! discards the partial data.
 
+mod aws_secret_records;
 pub(super) mod loss;
 mod merge;
 pub(super) mod merge_plan;

@@ -223,18 +223,16 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Returns the creator of the key `name`, or `None` if its value is not a valid key.
-pub(super) fn creator_of(
+/// Decrypts the first version of the key `name`. Returns `None` if its value is not a valid key.
+pub(super) fn decode_first_version(
     seals: &RecordSealer,
     state: &State,
     name: &str,
     record: &KeyRecord,
-) -> Result<Option<String>, SealError> {
+) -> Result<Option<KeyVersion>, SealError> {
     let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
     let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
-    Ok(KeyVersion::decode(value.expose())
-        .ok()
-        .map(|key| key.created_by))
+    Ok(KeyVersion::decode(value.expose()).ok())
 }
 
 fn next(state: &State, name: &str) -> Option<NextVersion> {

@@ -5,6 +5,7 @@
 
 pub mod api_key;
 pub mod at_rest;
+pub mod aws_secret_record;
 pub mod certificate;
 pub mod chain;
 pub mod child_token;

@@ -1,9 +1,11 @@
 //! Replaces the secrets of all AWS KMS clients, and finds out which secrets are valid.
 //!
-//! Each change adds a [`record`] to the keystore, and the record with the highest number counts. Keystores can't report
-//! a new record, so a server looks for one if its knowledge is older than [`KNOWLEDGE_AGE_MAX`].
+//! Each change adds a [record](crate::crypto::aws_secret_record) to the keystore, and the record with the highest number
+//! counts. Keystores can't report a new record, so a server looks for one if its knowledge is older than
+//! [`KNOWLEDGE_AGE_MAX`].
 
-mod record;
+mod history;
+mod protection;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,9 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::record::Salts;
-pub(super) use self::record::is_record_name;
-use super::clients_key::is_transient;
+use self::history::{LastRecord, RecordEntry};
 use super::error::KeyError;
 use super::handle::Keys;
 use crate::base::clock::Timestamp;
@@ -21,14 +21,14 @@ use crate::base::identity::Identity;
 use crate::base::name::{KeyName, OwnedKeyName};
 use crate::base::published::Published;
 use crate::base::task;
-use crate::cache::LoadError;
+use crate::crypto::aws_secret_record::{RECORDS_MAX, Salts, name_of};
 use crate::crypto::key_version::KeyVersion;
 use crate::crypto::random;
 use crate::crypto::signing_secret::{SecretAge, message_for, old_message_for, salted_message_for};
 use crate::gateway::StoreCall;
 use crate::keystore::StoreError;
 use crate::keystore::command::{Change, KeyCommand, KeyOrigin};
-use crate::keystore::unavailable::CLUSTER_STORE;
+use crate::keystore::unavailable::is_cluster_outage;
 
 /// Time after a change from which every server that can read the keystore knows the change.
 pub const KNOWLEDGE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -39,17 +39,15 @@ const REFRESH_AGE: Duration = Duration::from_secs(3);
 /// Longest time for which a request waits for the records if the server has read them before.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum number of records. A server reads all of them at its first request.
-const RECORDS_MAX: u32 = 1000;
+/// Time after a failed search during which requests don't wait for the next search.
+const FAILED_SEARCH_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// What a server knows about the secrets of AWS KMS clients.
 #[derive(Clone)]
 pub struct AwsSecrets {
     /// The salts, or `None` if a central server applies them.
     salts: Option<Salts>,
-    /// Number of the last record that was found, or 0.
-    number: u32,
-    /// The transient error that kept the server from looking for newer records.
+    /// The error that kept the server from looking for newer records.
     error: Option<KeyError>,
 }
 
@@ -64,14 +62,20 @@ pub struct AwsSecretsChange {
 
 /// The result of the last search for records, shared by all requests.
 pub(super) struct KnownAwsSecrets {
-    last: Published<Option<Search>>,
+    last: Published<Option<(OwnedKeyName, Search)>>,
     is_refreshing: AtomicBool,
+    /// Whether this server has warned that the keystore denies access to the records.
+    has_logged_denial: AtomicBool,
 }
 
+#[derive(Clone)]
 struct Search {
-    clients_key: OwnedKeyName,
     started: Instant,
-    found: AwsSecrets,
+    record: LastRecord,
+    /// Whether this search or an earlier one has reached the end of the records.
+    has_completed: bool,
+    /// The error that kept the server from looking for newer records.
+    error: Option<KeyError>,
 }
 
 impl Default for KnownAwsSecrets {
@@ -79,25 +83,35 @@ impl Default for KnownAwsSecrets {
         Self {
             last: Published::new(None),
             is_refreshing: AtomicBool::new(false),
+            has_logged_denial: AtomicBool::new(false),
         }
     }
 }
 
 impl KnownAwsSecrets {
-    /// Returns the last result for `clients_key`, and when its search started.
-    fn get(&self, clients_key: KeyName<'_>) -> Option<(AwsSecrets, Instant)> {
+    /// Returns the last search for the records of `clients_key`, or `None` if there was none.
+    fn get(&self, clients_key: KeyName<'_>) -> Option<Search> {
         let last = self.last.load();
-        let last = last.as_ref().as_ref()?;
-        let is_same_key = last.clients_key.as_str() == clients_key.as_str();
-        is_same_key.then(|| (last.found.clone(), last.started))
+        let (name, search) = last.as_ref().as_ref()?;
+        (name.as_str() == clients_key.as_str()).then(|| search.clone())
     }
 
-    fn set(&self, clients_key: KeyName<'_>, started: Instant, found: AwsSecrets) {
-        self.last.publish(Some(Search {
-            clients_key: clients_key.into(),
-            started,
-            found,
-        }));
+    /// Stores `search`, unless a search that started later has ended first. Returns the stored search.
+    fn set(&self, clients_key: KeyName<'_>, search: Search) -> Search {
+        let later = self
+            .get(clients_key)
+            .filter(|known| known.started > search.started && known.error.is_none());
+        later.unwrap_or_else(|| {
+            self.last
+                .publish(Some((clients_key.into(), search.clone())));
+            search
+        })
+    }
+
+    /// Returns the number of the last known record, or `None` if no search has been completed.
+    fn seen(&self, clients_key: KeyName<'_>) -> Option<u32> {
+        let search = self.get(clients_key)?;
+        search.has_completed.then_some(search.record.number)
     }
 }
 
@@ -134,34 +148,47 @@ impl Keys {
     ///
     /// # Errors
     ///
-    /// [`KeyError`] if an external keystore fails before the first result.
+    /// [`KeyError`] if the last record is damaged or lost, or if the keystore fails before the first result.
     pub async fn aws_secrets(&self, clients_key: KeyName<'_>) -> Result<AwsSecrets, KeyError> {
         if self.gateway().central().is_some() {
             return Ok(AwsSecrets {
                 salts: None,
-                number: 0,
                 error: None,
             });
         }
-        let Some((known, started)) = self.aws_secrets.get(clients_key) else {
+        let Search { record, error, .. } = self.recent_search(clients_key).await?;
+        match record.salts {
+            None => Err(lost_record_error(clients_key, record)),
+            salts => Ok(AwsSecrets { salts, error }),
+        }
+    }
+
+    async fn recent_search(&self, clients_key: KeyName<'_>) -> Result<Search, KeyError> {
+        let Some(known) = self.aws_secrets.get(clients_key) else {
+            // A node that can't read any key must not conclude that there are no records.
+            self.cache.load(clients_key).await?;
             return self.refresh_aws_secrets(clients_key).await;
         };
-        let age = started.elapsed();
+        let (age, started) = (known.started.elapsed(), Instant::now());
         if age >= REFRESH_AGE {
             self.refresh_in_background(clients_key);
         }
-        if age < KNOWLEDGE_AGE_MAX || known.error.is_some() {
+        if age < KNOWLEDGE_AGE_MAX || (known.error.is_some() && age < FAILED_SEARCH_AGE_MAX) {
             return Ok(known);
         }
         let refreshed = self.refresh_aws_secrets(clients_key);
         let refreshed = tokio::time::timeout(REFRESH_WAIT_MAX, refreshed).await;
         refreshed.unwrap_or_else(|_elapsed| {
-            let error = Some(KeyError::Overloaded);
-            let unconfirmed = AwsSecrets { error, ..known };
             // Later requests don't wait. The search in the background replaces this result.
-            self.aws_secrets
-                .set(clients_key, started, unconfirmed.clone());
-            Ok(unconfirmed)
+            let error = Some(KeyError::Overloaded);
+            Ok(self.aws_secrets.set(
+                clients_key,
+                Search {
+                    started,
+                    error,
+                    ..known
+                },
+            ))
         })
     }
 
@@ -178,55 +205,32 @@ impl Keys {
         }));
     }
 
-    async fn refresh_aws_secrets(&self, clients_key: KeyName<'_>) -> Result<AwsSecrets, KeyError> {
-        let started = Instant::now();
-        let (mut salts, mut number) = (Salts::INITIAL, 0);
-        let read = self.read_records(clients_key, &mut salts, &mut number);
-        let error = read.await.err();
-        let known = self.aws_secrets.get(clients_key).map(|(known, _)| known);
-        let mut found = AwsSecrets {
-            salts: Some(salts),
-            number,
-            error: None,
+    async fn refresh_aws_secrets(&self, clients_key: KeyName<'_>) -> Result<Search, KeyError> {
+        let (started, seen) = (Instant::now(), self.aws_secrets.seen(clients_key));
+        let mut entries = Vec::new();
+        let error = self
+            .read_records(clients_key, seen, &mut entries)
+            .await
+            .err();
+        let found = LastRecord::of(&entries);
+        let record = match (&error, self.aws_secrets.get(clients_key)) {
+            (None, _) => found.or_lost(seen),
+            (Some(_), Some(known)) if known.record.number > found.number => known.record,
+            (Some(_), Some(_)) => found,
+            // A cluster serves existing keys without a quorum, but can't prove their absence.
+            (Some(KeyError::Store(_, cause)), None) if is_cluster_outage(cause) => found,
+            (Some(error), None) => return Err(error.clone()),
         };
-        if let Some(KeyError::Store(_, cause)) = &error {
-            // A cluster in front of a keystore serves existing keys without a quorum, but can't prove their absence.
-            let lacks_quorum =
-                matches!(**cause, StoreError::Unavailable { store, .. } if store == CLUSTER_STORE);
-            let transient = error.clone().filter(|_| is_transient(cause));
-            match (known, &transient) {
-                (None, Some(error)) if !lacks_quorum => return Err(error.clone()),
-                (Some(known), _) if known.number > number => found = known,
-                _ => {}
-            }
-            found.error = transient;
-        }
-        self.aws_secrets.set(clients_key, started, found.clone());
-        Ok(found)
-    }
-
-    /// Reads all records. After an error, `salts` and `number` are those of the last record that was read.
-    async fn read_records(
-        &self,
-        clients_key: KeyName<'_>,
-        salts: &mut Salts,
-        number: &mut u32,
-    ) -> Result<(), KeyError> {
-        while *number < RECORDS_MAX {
-            let name = record::name_of(clients_key.as_str(), *number + 1);
-            let Some(name) = KeyName::parse(&name) else {
-                break;
-            };
-            match self.cache.load(name).await {
-                // Skip a key that a client has created under this name with an older release.
-                Ok(key) => *salts = Salts::parse(&key.key().first().created_by).unwrap_or(*salts),
-                Err(LoadError::Corrupt(_)) => {}
-                Err(LoadError::NotFound) => break,
-                Err(error @ LoadError::Store(_)) => return Err(error.into()),
-            }
-            *number += 1;
-        }
-        Ok(())
+        let has_completed = seen.is_some() || error.is_none();
+        Ok(self.aws_secrets.set(
+            clients_key,
+            Search {
+                started,
+                record,
+                has_completed,
+                error,
+            },
+        ))
     }
 
     /// Changes the secrets of all AWS KMS clients, and returns when the old secrets end. Servers notice the change
@@ -247,24 +251,52 @@ impl Keys {
             ));
         }
         self.cache.load(clients_key).await?;
-        let (mut salts, mut number) = (Salts::INITIAL, 0);
-        self.read_records(clients_key, &mut salts, &mut number)
-            .await?;
-        let Some(next) = next_salts(salts, change)? else {
-            return Ok(salts.old_until);
+        let (seen, mut entries) = (self.aws_secrets.seen(clients_key), Vec::new());
+        self.read_records(clients_key, seen, &mut entries).await?;
+        let last = LastRecord::of(&entries).or_lost(seen);
+        let next = match last.salts {
+            Some(salts) => match next_salts(salts, change)? {
+                Some(next) => next,
+                None => return Ok(salts.old_until),
+            },
+            // It is unknown which secrets were valid, so none of them stays valid.
+            None if change.replaces => Salts {
+                current: random_salt()?,
+                old: random_salt()?,
+                old_until: seconds_from_now(0),
+            },
+            None => return Err(lost_record_error(clients_key, last)),
         };
-        let name = record::name_of(clients_key.as_str(), number + 1);
-        let Some(name) = KeyName::parse(&name).filter(|_| number < RECORDS_MAX) else {
+        if entries.last() != Some(&RecordEntry::Absent) {
+            entries.push(RecordEntry::Absent);
+        }
+        // Also use the numbers of lost records, because a server that starts would end its search there.
+        for (number, entry) in (1..).zip(entries) {
+            if entry == RecordEntry::Absent {
+                self.write_record(clients_key, number, next).await?;
+            }
+        }
+        Ok(next.old_until)
+    }
+
+    async fn write_record(
+        &self,
+        clients_key: KeyName<'_>,
+        number: u32,
+        salts: Salts,
+    ) -> Result<(), KeyError> {
+        let name = name_of(clients_key.as_str(), number);
+        let Some(name) = KeyName::parse(&name).filter(|_| number <= RECORDS_MAX) else {
             return Err(KeyError::refused(format!(
                 "the key '{name}' cannot record the change, because its name is too long or its number above \
                  {RECORDS_MAX}; set another 'aws_kms.clients_key', which replaces all secrets at once"
             )));
         };
-        let value = KeyVersion::generate_encoded(&next.to_creator());
+        let value = KeyVersion::generate_encoded(&salts.to_creator());
         let value = value.map_err(|_| KeyError::CreateFailed)?;
         let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Generated));
         match self.gateway().change(&command).await {
-            Ok(_) => Ok(next.old_until),
+            Ok(_) => Ok(()),
             Err(StoreError::Exists) => Err(KeyError::refused(
                 "another request has changed the AWS secrets at the same time",
             )),
@@ -273,12 +305,23 @@ impl Keys {
     }
 }
 
+fn lost_record_error(clients_key: KeyName<'_>, record: LastRecord) -> KeyError {
+    KeyError::AwsSecretsUnknown(name_of(clients_key.as_str(), record.number))
+}
+
+fn random_salt() -> Result<u128, KeyError> {
+    random::array()
+        .map(u128::from_be_bytes)
+        .map_err(|_| KeyError::CreateFailed)
+}
+
+fn seconds_from_now(seconds: u32) -> Timestamp {
+    Timestamp::from_seconds(Timestamp::now().seconds + i64::from(seconds))
+}
+
 /// Returns the salts after `change`, or `None` if it changes nothing.
 fn next_salts(salts: Salts, change: AwsSecretsChange) -> Result<Option<Salts>, KeyError> {
-    let old_until = Timestamp {
-        seconds: Timestamp::now().seconds + i64::from(change.keep_old_seconds),
-        nanos: 0,
-    };
+    let old_until = seconds_from_now(change.keep_old_seconds);
     let keeps_old = change.keep_old_seconds > 0;
     match (change.replaces, salts.accepts_old_secrets()) {
         (true, true) if keeps_old => Err(KeyError::refused(format!(
@@ -287,7 +330,7 @@ fn next_salts(salts: Salts, change: AwsSecretsChange) -> Result<Option<Salts>, K
             salts.old_until.to_rfc3339()
         ))),
         (true, _) => Ok(Some(Salts {
-            current: u128::from_be_bytes(random::array().map_err(|_| KeyError::CreateFailed)?),
+            current: random_salt()?,
             old: salts.current,
             old_until,
         })),

@@ -2,7 +2,6 @@
 //! writes the audit record.
 
 use super::attributes::{edit_summary, log_ignored_attributes};
-use super::aws_secrets::is_record_name;
 use super::error::KeyError;
 use super::handle::Keys;
 use super::operation::{
@@ -47,7 +46,6 @@ impl Keys {
         request: R,
     ) -> Result<ChangeOutcome, KeyError> {
         let (name, client) = (permission.target, permission.identity());
-        check_not_a_record(name.as_str())?;
         let is_new = matches!(R::OPERATION, Operation::Create | Operation::Import);
         // Record a fixed creator for the key used to derive AWS KMS client secrets. Every server then recognizes the
         // key, regardless of its own configuration.
@@ -57,11 +55,14 @@ impl Keys {
         };
         let mut command = KeyCommand::new(name, request.into_change(creator)?);
         let (call, _) = StoreCall::of(&command.change);
+        self.check_records_stay(client, name.as_str(), &command.change)
+            .await?;
         if !is_new {
             self.check_change(client, name, call).await?;
         }
         for other in other_names(&command.change) {
-            check_not_a_record(other)?;
+            self.check_records_stay(client, other, &command.change)
+                .await?;
             self.guard
                 .check_second_key(permission.request, R::OPERATION.path(), other)
                 .await?;
@@ -89,16 +90,6 @@ fn other_names(change: &Change) -> Vec<&str> {
         Change::Alias(alias, AliasChange::MoveFrom(key)) => vec![key, alias],
         Change::Restore(_, RestoreHow::As(other)) | Change::Alias(other, _) => vec![other],
         _ => Vec::new(),
-    }
-}
-
-/// Rejects changes to the keys that record replacements of AWS secrets. Without such a key, old secrets would work again.
-fn check_not_a_record(name: &str) -> Result<(), KeyError> {
-    match is_record_name(name) {
-        true => Err(KeyError::refused(format!(
-            "the name '{name}' is reserved for a record of 'kes identity aws --replace', which cannot be changed"
-        ))),
-        false => Ok(()),
     }
 }
 

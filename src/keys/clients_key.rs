@@ -125,7 +125,7 @@ impl UseRequest for HmacWithCreator {
 }
 
 /// Returns whether `error` is transient, so that the key may be readable later.
-pub(super) fn is_transient(error: &StoreError) -> bool {
+fn is_transient(error: &StoreError) -> bool {
     matches!(
         error,
         StoreError::Unreachable { .. }

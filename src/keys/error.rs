@@ -77,6 +77,8 @@ pub enum KeyError {
     VersionDisabled(u32),
     /// Only the admin may use the key, because AWS KMS client secrets are derived from it.
     ClientsKey,
+    /// The named record, which decides which secrets of AWS KMS clients are valid, is damaged or lost.
+    AwsSecretsUnknown(String),
     /// Encrypting the plaintext failed.
     EncryptFailed,
     /// Generating a data key failed.
@@ -123,6 +125,11 @@ impl KeyError {
         matches!(self, Self::Store(_, error) if matches!(**error, StoreError::NotFound | StoreError::Deleted { .. }))
     }
 
+    /// Returns whether the keystore or the central server has denied this server access.
+    pub(super) fn is_denied_by_keystore(&self) -> bool {
+        matches!(self, Self::Store(_, error) if error.is_access_denied())
+    }
+
     /// Returns the status and message for the client.
     pub fn status_and_message(&self) -> StatusAndMessage {
         let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));
@@ -139,6 +146,13 @@ impl KeyError {
             Self::NotAuthentic | Self::VersionDisabled(_) => fixed(400, DECRYPT_FAILED),
             Self::Disabled => fixed(403, KEY_DISABLED),
             Self::ClientsKey => Self::from(Refusal::NotAllowed).status_and_message(),
+            Self::AwsSecretsUnknown(record) => {
+                let message = format!(
+                    "the valid AWS secrets are unknown, because the key '{record}' is damaged or lost; restore the key, \
+                     or run 'kes identity aws --replace'"
+                );
+                (503, message.into())
+            }
             Self::EncryptFailed => fixed(500, "failed to encrypt plaintext"),
             Self::GenerateFailed => fixed(500, "failed to generate encryption key"),
             Self::CreateFailed => fixed(500, "failed to create key"),

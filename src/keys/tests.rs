@@ -1,5 +1,6 @@
 //! Tests of the key operations on an in-memory keystore: results, errors, and the single audit record of each request.
 
+mod aws_secrets;
 mod by_size;
 mod central;
 mod changes;

@@ -117,9 +117,9 @@ impl FromStr for IpList {
 pub(in crate::cli) struct IdentityAwsArgs {
     #[command(flatten)]
     pub(in crate::cli) insecure: InsecureFlag,
-    /// Name of the key set as 'aws_kms.clients_key' in the server configuration
-    #[arg(long, value_name = "NAME", default_value = "aws-kms-clients")]
-    pub(in crate::cli) clients_key: String,
+    /// Name of the key set as 'aws_kms.clients_key' in the server configuration; aws-kms-clients by default
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) clients_key: Option<String>,
     /// Replace the secrets of all clients
     #[arg(long)]
     pub(in crate::cli) replace: bool,

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use super::aws_secret_records::is_record_of_other_history;
 use crate::base::clock::Timestamp;
 use crate::base::limits::KEY_DELETED_MAX;
 use crate::base::secret::SecretBytes;
@@ -58,6 +59,12 @@ pub enum MergeConflict {
         "the cluster has no space for the description, tags, aliases and deletion protection of a key"
     )]
     TooManyAttributes,
+    /// The key records a replacement of AWS secrets that doesn't follow from the replacements of the cluster.
+    #[error(
+        "records of 'kes identity aws --replace' were left out, because the cluster has other AWS secrets than the \
+         snapshot; the secrets of the cluster stay valid, and no action is needed"
+    )]
+    OtherAwsSecrets,
 }
 
 /// The next changes to apply for one key name.
@@ -132,6 +139,13 @@ pub(in crate::cluster) fn plan(
     seals: &RecordSealer,
     name: &str,
 ) -> Result<Plan, SealError> {
+    if is_record_of_other_history(snapshot, cluster, seals, name)? {
+        return Ok(Plan {
+            conflicts: [MergeConflict::OtherAwsSecrets].into(),
+            has_unknown_settings: true,
+            ..Plan::default()
+        });
+    }
     let own = Entry::all(cluster.named_keys(name));
     let is_kept = |entry: &&Entry| !entry.is_current() && entry.owner().is_none();
     let mut kept = own.iter().filter(is_kept).count();

@@ -3,7 +3,7 @@
 //! That key only derives the secrets of AWS KMS clients. While the cluster has nothing else, no data depends on it.
 
 use crate::cluster::seals::RecordSealer;
-use crate::cluster::versions::creator_of;
+use crate::cluster::versions::decode_first_version;
 use crate::crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use crate::machine::{KeyRecord, Op, Proposal, RecordCounts, State};
 use crate::raft::{ProposeError, new_proposals};
@@ -25,7 +25,9 @@ impl UnusedClientsKey {
         };
         let is_unused =
             cluster.counts() == one_key && key.last_uses.is_empty() && key.attributes.is_none();
-        let creator = creator_of(seals, cluster, name, &key.record).ok()??;
+        let creator = decode_first_version(seals, cluster, name, &key.record)
+            .ok()??
+            .created_by;
         (is_unused && creator == CLIENTS_KEY_CREATOR).then(|| Self {
             name: name.to_owned(),
             record: key.record,

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::cluster::restore::merge::{MergeReport, compare};
 use crate::cluster::samples;
+use crate::crypto::aws_secret_record::{Salts, name_of};
 use crate::machine::level::KEY_VERSIONS_LEVEL;
 use crate::machine::{
     Command, KeyRecord, Level, Outcome, Proposal, Rejection, SealedVersion, SettingChange,
@@ -668,5 +669,28 @@ proptest! {
                 prop_assert!(is_kept || own.sealed.is_empty() || version.sealed.is_empty());
             }
         }
+    }
+}
+
+#[test]
+fn records_of_aws_secrets_are_merged_only_if_they_continue_those_of_the_cluster() {
+    let add_record = |cluster: &mut TestCluster, number| {
+        let value = KeyVersion::generate_encoded(&Salts::INITIAL.to_creator());
+        cluster.create_with(&name_of("clients", number), &value.expect("a key"));
+    };
+    let [mut cluster, mut unrelated] = [1, 2].map(|root| TestCluster::new(root, KEY_MERGES_LEVEL));
+    cluster.create("clients");
+    unrelated.create("clients");
+    let mut snapshot = cluster.fork();
+    add_record(&mut snapshot, 1);
+    add_record(&mut snapshot, 2);
+    let report = |cluster: &TestCluster| {
+        compare(&snapshot.state, &cluster.state, &seals()).expect("a report")
+    };
+    assert_eq!(report(&cluster).missing.len(), 2);
+    add_record(&mut cluster, 1);
+    for report in [report(&cluster), report(&unrelated)] {
+        assert_eq!(report.missing, [].into());
+        assert!(report.reasons.contains(&MergeConflict::OtherAwsSecrets));
     }
 }

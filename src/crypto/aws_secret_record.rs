@@ -10,28 +10,33 @@
 
 use crate::base::clock::Timestamp;
 
+/// Maximum number of records. A server reads all of them at its first request.
+pub const RECORDS_MAX: u32 = 1000;
+
 const NAME_INFIX: &str = "--aws-secrets-";
 const TEXT_PREFIX: &str = "aws-secrets ";
 
 /// The salts of the secrets after a change. The secrets from before the first replacement have the salt 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Salts {
-    pub(super) current: u128,
-    pub(super) old: u128,
+pub struct Salts {
+    /// Salt of the secrets that `kes identity aws` prints.
+    pub current: u128,
+    /// Salt of the secrets from before the last replacement.
+    pub old: u128,
     /// Time from which the secrets with the old salt are rejected.
-    pub(super) old_until: Timestamp,
+    pub old_until: Timestamp,
 }
 
 impl Salts {
     /// The salts before the first replacement.
-    pub(super) const INITIAL: Self = Self {
+    pub const INITIAL: Self = Self {
         current: 0,
         old: 0,
         old_until: Timestamp::ZERO,
     };
 
     /// Parses the creator of a record. Returns `None` for any other creator.
-    pub(super) fn parse(creator: &str) -> Option<Self> {
+    pub fn parse(creator: &str) -> Option<Self> {
         let mut words = creator.strip_prefix(TEXT_PREFIX)?.split(' ');
         Some(Self {
             current: u128::from_str_radix(words.next()?, 16).ok()?,
@@ -40,23 +45,29 @@ impl Salts {
         })
     }
 
-    pub(super) fn to_creator(self) -> String {
+    /// Returns the creator field of a record with these salts.
+    pub fn to_creator(self) -> String {
         let until = self.old_until.to_rfc3339();
         format!("{TEXT_PREFIX}{:x} {:x} {until}", self.current, self.old)
     }
 
-    pub(super) fn accepts_old_secrets(self) -> bool {
+    /// Returns whether the secrets with the old salt still work.
+    pub fn accepts_old_secrets(self) -> bool {
         Timestamp::now() < self.old_until
     }
 }
 
 /// Returns the name of the record with this `number`. The name is not valid if `clients_key` is too long.
-pub(super) fn name_of(clients_key: &str, number: u32) -> String {
+pub fn name_of(clients_key: &str, number: u32) -> String {
     format!("{clients_key}{NAME_INFIX}{number}")
 }
 
-/// Returns whether `name` has the form of a record's name, in any case.
-pub(in crate::keys) fn is_record_name(name: &str) -> bool {
+/// Returns the clients key and the number in a record's name, in any case. Returns `None` for a name of another form.
+pub fn parse_name(name: &str) -> Option<(&str, u32)> {
     let start = name.trim_end_matches(|char: char| char.is_ascii_digit());
-    start.len() < name.len() && start.to_ascii_lowercase().ends_with(NAME_INFIX)
+    let number = name.get(start.len()..)?.parse().ok()?;
+    let (clients_key, infix) =
+        start.split_at_checked(start.len().checked_sub(NAME_INFIX.len())?)?;
+    let is_record = infix.eq_ignore_ascii_case(NAME_INFIX) && (1..=RECORDS_MAX).contains(&number);
+    is_record.then_some((clients_key, number))
 }

@@ -1,0 +1,142 @@
+//! Reads the records of changes to the AWS secrets, and notices records that are damaged or lost.
+
+use std::sync::atomic::Ordering;
+
+use crate::base::name::KeyName;
+use crate::cache::LoadError;
+use crate::crypto::aws_secret_record::{RECORDS_MAX, Salts, name_of};
+use crate::crypto::version_mark::FIRST_VERSION;
+use crate::gateway::StoreCall;
+use crate::keys::error::KeyError;
+use crate::keys::handle::Keys;
+use crate::keystore::StoreError;
+
+/// What the keystore has under the name of a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecordEntry {
+    Record(Salts),
+    /// A key that a client has created.
+    OrdinaryKey,
+    /// An entry that can't be read, and may have been a record.
+    Damaged,
+    Absent,
+}
+
+/// The last record, which decides which secrets are valid.
+#[derive(Clone, Copy)]
+pub(super) struct LastRecord {
+    /// Number of the record, or 0 if the secrets have never been changed.
+    pub(super) number: u32,
+    /// The salts, or `None` if the record is damaged or lost.
+    pub(super) salts: Option<Salts>,
+}
+
+impl LastRecord {
+    /// Finds the last record in `entries`, which begin with number 1.
+    pub(super) fn of(entries: &[RecordEntry]) -> Self {
+        let records = (1..).zip(entries).filter_map(|(number, entry)| {
+            let salts = match entry {
+                RecordEntry::Record(salts) => Some(*salts),
+                RecordEntry::Damaged => None,
+                RecordEntry::OrdinaryKey | RecordEntry::Absent => return None,
+            };
+            Some(Self { number, salts })
+        });
+        records.last().unwrap_or(Self {
+            number: 0,
+            salts: Some(Salts::INITIAL),
+        })
+    }
+
+    /// Returns this record, or a lost one if this server has `seen` a record with a higher number.
+    pub(super) fn or_lost(self, seen: Option<u32>) -> Self {
+        match seen {
+            Some(number) if number > self.number => Self {
+                number,
+                salts: None,
+            },
+            _ => self,
+        }
+    }
+}
+
+impl Keys {
+    /// Adds the entries from number 1 on to `entries`, up to the first free number after all records. `seen` is the
+    /// number of the last record in this server's previous search, or `None` if there was no complete search.
+    pub(super) async fn read_records(
+        &self,
+        clients_key: KeyName<'_>,
+        seen: Option<u32>,
+        entries: &mut Vec<RecordEntry>,
+    ) -> Result<(), KeyError> {
+        for number in 1..=RECORDS_MAX {
+            let name = name_of(clients_key.as_str(), number);
+            let is_new = seen.is_none_or(|seen| number > seen);
+            let entry = match self.read_entry(&name).await {
+                Err(error) if is_new && error.is_denied_by_keystore() => {
+                    self.read_denied_entry(clients_key, &name).await?
+                }
+                entry => entry?,
+            };
+            let is_free = is_new && entry == RecordEntry::Absent;
+            // The first search looks one number further, in case the missing record was lost.
+            if is_free && seen.is_none() && entries.last() == Some(&RecordEntry::Absent) {
+                break;
+            }
+            entries.push(entry);
+            if is_free && seen.is_some() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_entry(&self, name: &str) -> Result<RecordEntry, KeyError> {
+        let Some(name) = KeyName::parse(name) else {
+            return Ok(RecordEntry::Absent);
+        };
+        match self.cache.load(name).await {
+            Ok(key) => Ok(Salts::parse(&key.key().first().created_by)
+                .map_or(RecordEntry::OrdinaryKey, RecordEntry::Record)),
+            Err(LoadError::NotFound) => Ok(RecordEntry::Absent),
+            Err(LoadError::Corrupt(_)) => Ok(RecordEntry::Damaged),
+            Err(LoadError::Store(error)) => match *error {
+                StoreError::InvalidName { .. } => Ok(RecordEntry::Absent),
+                StoreError::NotAuthentic { .. } | StoreError::Deleted { .. } => {
+                    Ok(RecordEntry::Damaged)
+                }
+                _ => Err(LoadError::Store(error).into()),
+            },
+        }
+    }
+
+    /// Repeats a read that the keystore has denied. The entry counts as absent if the keystore denies it again although
+    /// it returns `clients_key`, because the credentials are then limited to named keys.
+    async fn read_denied_entry(
+        &self,
+        clients_key: KeyName<'_>,
+        name: &str,
+    ) -> Result<RecordEntry, KeyError> {
+        let gateway = self.gateway();
+        let other_call = gateway
+            .get_from(gateway.current(), clients_key, FIRST_VERSION)
+            .await;
+        other_call.map_err(|error| KeyError::store(StoreCall::Get, error))?;
+        match self.read_entry(name).await {
+            Err(error) if error.is_denied_by_keystore() => {
+                if !self
+                    .aws_secrets
+                    .has_logged_denial
+                    .swap(true, Ordering::Relaxed)
+                {
+                    tracing::warn!(
+                        "the credentials of the keystore may not read '{name}', so this server would not notice \
+                         'kes identity aws --replace'"
+                    );
+                }
+                Ok(RecordEntry::Absent)
+            }
+            entry => entry,
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Protects the records of changes to the AWS secrets. Without a record, revoked secrets would work again.
+
+use super::history::RecordEntry;
+use crate::base::identity::Identity;
+use crate::base::name::KeyName;
+use crate::cache::LoadError;
+use crate::crypto::aws_secret_record::{name_of, parse_name};
+use crate::keys::error::KeyError;
+use crate::keys::handle::Keys;
+use crate::keystore::command::{Change, Deleted, RestoreMode};
+
+impl Keys {
+    /// Checks that `change`, which affects the name `name`, neither alters a record nor takes its place.
+    pub(in crate::keys) async fn check_records_stay(
+        &self,
+        client: &Identity,
+        name: &str,
+        change: &Change,
+    ) -> Result<(), KeyError> {
+        let Some((clients_key, number)) = parse_name(name) else {
+            return Ok(());
+        };
+        let is_reserved = self.guard.is_reserved(clients_key);
+        let is_allowed = match change {
+            // The central server has the records, and repeats this check.
+            _ if self.gateway().central().is_some() => !is_reserved,
+            Change::Schedule(0) => true,
+            Change::Restore(Deleted::Key(id), RestoreMode::OriginalName) if is_reserved => {
+                let previous = name_of(clients_key, number - 1);
+                self.guard.is_admin(client) && !self.is_superseded(name, *id, &previous).await?
+            }
+            Change::Purge(Deleted::Key(_), _) if is_reserved => self.guard.is_admin(client),
+            _ => match (self.read_entry(name).await?, change) {
+                (RecordEntry::Record(_) | RecordEntry::Damaged, _) => false,
+                (RecordEntry::Absent, _) => !is_reserved,
+                // Servers stop their search for records at a missing number.
+                (RecordEntry::OrdinaryKey, Change::Delete | Change::DeleteRestorably) => {
+                    !self.has_record_after(clients_key, number).await?
+                }
+                (RecordEntry::OrdinaryKey, _) => true,
+            },
+        };
+        match is_allowed {
+            true => Ok(()),
+            false => Err(KeyError::refused(format!(
+                "the name '{name}' is reserved for a record of 'kes identity aws --replace', which cannot be changed"
+            ))),
+        }
+    }
+
+    async fn has_record_after(&self, clients_key: &str, number: u32) -> Result<bool, KeyError> {
+        for later in number + 1..=super::RECORDS_MAX {
+            match self.read_entry(&name_of(clients_key, later)).await? {
+                RecordEntry::OrdinaryKey => {}
+                entry => return Ok(entry != RecordEntry::Absent),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns whether the record `previous` was written after the key `id` was removed from `name`. Restoring that key
+    /// would then undo the newer change.
+    async fn is_superseded(&self, name: &str, id: u128, previous: &str) -> Result<bool, KeyError> {
+        let Some(previous) = KeyName::parse(previous) else {
+            return Ok(false);
+        };
+        let written_at = match self.cache.load(previous).await {
+            Err(LoadError::NotFound) => return Ok(false),
+            record => record?.key().first().created_at,
+        };
+        let removed = self.first_removed_keys(name).await?;
+        Ok(removed
+            .iter()
+            .any(|key| key.id == id && key.deleted_at < written_at))
+    }
+}

@@ -1,0 +1,123 @@
+//! Tests which AWS secrets are valid when the records of their replacements are damaged, lost or unreadable.
+
+use super::*;
+use crate::crypto::aws_secret_record::name_of;
+use crate::crypto::signing_secret::SecretAge;
+use crate::keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
+
+async fn replace(server: &TestFrontEnd, keep_old_seconds: u32) {
+    let change = AwsSecretsChange {
+        replaces: true,
+        keep_old_seconds,
+    };
+    server
+        .keys
+        .change_aws_secrets(name("key"), change)
+        .await
+        .expect("replaced");
+}
+
+/// Returns the HMAC inputs of all valid secrets of a client, after the server has read the records again.
+async fn valid_secrets(server: &TestFrontEnd) -> Result<Vec<Vec<u8>>, ClientResponse> {
+    for number in 1..=4 {
+        server.cache.invalidate(&name_of("key", number));
+    }
+    tokio::time::pause();
+    tokio::time::advance(KNOWLEDGE_AGE_MAX).await;
+    tokio::time::resume();
+    let secrets = server.keys.aws_secrets(name("key")).await;
+    let secrets = secrets.map_err(|error| client_response(&error))?;
+    let ages = [SecretAge::Current, SecretAge::Old].into_iter();
+    Ok(ages
+        .filter_map(|age| secrets.message_for(&"app".into(), age))
+        .collect())
+}
+
+fn restart(store: &Arc<FaultStore>) -> TestFrontEnd {
+    TestFrontEnd::with_store(store.clone(), 10)
+}
+
+#[tokio::test]
+async fn a_damaged_record_stops_aws_logins_until_the_next_replacement() {
+    let (store, server) = TestFrontEnd::with_key().await;
+    let original = valid_secrets(&server).await.expect("secrets");
+    let damaged = SecretBytes::new(b"damaged".to_vec());
+    store
+        .create(name("key--aws-secrets-1"), damaged)
+        .await
+        .expect("created");
+    let server = restart(&store);
+    let (status, message) = valid_secrets(&server).await.expect_err("unknown");
+    assert!(
+        status == 503 && message.contains("key--aws-secrets-1"),
+        "{message}"
+    );
+    assert_eq!(
+        server
+            .delete("key--aws-secrets-1")
+            .await
+            .expect_err("protected")
+            .0,
+        409
+    );
+    replace(&server, 3600).await;
+    let repaired = valid_secrets(&server).await.expect("secrets");
+    assert!(repaired.len() == 1 && repaired != original);
+}
+
+#[tokio::test]
+async fn lost_records_do_not_make_revoked_secrets_valid() {
+    let (store, server) = TestFrontEnd::with_key().await;
+    replace(&server, 0).await;
+    replace(&server, 0).await;
+    let current = valid_secrets(&server).await;
+    store
+        .delete(name("key--aws-secrets-1"))
+        .await
+        .expect("deleted");
+    assert_eq!(valid_secrets(&server).await, current);
+    assert_eq!(valid_secrets(&restart(&store)).await, current);
+
+    store
+        .delete(name("key--aws-secrets-2"))
+        .await
+        .expect("deleted");
+    assert_eq!(valid_secrets(&server).await.expect_err("unknown").0, 503);
+    replace(&server, 0).await;
+    let repaired = valid_secrets(&server).await.expect("secrets");
+    assert_eq!(valid_secrets(&restart(&store)).await, Ok(repaired));
+}
+
+#[tokio::test]
+async fn an_unreadable_record_counts_as_absent_only_for_limited_credentials() {
+    let (store, server) = TestFrontEnd::with_key().await;
+    let original = valid_secrets(&server).await.ok();
+    replace(&server, 0).await;
+    let current = valid_secrets(&server).await;
+    for (rule, after_restart) in [
+        (("--", 500), None),
+        (("", 403), None),
+        (("--", 403), original),
+    ] {
+        store.reject_reads(Some(rule));
+        assert_eq!(
+            valid_secrets(&restart(&store)).await.ok(),
+            after_restart,
+            "{rule:?}"
+        );
+    }
+    assert_eq!(valid_secrets(&server).await, current);
+}
+
+#[tokio::test]
+async fn an_ordinary_key_with_the_name_of_a_record_is_deleted_unless_a_record_follows() {
+    let (_, server) = TestFrontEnd::with_key().await;
+    server.create("key--aws-secrets-1").await.expect("created");
+    server.delete("key--aws-secrets-1").await.expect("deleted");
+    server.create("key--aws-secrets-1").await.expect("created");
+    replace(&server, 0).await;
+    for number in [1, 2] {
+        let refused = server.delete(&name_of("key", number)).await;
+        assert_eq!(refused.expect_err("protected").0, 409);
+    }
+}
