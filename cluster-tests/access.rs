@@ -140,6 +140,7 @@ async fn the_port_of_another_api_serves_only_that_api_and_the_health_checks() {
     for (path, status) in [
         ("/v1/live", 200),
         ("/v1/transit/keys/predefined-key", 200),
+        ("/v1/metrics", 200),
         ("/v1/key/list/*", 421),
     ] {
         assert_eq!(status_of(&admin, &Request::new("GET", path)).await, status);

@@ -40,6 +40,7 @@ mod crash_loop;
 mod diagnose;
 mod disk;
 mod docker;
+mod edge_attributes;
 mod external_stores;
 mod faults;
 mod first_steps;

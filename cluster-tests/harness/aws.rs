@@ -20,9 +20,14 @@ pub(crate) struct AwsClient {
 impl AwsClient {
     /// Asks the server at `port` for the current secret of the test identity `name`, as `kes identity aws` does.
     pub(crate) async fn named(port: u16, name: &str) -> Self {
+        Self::with_clients_key(port, name, "aws-kms-clients").await
+    }
+
+    /// Like [`Self::named`], for a server with another `aws_kms.clients_key`.
+    pub(crate) async fn with_clients_key(port: u16, name: &str, clients_key: &str) -> Self {
         let identity = identity(name);
         let message = encode_base64(format!("aws-kms:{identity}").as_bytes());
-        let request = Request::new("PUT", "/v1/key/hmac/aws-kms-clients");
+        let request = Request::new("PUT", &format!("/v1/key/hmac/{clients_key}"));
         let request = request.body(json!({ "message": message }).to_string());
         let admin = ClientSettings::named(port, "admin");
         let response = admin.request(&request).await.expect("a response");

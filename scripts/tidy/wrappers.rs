@@ -47,6 +47,7 @@ const NOT_FORWARDED: &[(&str, &str, &str)] = &[
     ("MigratableKeyStore", "files", NODES_REPLICATE_DELETIONS),
     ("MigratableKeyStore", "get_newest", OUTERMOST),
     ("SharedKeyStore", "has_versions", ONE_VERSION),
+    ("UncheckedKeyStore", "has_versions", ONE_VERSION),
 ];
 const OUTERMOST: &str =
     "only requests read from it; it asks the keystore behind it for the newest value where needed";

@@ -44,7 +44,7 @@ pub(super) async fn respond(
             return error_reply(error);
         }
     };
-    if !client.port.kes && !is_health_check(ROUTES[index].operation) {
+    if !client.port.kes && !is_served_on_every_port(ROUTES[index].operation) {
         api.metrics.count_rejection(Rejection::Route);
         return error_reply(&ApiError::WrongPort);
     }
@@ -92,6 +92,11 @@ pub(super) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
         policy_path: route.path,
         access: route.access,
     })
+}
+
+/// Returns whether the ports of the other APIs serve `operation` too, for load balancers and monitoring.
+fn is_served_on_every_port(operation: Operation) -> bool {
+    is_health_check(operation) || operation == Operation::Metrics
 }
 
 /// Returns whether load balancers use `operation` to check a port.

@@ -16,7 +16,10 @@ use crate::keys::{
     Rotate, offload_if_large,
 };
 use crate::wire::go_json::to_go_json;
-use crate::wire::key::{KeyList, KeyRotationResponse, WITH_VERSIONS};
+use crate::wire::key::{
+    ALIAS_QUERY, AliasResolution, CONFIRMED_ALIAS_QUERY, KeyList, KeyRotationResponse,
+    WITH_VERSIONS,
+};
 use crate::wire::request::{
     InvalidBody, parse_decrypt, parse_encrypt, parse_generate, parse_hmac, parse_import,
 };
@@ -90,6 +93,16 @@ pub(super) async fn hmac(
 
 pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
+    if let Some(query @ (ALIAS_QUERY | CONFIRMED_ALIAS_QUERY)) = request.head.query {
+        let resolved = api
+            .keys()
+            .resolve_alias(permission.name().as_str(), |_| query == ALIAS_QUERY);
+        let alias_of = Some(match Box::pin(resolved).await {
+            Err(error) if error.is_not_found() => String::new(),
+            name => name?.into_owned(),
+        });
+        return Ok(Reply::json(to_go_json(&AliasResolution { alias_of })));
+    }
     let with_versions = request.head.query == WITH_VERSIONS.strip_prefix('?');
     let known = api.keys().describe(permission, with_versions).await?;
     Ok(Reply::json(to_go_json(&known)))

@@ -53,7 +53,7 @@ impl AwsSettings {
     }
 }
 
-/// The APIs that a port serves, if they are enabled. Every port serves the health checks of the KES API.
+/// The APIs that a port serves, if they are enabled. Every port serves the health checks and metrics of the KES API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PortApis {
     /// Whether the port serves the KES API.

@@ -76,7 +76,7 @@ impl Keys {
     }
 
     /// Returns `wanted` without the settings that are turned off and that the key doesn't have. Tools send these as defaults,
-    /// also to keystores that can't store them.
+    /// also to keystores that can't store them. Returns `None` if this server may not describe the key at its central server.
     ///
     /// # Errors
     ///
@@ -85,14 +85,17 @@ impl Keys {
         &self,
         permission: &Permission<'_, Configure>,
         wanted: Configure,
-    ) -> Result<Configure, KeyError> {
+    ) -> Result<Option<Configure>, KeyError> {
         if wanted.every != Some(0) && wanted.is_protected != Some(false) {
-            return Ok(wanted);
+            return Ok(Some(wanted));
         }
         let (name, gateway) = (permission.target, self.gateway());
         let (has_schedule, is_protected) = match gateway.central() {
             Some(central) => {
-                let key = self.describe_on_central(central, name, true).await?;
+                let key = match self.describe_on_central(central, name, true).await {
+                    Err(error) if error.is_denied_by_keystore() => return Ok(None),
+                    key => key?,
+                };
                 (key.rotate_every_hours.is_some(), key.deletion_protected)
             }
             None => {
@@ -102,12 +105,12 @@ impl Keys {
                 (key.schedule.is_some(), key.attributes.is_protected)
             }
         };
-        Ok(Configure {
+        Ok(Some(Configure {
             every: wanted.every.filter(|hours| *hours > 0 || has_schedule),
             is_protected: wanted
                 .is_protected
                 .filter(|protects| *protects || is_protected),
-        })
+        }))
     }
 
     /// Fetches a key's metadata from the central KES server that acts as the keystore.

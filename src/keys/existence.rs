@@ -6,9 +6,7 @@ use super::error::KeyError;
 use super::handle::Keys;
 use crate::base::name::KeyName;
 use crate::gateway::StoreCall;
-use crate::keystore::Freshness;
 use crate::keystore::versions::DeletedKey;
-use crate::machine::AliasTarget;
 
 impl Keys {
     /// Returns whether a current key is called `name`. A key that can't be decoded counts, so that it can be deleted.
@@ -37,20 +35,6 @@ impl Keys {
             Err(error) if error.is_not_found() => Ok(false),
             Err(error) => Err(error),
         }
-    }
-
-    /// Returns the key that `alias` refers to, or `None` if no such alias is stored.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`] if the cluster has to confirm the result and is unavailable.
-    pub async fn find_alias(
-        &self,
-        alias: &str,
-        freshness: Freshness,
-    ) -> Result<Option<AliasTarget>, KeyError> {
-        let found = self.gateway().find_alias(alias, freshness).await;
-        found.map_err(|error| KeyError::store(StoreCall::Get, error))
     }
 
     /// Returns whether a removed key is called `name`.

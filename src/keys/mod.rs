@@ -12,6 +12,7 @@
 //! 3. Write the audit record with `Request::succeeded` or `Request::failed`, then respond. [`Keys::log_failure`] logs a
 //!    failure, and [`KeyError`] provides the message for the client.
 
+mod aliases;
 mod attributes;
 mod aws_secrets;
 mod by_size;

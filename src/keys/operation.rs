@@ -237,6 +237,7 @@ pub struct ChangeAlias {
 }
 
 /// Changes the settings that Vault configures in one request. It needs the same permission as [`Schedule`].
+#[derive(Clone, Copy)]
 pub struct Configure {
     /// Hours between rotations, or `None` to keep the schedule. 0 disables scheduled rotation.
     pub every: Option<u32>,

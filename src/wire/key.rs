@@ -84,6 +84,20 @@ pub struct KeyLastUse {
 /// Query string that asks the server to include key versions in the description.
 pub const WITH_VERSIONS: &str = "?versions";
 
+/// Query with which an edge server asks for an [`AliasResolution`] instead of the description of a key.
+pub const ALIAS_QUERY: &str = "alias";
+
+/// Like [`ALIAS_QUERY`], but the result must include every acknowledged change of the alias.
+pub const CONFIRMED_ALIAS_QUERY: &str = "alias=confirmed";
+
+/// Response to [`ALIAS_QUERY`].
+#[derive(Serialize, Deserialize)]
+pub struct AliasResolution {
+    /// Name of the key that the alias refers to, or empty if it refers to no key. `None` if the server doesn't know the
+    /// query, and has described a key instead.
+    pub alias_of: Option<String>,
+}
+
 /// Request header with which an edge server asks its central server to treat names with dots like all other names.
 pub const DOTTED_NAMES_HEADER: &str = "kes-dotted-names";
 

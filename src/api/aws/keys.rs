@@ -340,7 +340,7 @@ async fn decrypt_input(
     bound_to: Option<&BTreeMap<String, String>>,
 ) -> Result<Decrypt, ApiError> {
     if let Some(id) = id
-        && aliases::resolve(api, id, |name| name == key.as_str()).await? != key.as_str()
+        && !aliases::may_decrypt(api, id, key.as_str()).await?
     {
         return Err(ApiError::WrongKey);
     }

@@ -23,6 +23,9 @@ const SECONDS_PER_HOUR: u64 = 3600;
 const DERIVED_WARNING: &str = "'derived' is not stored: every key binds a ciphertext to its context, but no key \
                                requires a context";
 
+const PROTECTION_WARNING: &str = "if the key is protected against deletion, it stays protected, because this server may \
+                                  not describe the key at its central server";
+
 pub(super) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
     let known = api.keys().describe(permission, true).await?;
@@ -127,6 +130,11 @@ pub(super) async fn configure(
         && request.head.headers.text("user-agent").is_none();
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let needed = api.keys().needed_settings(&permission, wanted).await?;
+    let may_stay_protected = needed.is_none() && wanted.is_protected == Some(false);
+    let needed = needed.unwrap_or(Configure {
+        is_protected: wanted.is_protected.filter(|protects| *protects),
+        ..wanted
+    });
     if needed.every.is_some() || needed.is_protected.is_some() {
         let edit = KeyEdit {
             is_protected: needed.is_protected,
@@ -139,7 +147,13 @@ pub(super) async fn configure(
         return Ok(no_content());
     }
     let data = describe_after_change(api, describe).await;
-    Ok(data_reply(request, &data.unwrap_or_default()))
+    let warnings = Vec::from_iter(may_stay_protected.then(|| PROTECTION_WARNING.to_owned()));
+    let id = &request.common.info.trace.request;
+    Ok(Reply::json(data_response(
+        id,
+        &data.unwrap_or_default(),
+        &warnings,
+    )))
 }
 
 pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {

@@ -3,7 +3,7 @@
 use http::Method;
 
 use super::call::{json, parse_response, path};
-use super::error_mapping::failed;
+use super::error_mapping::{failed, message};
 use super::{KesStore, STORE, no_key_material_error};
 use crate::base::name::KeyName;
 use crate::crypto::key_version::KeyVersion;
@@ -109,6 +109,7 @@ impl KesStore {
         let answer = self.send(&request).await?;
         match answer.status {
             200 => Ok(()),
+            409 => Err(StoreError::Refused(message(&answer))),
             _ => match self.store_error("delete a key", &answer) {
                 // An earlier attempt of this request deleted the key.
                 StoreError::NotFound if answer.may_have_been_done => Ok(()),

@@ -5,7 +5,7 @@ use http::header::CONTENT_TYPE;
 use super::STORE;
 use crate::base::identity::Identity;
 use crate::keystore::StoreError;
-use crate::keystore::remote::{FailureScope, RemoteResponse};
+use crate::keystore::remote::{FailureScope, RemoteError, RemoteResponse};
 use crate::wire::error::{KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message};
 
 /// Internal status code that replaces a 502 caused by the central server's own keystore (a failure or an invalid key).
@@ -123,11 +123,15 @@ pub(super) fn is_not_allowed(answer: &RemoteResponse) -> bool {
 }
 
 fn not_allowed(what: &str, answer: &RemoteResponse, identity: &Identity) -> StoreError {
-    failed(format!(
-        "{what}: HTTP {}: {}: access denied by the central server for identity {identity}",
-        answer.status,
-        message(answer)
-    ))
+    let denied = RemoteError::Refused {
+        what: what.to_owned(),
+        status: answer.status,
+        message: format!(
+            "{}: access denied by the central server for identity {identity}",
+            message(answer)
+        ),
+    };
+    denied.into_store(STORE)
 }
 
 pub(super) fn message(answer: &RemoteResponse) -> String {

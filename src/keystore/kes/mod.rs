@@ -7,6 +7,7 @@
 //! Only the API's exact "key does not exist" response counts as *not found*. An unknown path also yields 404, but says
 //! nothing about the key.
 
+mod aliases;
 mod call;
 mod change;
 mod endpoints;
@@ -18,10 +19,13 @@ mod tests;
 mod wrapping_key;
 
 use std::any::Any;
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::command::{ChangeOutcome, KeyCommand};
 use super::remote::{CircuitView, HttpClient};
@@ -82,6 +86,8 @@ struct KesStoreInner {
     has_logged_other_cluster: AtomicBool,
     /// Time between two tests of the central servers that are configured before the one in use.
     fail_back_interval: Duration,
+    /// Aliases whose lookup the central server has denied, each with the time of the denial.
+    denied_aliases: Published<HashMap<String, Instant>>,
 }
 
 impl KesStore {

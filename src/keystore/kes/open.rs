@@ -1,5 +1,6 @@
 //! Connects to the central server and validates the settings, so that configuration errors surface at startup.
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -74,6 +75,7 @@ impl KesStore {
                 identity,
                 credentials_setting,
                 cluster_id: Published::new(None),
+                denied_aliases: Published::new(HashMap::new()),
                 has_logged_other_cluster: AtomicBool::new(false),
                 fail_back_interval: FAIL_BACK_INTERVAL,
             }),
