@@ -2,7 +2,7 @@
 //! background thread.
 
 use std::ffi::OsString;
-use std::fs::File;
+use std::fs::{DirEntry, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -128,8 +128,33 @@ pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(rotated.chain([current]).collect())
 }
 
+/// Returns the highest number in the names of the rotated files of the audit log at `path`, or `None` if there are no
+/// such files.
+pub(super) fn highest_rotated_number(path: &Path) -> io::Result<Option<u64>> {
+    let number = |(entry, _): &(DirEntry, bool)| -> Option<u64> {
+        let name = entry.file_name();
+        let (_, digits) = name.to_str()?.trim_end_matches(".zst").rsplit_once('.')?;
+        digits.parse().ok()
+    };
+    Ok(rotated_entries(path)?.iter().filter_map(number).max())
+}
+
 /// Lists the rotated files of the audit log at `path`, oldest first.
 fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
+    let mut files = Vec::new();
+    for (entry, is_compressed) in rotated_entries(path)? {
+        files.push(RotatedFile {
+            path: entry.path(),
+            bytes: entry.metadata()?.len(),
+            is_compressed,
+        });
+    }
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(files)
+}
+
+/// Returns the directory entry of each rotated file of the audit log at `path`, and whether the file is compressed.
+fn rotated_entries(path: &Path) -> io::Result<Vec<(DirEntry, bool)>> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -140,14 +165,9 @@ fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if let Some(is_compressed) = rotated_file_is_compressed(&entry.file_name(), &prefix) {
-            files.push(RotatedFile {
-                path: entry.path(),
-                bytes: entry.metadata()?.len(),
-                is_compressed,
-            });
+            files.push((entry, is_compressed));
         }
     }
-    files.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(files)
 }
 

@@ -96,6 +96,8 @@ pub(super) fn find(
                     key: path.to_owned(),
                     log: log.to_owned(),
                 }),
+                // The target of the link may be on a volume that is not mounted yet.
+                false if path.is_symlink() => Err(AuditLogError::io("read", path, source)),
                 false => Ok(None),
             }
         }
@@ -220,5 +222,14 @@ mod tests {
         let loaded = load_key(&path).expect("the same key");
         assert_eq!(loaded.public_key(), created.public_key());
         assert!(!left.exists());
+    }
+
+    #[test]
+    fn a_link_to_a_missing_key_is_not_replaced_with_a_new_key() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("audit.key");
+        std::os::unix::fs::symlink("volume/audit.key", &path).expect("a link");
+        assert!(KeyFile::open(&path, &directory.path().join("audit.jsonl")).is_err());
+        assert!(path.is_symlink());
     }
 }

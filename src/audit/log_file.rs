@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use super::archive::RotatedFileArchiver;
+use super::archive::{RotatedFileArchiver, highest_rotated_number};
 use super::chain::{Chain, ChainPosition};
 use super::error::AuditLogError;
 use super::head::{self, sync_directory};
@@ -518,9 +518,13 @@ impl LogFile {
 
     /// Renames the current audit log file to its rotated name.
     fn rename_to_rotated(&self, first: u64) -> io::Result<()> {
+        // Sequence numbers restart with a new hash chain. Number its files after those of the former chain, which they
+        // would otherwise overwrite. The cleanup also deletes the lowest numbers first.
+        let highest = highest_rotated_number(&self.settings.path)?;
+        let number = highest.map_or(first, |highest| first.max(highest.saturating_add(1)));
         std::fs::rename(
             &self.settings.path,
-            rotated_name(&self.settings.path, first),
+            rotated_name(&self.settings.path, number),
         )?;
         if self.settings.sync != SyncPolicy::Never {
             sync_directory(&self.settings.path)?;
@@ -540,11 +544,10 @@ enum PathState {
     Changed,
 }
 
-/// Returns the path for a rotated log file. The suffix is the header's zero-padded sequence number, so that file names
-/// sort by age.
-pub(super) fn rotated_name(path: &Path, first: u64) -> PathBuf {
+/// Returns the path for a rotated log file. The suffix is zero-padded, so that file names sort by age.
+pub(super) fn rotated_name(path: &Path, number: u64) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{first:016}"));
+    name.push(format!(".{number:016}"));
     PathBuf::from(name)
 }
 

@@ -726,3 +726,23 @@ fn startup_compares_the_page_cache_with_the_disk() {
     let read = disk_reads() - before;
     assert!(read >= length, "read {read} bytes of {length}");
 }
+
+#[test]
+fn a_new_chain_keeps_the_rotated_files_of_the_former_chain() {
+    let log = TestLog::new();
+    let mut rotated = Vec::new();
+    for _chain in 0..2 {
+        let mut file = log.open();
+        write(&mut file, 0..1);
+        file.close().expect("ended");
+        rotated.push(log.text());
+        // A start rotates the closed file.
+        let mut file = log.open();
+        write(&mut file, 1..2);
+        file.close().expect("ended");
+        std::fs::remove_file(log.path()).expect("removed");
+        std::fs::remove_file(head_path(log.path())).expect("removed");
+    }
+    let read = |path: PathBuf| std::fs::read(path).expect("a file");
+    assert_eq!(Vec::from_iter(log.files().into_iter().map(read)), rotated);
+}
