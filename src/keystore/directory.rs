@@ -257,7 +257,10 @@ impl Directory {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let file = match openat(&self.opened, name, flags, Mode::empty()) {
             Ok(descriptor) => File::from(descriptor),
-            Err(Errno::NOENT) => return Err(self.not_found_after_sync()),
+            // A dangling link is no proof of absence: its target may be on a volume that is not mounted.
+            Err(Errno::NOENT) if self.is_link(name) == Ok(false) => {
+                return Err(self.not_found_after_sync());
+            }
             Err(source) => return Err(self.io_failed("open", path(), source.into())),
         };
         let found = match file.metadata() {
@@ -316,9 +319,19 @@ impl Directory {
         }
         match statat(&self.opened, name, AtFlags::empty()) {
             Ok(found) => Ok(FileType::from_raw_mode(found.st_mode).is_file()),
-            // The file was deleted after the directory was read, or the link is dangling.
+            // List a link that can't be followed, or a migration would complete without that key.
+            Err(_) if self.is_link(name)? => Ok(true),
+            // The file was deleted after the directory was read.
             Err(Errno::NOENT) => Ok(false),
-            Err(_) if kind.is_symlink() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns whether the directory entry `name` exists and is a symbolic link.
+    fn is_link(&self, name: &str) -> Result<bool, Errno> {
+        match statat(&self.opened, name, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(found) => Ok(FileType::from_raw_mode(found.st_mode).is_symlink()),
+            Err(Errno::NOENT) => Ok(false),
             Err(error) => Err(error),
         }
     }

@@ -444,3 +444,16 @@ fn opening_creates_the_directory_and_refuses_a_file() {
         .expect("refused");
     assert!(matches!(below, OpenError::Directory { .. }));
 }
+
+#[test]
+fn a_link_that_cannot_be_followed_is_not_a_missing_key() {
+    let (_root, directory) = directory();
+    for target in ["../unmounted/key", "key"] {
+        std::os::unix::fs::symlink(target, directory.path.join("key")).expect("a link");
+        assert_eq!(names(&directory), ["key"], "{target}");
+        let read = directory.get("key");
+        assert!(matches!(read, Err(StoreError::Failed { .. })), "{target}");
+        directory.delete("key").expect("deleted");
+        assert!(matches!(directory.get("key"), Err(StoreError::NotFound)));
+    }
+}
