@@ -90,7 +90,7 @@ impl Engine {
     pub(super) async fn check(&self, api: &Api) -> Result<(), StoreError> {
         let answer = api.call(self.mount_request()).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
-        if answer.status >= 500 {
+        if answer.status >= 500 || answer.status == 429 {
             return Err(refused(&answer, "look up the secrets engine"));
         }
         let opened = self.opened.get().map_or("", String::as_str);
@@ -111,7 +111,12 @@ impl Engine {
                     self.name
                 )))
             }
-            MountLookup::Right { .. } | MountLookup::Unknown => Ok(()),
+            MountLookup::Right { id } => {
+                // Ignore the error: the ID is already set, unless the lookup failed when the keystore was opened.
+                let _ = self.opened.set(id);
+                Ok(())
+            }
+            MountLookup::Unknown => Ok(()),
         }
     }
 

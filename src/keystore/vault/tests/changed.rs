@@ -2,6 +2,7 @@
 //! standbys.
 
 use super::{create, failure, get};
+use crate::keystore::remote::fake::{FakeResponse, Fault};
 use crate::keystore::vault::fake::FakeVault;
 use crate::keystore::{KeyStore, StoreError};
 
@@ -36,8 +37,8 @@ async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
 async fn a_create_fails_if_the_response_has_no_version() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
-    let silent = crate::keystore::remote::fake::FakeResponse::empty(204);
-    let fault = crate::keystore::remote::fake::Fault::Answer(silent);
+    let silent = FakeResponse::empty(204);
+    let fault = Fault::Answer(silent);
     vault
         .server
         .inject_for(|request| request.method == "PUT", &fault, 1);
@@ -169,4 +170,26 @@ async fn without_the_active_node_no_key_is_reported_as_missing() {
     let store = crate::keystore::vault::VaultStore::open(config).await;
     let store = store.expect("open");
     create(&store, "key", "value").await.expect("created");
+}
+
+#[tokio::test]
+async fn a_failed_engine_lookup_does_not_hide_a_recreated_engine() {
+    let vault = FakeVault::start();
+    let fail_lookups = |status, times| {
+        let fault = Fault::Answer(FakeResponse::empty(status));
+        vault
+            .server
+            .inject_for(|request| request.path.contains("/mounts/"), &fault, times);
+    };
+    fail_lookups(404, 1);
+    let store = vault.open("v2").await;
+    create(&store, "old", "value").await.expect("created");
+    vault.state().entries.clear();
+    vault.state().engines += 1;
+    let text = failure(get(&store, "old").await);
+    assert!(text.contains("disabled and enabled again"), "{text}");
+
+    fail_lookups(429, 100);
+    assert!(create(&store, "old", "another value").await.is_err());
+    assert!(vault.state().entries.is_empty());
 }
