@@ -6,6 +6,7 @@
 //! Before a rotation, a node compares the new root key with the lists of all members. This keeps a cluster from
 //! returning to a replaced root key by mistake, even through a node that joined after the key was replaced.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -36,8 +37,8 @@ pub struct MemberRootKeys {
 pub(super) struct UsedRootKeys {
     path: PathBuf,
     used: Published<UsedRootKeysFile>,
-    /// Held while the file is written.
-    writing: Mutex<()>,
+    /// Whether reading the file has failed, so that it must not be replaced. Locked while the file is written.
+    is_unreadable: Mutex<bool>,
 }
 
 /// Content of the file `used-root-keys`.
@@ -73,7 +74,7 @@ impl UsedRootKeys {
         Self {
             path: directory.join(FILE),
             used: Published::new(UsedRootKeysFile::default()),
-            writing: Mutex::default(),
+            is_unreadable: Mutex::default(),
         }
     }
 
@@ -86,12 +87,25 @@ impl UsedRootKeys {
         let Some(cluster_id) = state.cluster_id() else {
             return;
         };
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_unreadable = self
+            .is_unreadable
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let mut known = UsedRootKeysFile::clone(&self.used.load());
         if known.cluster_id.is_empty() {
-            // The file doesn't exist until the first root key is recorded.
-            known =
-                UsedRootKeysFile::parse(&std::fs::read_to_string(&self.path).unwrap_or_default());
+            match std::fs::read(&self.path) {
+                Ok(bytes) => known = UsedRootKeysFile::parse(&String::from_utf8_lossy(&bytes)),
+                // The file doesn't exist until the first root key is recorded.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => {
+                    *is_unreadable = true;
+                    tracing::warn!(
+                        file = %self.path.display(),
+                        "failed to read which root keys the cluster has used, so this node may not recognise a former \
+                         one; make the file readable, and restart the node: {error}"
+                    );
+                }
+            }
         }
         let mut used = known.clone();
         if used.cluster_id != cluster_id.to_string() {
@@ -109,6 +123,7 @@ impl UsedRootKeys {
         let surplus = used.ids.len().saturating_sub(USED_ROOT_KEYS_MAX);
         used.ids.drain(..surplus);
         if used != known
+            && !*is_unreadable
             && let Err(error) = replace_file(&self.path, used.to_text().as_bytes())
         {
             tracing::warn!(
@@ -227,5 +242,16 @@ mod tests {
         let restored = UsedRootKeys::new(folder.path());
         restored.record_from_state(&initialized_state(2, 3));
         assert_eq!(restored.ids(), ids(&[3]));
+    }
+
+    #[test]
+    fn an_unreadable_list_is_not_replaced() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join(FILE);
+        std::os::unix::fs::symlink(&path, &path).expect("a loop");
+        let used = UsedRootKeys::new(folder.path());
+        used.record_from_state(&initialized_state(1, 3));
+        assert_eq!(used.ids(), [RootKeyId([3; 8])]);
+        assert!(path.is_symlink());
     }
 }

@@ -58,7 +58,7 @@ pub(super) struct WitnessFile {
 impl WitnessFile {
     /// Opens the witness file at `path`, or creates an empty one.
     pub(super) fn open(path: &Path) -> Result<Self, DirError> {
-        if !path.exists() {
+        if !path.try_exists().map_err(dir::to_dir_error("open", path))? {
             dir::replace_file(path, &[0; FILE_BYTES])?;
         }
         let opened = OpenOptions::new()
@@ -230,5 +230,14 @@ mod tests {
         assert_eq!(read_record(&path), WitnessRecord::default());
         std::fs::write(&path, []).expect("write");
         assert_eq!(read_record(&path), WitnessRecord::default());
+    }
+
+    #[test]
+    fn an_inaccessible_witness_file_is_not_replaced() {
+        let folder = tempfile::tempdir().expect("folder");
+        let path = folder.path().join("witness");
+        std::os::unix::fs::symlink(&path, &path).expect("a loop");
+        assert!(WitnessFile::open(&path).is_err());
+        assert!(path.is_symlink());
     }
 }
