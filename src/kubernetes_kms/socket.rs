@@ -60,8 +60,21 @@ impl Socket {
             if !found.file_type().is_socket() {
                 return Err(SocketError::Occupied(path.to_owned()));
             }
-            if UnixStream::connect(path).is_ok() {
-                return Err(SocketError::InUse(path.to_owned()));
+            match UnixStream::connect(path) {
+                Ok(_) => return Err(SocketError::InUse(path.to_owned())),
+                // Only these errors prove that no process listens.
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
+                    ) => {}
+                Err(source) => {
+                    return Err(SocketError::Io {
+                        action: "check whether another process serves",
+                        path: path.to_owned(),
+                        source,
+                    });
+                }
             }
         }
         // Bind under a temporary name, and listen and rename the socket only after its permissions are restricted.
@@ -153,5 +166,14 @@ mod tests {
             nowhere.display()
         );
         assert_eq!(error.to_string(), expected);
+    }
+
+    #[tokio::test]
+    async fn a_socket_that_may_be_in_use_is_not_replaced() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("kms.sock");
+        // Even root can't connect a stream to a datagram socket.
+        let _other = std::os::unix::net::UnixDatagram::bind(&path).expect("a socket");
+        assert!(matches!(bind(&path), Err(SocketError::Io { .. })));
     }
 }
