@@ -195,9 +195,11 @@ fn a_final_removal_needs_a_confirmation_which_ctrl_c_ends() {
 
     // The server could be back in time for the removal.
     server.kill();
-    let mut terminal = prompt("rm k");
-    terminal.type_in("n\n");
-    assert!(finish(terminal).contains("Kept "));
+    for command in ["rm k", "version rm k 1"] {
+        let mut terminal = prompt(command);
+        terminal.type_in("n\n");
+        assert!(finish(terminal).contains("Kept "), "{command}");
+    }
 }
 
 #[test]

@@ -351,3 +351,13 @@ async fn another_cluster_cannot_confirm_that_a_member_was_removed() {
         "{error}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_fails_if_the_data_directory_is_inaccessible() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    let data = node.run.path("loop");
+    std::os::unix::fs::symlink(&data, &data).expect("a link");
+    let reset = node.kes(&["cluster", "reset", "-k", data.to_str().expect("text")]);
+    assert!(!reset.status.success(), "{reset:?}");
+}

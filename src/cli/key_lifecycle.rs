@@ -194,18 +194,32 @@ async fn confirm_removal(client: &Client, name: &str) -> Result<bool, Failure> {
 /// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session is not interactive.
 async fn confirm_purge(what: &str) -> Result<bool, Failure> {
     let question = format!("Remove {what} for good? It cannot be restored afterwards.");
-    let is_confirmed = !is_interactive_session() || prompt_yes_no(&question).await?;
+    Ok(!is_interactive_session() || confirm_or_keep(&question, what).await?)
+}
+
+/// Returns whether the user confirms `question`. Otherwise reports that `what` was kept.
+async fn confirm_or_keep(question: &str, what: &str) -> Result<bool, Failure> {
+    let is_confirmed = prompt_yes_no(question).await?;
     if !is_confirmed {
         print_stderr(&format!("Kept {what}\n"));
     }
     Ok(is_confirmed)
 }
 
-/// Returns whether a version of the key `name` may be removed. Prompts the user if the server doesn't keep removed versions.
+/// Returns whether a version of the key `name` may be removed. Prompts the user if the removal may be final.
 async fn confirm_version_removal(client: &Client, name: &str, what: &str) -> Result<bool, Failure> {
-    let is_final = is_interactive_session()
-        && (client.deleted_keys_page(name).await).is_ok_and(|page| page.keep_hours == Some(0));
-    Ok(!is_final || confirm_purge(what).await?)
+    if !is_interactive_session() {
+        return Ok(true);
+    }
+    match client.deleted_keys_page(name).await {
+        Ok(page) => Ok(page.keep_hours != Some(0) || confirm_purge(what).await?),
+        // The name is invalid, or the server has no key versions. The removal will report that.
+        Err(error) if matches!(error.status(), Some(400 | 404 | 501)) => Ok(true),
+        Err(_) => {
+            let question = format!("Remove {what}? It may not be restorable afterwards.");
+            confirm_or_keep(&question, what).await
+        }
+    }
 }
 
 async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {

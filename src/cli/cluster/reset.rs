@@ -24,8 +24,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// an error, or only prints a note if `if_removed` is set.
 pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Result<(), Failure> {
     // Check first, because `DataDir::open` would initialize a new data directory.
-    if !path.join("node.json").exists() {
-        return Ok(());
+    match path.join("node.json").try_exists() {
+        Ok(true) => {}
+        Ok(false) => return Ok(()),
+        Err(error) => return Err(Failure::Refused(os_error::describe("read", path, &error))),
     }
     let data = DataDir::open(path).map_err(|error| Failure::Refused(error.to_string()))?;
     let (removed, _lock) = match ensure_removed(client, data.node_id()).await {
