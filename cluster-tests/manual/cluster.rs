@@ -49,7 +49,6 @@ impl Operator<'_> {
             ("/var/lib/kes/data", format!("{own}/data")),
             ("/var/backups/kes", format!("{own}/backups")),
             ("/etc/kes/", format!("{own}/")),
-            ("/var/lib/kes", format!("{own}/data")),
             ("/var/log/kes", format!("{own}/log")),
             ("/mnt/backup", backups),
             ("kes-2026-12-01", "kes-*".to_owned()),
@@ -217,8 +216,8 @@ fn copy_data_directory(operator: &mut Operator<'_>) {
         let reader = &mut operator.switch_to_node(node).reader;
         reader
             .places
-            .push(("/mnt/node3/kes".to_owned(), "../node3/data".to_owned()));
-        reader.run_block("keys-at-risk.md", "cp -aT /mnt/node3/kes");
+            .push(("/mnt/node3/data".to_owned(), "../node3/data".to_owned()));
+        reader.run_block("keys-at-risk.md", "cp -aT /mnt/node3/data");
         // Later steps use the name `data.old` again.
         std::fs::remove_dir_all(reader.run.path(&format!("node{node}/data.old")))
             .expect("the former directory");

@@ -1,5 +1,7 @@
 //! Arguments of `kes init`.
 
+use std::path::PathBuf;
+
 use clap::{Args, value_parser};
 
 /// Write the configuration, certificates and keys of a new cluster
@@ -7,7 +9,7 @@ use clap::{Args, value_parser};
 #[command(
     override_usage = "kes init [options] [<directory>]",
     after_help = "The directory is 'kes-cluster' by default, and must be missing or empty. Nothing is started.\n\n\
-                  Examples:\n    $ kes init\n    $ kes init --nodes 3\n    \
+                  Examples:\n    $ kes init\n    $ kes init --nodes 3\n    $ kes init --root-key root.key\n    \
                   $ kes init --hosts node1.example.org,node2.example.org,node3.example.org"
 )]
 pub(in crate::cli) struct InitArgs {
@@ -20,6 +22,9 @@ pub(in crate::cli) struct InitArgs {
     /// Port for clients. The next port is for other nodes; each further local node adds 10
     #[arg(long, value_name = "PORT", default_value = "7373", value_parser = value_parser!(u16).range(1..=65_400))]
     pub(in crate::cli) port: u16,
+    /// Use the root key in this file instead of a new one, to restore a snapshot into the new cluster
+    #[arg(long, value_name = "FILE")]
+    pub(in crate::cli) root_key: Option<PathBuf>,
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<String>,
 }

@@ -25,6 +25,7 @@ use crate::crypto::api_key::ApiKey;
 use crate::crypto::at_rest::RootKey;
 use crate::crypto::certificate::{self, CertificateRequest};
 use crate::crypto::pem;
+use crate::node::read_root_key_file;
 
 const DEFAULT_DIRECTORY: &str = "kes-cluster";
 
@@ -55,11 +56,22 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         .ok_or_else(|| arguments.usage("the path of the directory is not printable text"))?;
     let directory = directory.trim_end_matches('/');
     let nodes = layout::plan(args, directory).map_err(|message| arguments.usage(message))?;
-    if fs::read_dir(&root).is_ok_and(|mut entries| entries.next().is_some()) {
+    let has_files = match fs::read_dir(&root) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        Err(error) => return Err(file_failure("open", &root, &error)),
+    };
+    if has_files {
         return Err(Failure::Refused(format!(
             "'{given}' is not empty, and nothing was changed; for another cluster, run 'kes init <directory>'"
         )));
     }
+    let root_key = match &args.root_key {
+        Some(file) => read_root_key_file(file).map_err(|error| {
+            Failure::Refused(error.to_string().replacen("--key", "--root-key", 1))
+        })?,
+        None => RootKey::generate().map_err(IdentityError::from)?,
+    };
 
     let mut directories = Vec::from_iter((!root.is_dir()).then(|| root.clone()));
     for node in &nodes {
@@ -70,7 +82,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
                 .map(|home| Path::new(home).join("snapshots")),
         );
     }
-    write(&directories, &generate(&nodes, directory)?)?;
+    write(&directories, &generate(&nodes, directory, &root_key)?)?;
     Ok(instructions(
         &nodes,
         &shell_word(given.trim_end_matches('/')),
@@ -81,8 +93,9 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
 fn generate(
     nodes: &[PlannedNode],
     directory: &str,
+    root_key: &RootKey,
 ) -> Result<Vec<(PathBuf, SecretString)>, IdentityError> {
-    let (admin, root_key) = (ApiKey::generate()?, RootKey::generate()?);
+    let admin = ApiKey::generate()?;
     let (mut files, mut certificates) = (Vec::new(), String::new());
     let mut add = |name: &str, parts: &[&str]| {
         files.push((

@@ -6,7 +6,16 @@ use super::*;
 use crate::config;
 
 fn init(directory: &Path, hosts: &[&str]) -> Result<String, String> {
+    init_with(directory, hosts, None)
+}
+
+fn init_with(
+    directory: &Path,
+    hosts: &[&str],
+    root_key: Option<PathBuf>,
+) -> Result<String, String> {
     let args = InitArgs {
+        root_key,
         nodes: 1,
         hosts: hosts.iter().map(ToString::to_string).collect(),
         port: 7373,
@@ -65,4 +74,19 @@ fn a_failure_leaves_nothing_behind() {
         ["a", "missing/b"].map(|name| (root.join(name), SecretString::new("text".to_owned())));
     assert!(write(std::slice::from_ref(&root), &files).is_err());
     assert!(!root.exists());
+}
+
+#[test]
+fn a_cluster_for_a_restore_gets_the_given_root_key() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let [old, new] = ["old", "new"].map(|name| parent.path().join(name));
+    init(&old, &[]).expect("files");
+    let error = init_with(&new, &[], Some(old.join("admin.apikey"))).expect_err("no root key");
+    assert!(error.contains("--root-key") && !new.exists(), "{error}");
+    init_with(&new, &["a,b,c"], Some(old.join("node1/root.key"))).expect("files");
+    let read = |path| fs::read(path).expect("a file");
+    assert_eq!(
+        read(old.join("node1/root.key")),
+        read(new.join("node3/root.key"))
+    );
 }
