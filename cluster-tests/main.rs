@@ -37,6 +37,7 @@ mod config_check;
 mod corruption;
 mod crash;
 mod crash_loop;
+mod deleted_directory;
 mod diagnose;
 mod disk;
 mod docker;

@@ -21,6 +21,7 @@ const HIGH_USAGE_PERCENT: u64 = 80;
 
 /// The rules, in the order in which findings of equal severity are listed.
 const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
+    lost_directory,
     secrets,
     duplicate_cluster,
     keystore,
@@ -45,6 +46,25 @@ pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
             .filter_map(|(name, report)| Some(rule(report)?.on([*name])))
     });
     findings.collect()
+}
+
+fn lost_directory(report: &NodeReport) -> Option<Finding> {
+    let facts = report
+        .cluster
+        .as_ref()
+        .filter(|facts| facts.directory_lost)?;
+    let message = format!(
+        "rejects changes, and has its keys only in memory: {} was deleted or moved",
+        facts.directory
+    );
+    let action = "do not restart the node; run 'kes cluster snapshot save FILE' now, and see 'A deleted data directory' \
+                  in keys-at-risk.md";
+    Some(Finding::new(
+        Critical,
+        "data_directory_lost",
+        message,
+        action,
+    ))
 }
 
 fn secrets(report: &NodeReport) -> Option<Finding> {

@@ -22,6 +22,7 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
         Some(Phase::StoreUnreachable | Phase::StoreUnavailable) if report.keystore.is_some() => {
             return None;
         }
+        Some(Phase::DiskFull) if facts.is_some_and(|facts| facts.directory_lost) => return None,
         Some(Phase::Stale) if facts.is_some_and(|facts| facts.rejects_leader) => (
             "rejects_leader",
             "rejects the leader, and may have the only copy of the newest keys",

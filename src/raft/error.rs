@@ -60,6 +60,11 @@ pub enum ClusterError {
     /// The leader's disk has no space for changes.
     #[error("the disk of node '{0}' is nearly full")]
     DiskFull(String),
+    /// The data directory of the named node has been deleted or moved while the node runs.
+    #[error(
+        "the data directory of node '{0}' is missing; do not restart the node, and save a snapshot now"
+    )]
+    DirectoryLost(String),
     /// This node's log conflicts with the leader's, because one of the two runs on an old copy of its data directory.
     #[error("{0}")]
     Contradicted(String),

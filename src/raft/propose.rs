@@ -133,11 +133,22 @@ impl RaftHandle {
     /// second cluster has the same ID.
     fn check_writable(&self, proposals: &[Proposal]) -> Result<(), ProposeError> {
         self.check_duplicate(proposals)?;
+        self.check_directory()?;
         if self.shared.storage.is_nearly_full() {
             let name = self.shared.settings.name.clone();
             return Err(ClusterError::DiskFull(name).into());
         }
         Ok(())
+    }
+
+    /// Checks that this node's data directory still exists.
+    fn check_directory(&self) -> Result<(), ClusterError> {
+        match self.shared.storage.is_directory_lost() {
+            true => Err(ClusterError::DirectoryLost(
+                self.shared.settings.name.clone(),
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Appends local or forwarded proposals to the log. Fails if this node is not the leader.
@@ -154,7 +165,10 @@ impl RaftHandle {
                 .traced_proposals()
                 .register(first.request_id, place);
         }
-        self.write(proposals, None, timeout).await
+        let committed = self.write(proposals, None, timeout).await?;
+        // The fsync of this entry may have been the first to notice the loss.
+        self.check_directory()?;
+        Ok(committed)
     }
 
     /// Queues proposals for `leader`, or for this node's log if `leader` is `None`, and waits for the outcomes.

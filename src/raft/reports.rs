@@ -47,6 +47,7 @@ impl RaftHandle {
                 .map(|required| required.release),
             keys: stats.keys,
             directory: self.shared.storage.directory().display().to_string(),
+            directory_lost: self.shared.storage.is_directory_lost(),
             free_bytes: stats.storage.free_bytes,
             needed_bytes: stats.storage.needed_bytes,
             slow_fsyncs: stats.storage.slow_fsyncs,

@@ -171,6 +171,7 @@ fn is_leader_unavailable(error: &ClusterError) -> bool {
         | ClusterError::NotMember
         | ClusterError::Restoring
         | ClusterError::DiskFull(_)
+        | ClusterError::DirectoryLost(_)
         | ClusterError::Contradicted(_)
         | ClusterError::Outdated(_)
         | ClusterError::Excluded

@@ -16,6 +16,7 @@ mod trial;
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -133,6 +134,16 @@ impl DurableDb {
             };
         }
         Ok(bytes)
+    }
+
+    /// Returns whether the open data file has been deleted, moved or replaced, so that a restart wouldn't find it. Blocks.
+    pub(super) fn is_data_file_lost(&self) -> io::Result<bool> {
+        let open = self.file.metadata()?;
+        match self.dir.database().join(DATA_FILE).metadata() {
+            Ok(named) => Ok((named.dev(), named.ino()) != (open.dev(), open.ino())),
+            // The link count shows a deletion even if the directory is inaccessible.
+            Err(error) => Ok(error.kind() == io::ErrorKind::NotFound || open.nlink() == 0),
+        }
     }
 
     /// Makes all previous writes durable. Blocks.

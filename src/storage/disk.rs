@@ -407,7 +407,9 @@ impl Shared {
         let outcome = self.with_db("sync the database", |db| {
             let allowed = self.hooks.before_fsync(DiskFile::Database);
             allowed.map_err(DbError::io("sync the database"))?;
-            db.barrier()
+            db.barrier()?;
+            // An fsync also succeeds for a deleted file.
+            self.space.check_directory(db)
         });
         self.figures.record_sync(started.elapsed());
         outcome.inspect_err(|error| self.fail(error))

@@ -341,11 +341,16 @@ impl StorageHandle {
 
     /// Returns whether the disk is so full that optional writes must be rejected. The threshold is
     /// [`DISK_FREE_BYTES_MIN`] plus space for a second copy of the database. Uses the last result of
-    /// [`Self::measure_free_space`].
+    /// [`Self::measure_free_space`]. A [lost data directory](Self::is_directory_lost) counts as a full disk.
     ///
     /// [`DISK_FREE_BYTES_MIN`]: crate::base::limits::DISK_FREE_BYTES_MIN
     pub fn is_nearly_full(&self) -> bool {
         self.disk.space().is_nearly_full()
+    }
+
+    /// Returns whether the data directory was missing at the last fsync or the last [`Self::measure_free_space`].
+    pub fn is_directory_lost(&self) -> bool {
+        self.disk.space().is_directory_lost()
     }
 
     /// Measures the free disk space. Queries the file system, so it may block briefly.
@@ -354,6 +359,12 @@ impl StorageHandle {
     ///
     /// [`DbError`] if [`Self::read_disk_stats`] fails.
     pub fn measure_free_space(&self) -> Result<(), DbError> {
+        self.disk.with_db("look up the database", |db| {
+            self.disk.space().check_directory(db)
+        })?;
+        if self.is_directory_lost() {
+            return Ok(());
+        }
         let figures = self.read_disk_stats()?;
         self.disk
             .space()

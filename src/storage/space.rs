@@ -1,4 +1,4 @@
-//! Tracks whether the disk is nearly full.
+//! Tracks whether the disk is nearly full, and whether the data directory still exists.
 //!
 //! A write that runs out of space stops the node, so optional writes are rejected early. The remaining space is for
 //! writes that can't be rejected: votes, membership changes, entries that the leader sends before it learns of the full
@@ -7,12 +7,15 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::db::DurableDb;
+use super::error::DbError;
 use super::stats::DiskStats;
 use crate::base::published::Published;
 
 /// Result of the last measurement of disk space.
 pub(super) struct DiskSpace {
     is_nearly_full: AtomicBool,
+    is_directory_lost: AtomicBool,
     seen: Published<DiskStats>,
 }
 
@@ -20,6 +23,7 @@ impl DiskSpace {
     pub(super) fn new() -> Self {
         Self {
             is_nearly_full: AtomicBool::new(false),
+            is_directory_lost: AtomicBool::new(false),
             seen: Published::new(DiskStats::default()),
         }
     }
@@ -30,7 +34,35 @@ impl DiskSpace {
     }
 
     pub(super) fn is_nearly_full(&self) -> bool {
-        self.is_nearly_full.load(Ordering::Relaxed)
+        self.is_nearly_full.load(Ordering::Relaxed) || self.is_directory_lost()
+    }
+
+    pub(super) fn is_directory_lost(&self) -> bool {
+        self.is_directory_lost.load(Ordering::Relaxed)
+    }
+
+    /// Checks that a restart would find the database, and logs when that changes. Blocks.
+    pub(super) fn check_directory(&self, db: &DurableDb) -> Result<(), DbError> {
+        let is_lost = db
+            .is_data_file_lost()
+            .map_err(DbError::io("look up the database"))?;
+        let path = db.dir().path().display();
+        match (
+            self.is_directory_lost.swap(is_lost, Ordering::Relaxed),
+            is_lost,
+        ) {
+            (false, true) => tracing::error!(
+                %path,
+                "the data directory was deleted or moved; this node rejects changes, and has its keys only in memory. Do \
+                 not restart it: run 'kes cluster snapshot save FILE' now, and see 'A deleted data directory' in \
+                 keys-at-risk.md"
+            ),
+            (true, false) => {
+                tracing::warn!(%path, "the data directory is back; accepting writes again");
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Stores a measurement of the disk with `directory`, and logs when the disk becomes nearly full or recovers.

@@ -180,6 +180,8 @@ pub struct MemberFacts {
     pub keys: u64,
     /// Path of the data directory.
     pub directory: String,
+    /// Whether the data directory has been deleted or moved while the node runs.
+    pub directory_lost: bool,
     /// Free space on the file system of the data directory.
     pub free_bytes: u64,
     /// Free space below which the node rejects changes.

@@ -57,7 +57,9 @@ impl From<ClusterError> for Status {
             ClusterError::Overloaded => (Code::ResourceExhausted, Kind::Overloaded),
             ClusterError::NotMember => (Code::FailedPrecondition, Kind::NotMember),
             ClusterError::Restoring => (Code::Unavailable, Kind::Restoring),
-            ClusterError::DiskFull(_) => (Code::ResourceExhausted, Kind::DiskFull),
+            ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_) => {
+                (Code::ResourceExhausted, Kind::DiskFull)
+            }
             ClusterError::Contradicted(_) => (Code::FailedPrecondition, Kind::Contradicted),
             ClusterError::Excluded => (Code::PermissionDenied, Kind::Excluded),
             ClusterError::Duplicated(_) => (Code::FailedPrecondition, Kind::Duplicated),
@@ -66,7 +68,9 @@ impl From<ClusterError> for Status {
             }
         };
         let text = match error {
-            ClusterError::DiskFull(names) | ClusterError::Duplicated(names) => names,
+            ClusterError::DiskFull(names)
+            | ClusterError::DirectoryLost(names)
+            | ClusterError::Duplicated(names) => names,
             ClusterError::Stopped(reason) => reason,
             error => error.to_string(),
         };
