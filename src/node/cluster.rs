@@ -216,6 +216,9 @@ impl RunningCluster {
         running.offer_key_shares();
         drop(task::spawn(running.node.handle().clone().watch_members()));
         drop(task::spawn(
+            running.node.handle().clone().correct_wildcard_addresses(),
+        ));
+        drop(task::spawn(
             running
                 .node
                 .handle()

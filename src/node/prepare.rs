@@ -119,10 +119,14 @@ impl NonKeystoreConfig {
                 policies.configured_policies(),
             ));
         }
+        let cluster = PreparedCluster::load(config)?;
+        if let Some(cluster) = &cluster {
+            warnings.extend(cluster.check_advertised_address()?);
+        }
         Ok(Self {
             tls,
             policies,
-            cluster: PreparedCluster::load(config)?,
+            cluster,
             warnings,
         })
     }

@@ -25,6 +25,7 @@ use super::membership::MembershipError;
 use super::peers::{NodeDescription, PeerClient};
 use super::retry::until_view_changes;
 use super::settings::Settings;
+use super::wildcard_addresses::{WildcardAddress, check_address};
 use crate::base::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::base::published::Published;
 use crate::crypto::at_rest::RootKeyId;
@@ -94,6 +95,9 @@ pub(super) enum BootstrapWaitReason {
         /// ID of this node's preferred root key.
         key: RootKeyId,
     },
+    /// An initial member advertises an address that other machines can't dial.
+    #[error(transparent)]
+    Wildcard(WildcardAddress),
     /// The node at an initial member's address reports a different name than the configured one.
     #[error(
         "the node at {address} is named '{found}', expected '{wanted}'; check `cluster.members`"
@@ -352,6 +356,11 @@ fn decide(
                 found: answer.member.name.clone(),
             });
         }
+        if answers.len() > 1
+            && let Err(wildcard) = check_address(wanted, &answer.member.cluster_address)
+        {
+            return Step::Wait(BootstrapWaitReason::Wildcard(wildcard));
+        }
         members.insert(answer.id, answer.member.clone());
     }
     // Two names for the same node would make the cluster smaller than configured.
@@ -598,6 +607,25 @@ mod tests {
         let step = decide_at_start(&stranger, 10, &all);
         assert!(
             matches!(step, Step::Wait(BootstrapWaitReason::NotAFounder { .. })),
+            "{step:?}"
+        );
+    }
+
+    #[test]
+    fn no_cluster_is_founded_with_a_wildcard_address() {
+        let mut all = [
+            founder_response("a", 7, true),
+            founder_response("b", 8, true),
+        ];
+        all[1]
+            .2
+            .as_mut()
+            .expect("a response")
+            .member
+            .cluster_address = "[::]:7374".to_owned();
+        let step = decide_at_start(&settings("a"), 7, &all);
+        assert!(
+            matches!(step, Step::Wait(BootstrapWaitReason::Wildcard(_))),
             "{step:?}"
         );
     }

@@ -20,6 +20,7 @@ use super::member_survey::MemberObjection;
 use super::peers::NodeDescription;
 use super::retry;
 use super::view::MemberView;
+use super::wildcard_addresses::check_address;
 use crate::base::limits::{
     DESCRIBE_TIMEOUT, FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
 };
@@ -224,6 +225,12 @@ impl RaftHandle {
             ..described.member
         };
         let (id, view) = (described.id, self.view());
+        // A new member must also be able to dial the current members.
+        let others = view.members.iter().filter(|_| view.member(name).is_none());
+        for member in others.map(|known| &known.member).chain([&member]) {
+            check_address(&member.name, &member.cluster_address)
+                .map_err(|error| MembershipError::Conflict(error.to_string()))?;
+        }
         match view.member(name) {
             // The node is already a member: it has moved, or an interrupted admission is being resumed.
             Some(known) if known.id == id && known.member != member => {

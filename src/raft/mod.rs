@@ -45,6 +45,7 @@ mod used_root_keys;
 mod view;
 mod view_updates;
 mod wait_applied;
+mod wildcard_addresses;
 mod withdrawals;
 
 pub use backup_status::BackupStatus;

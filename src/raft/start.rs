@@ -188,7 +188,10 @@ impl ClusterNode {
         let tls = ClusterTls::new(node_id, authorities(&authority_seeds)?)?;
         tls.prove_root_keys(&keyring)?;
         let moved = moved_members(&handle, &settings);
-        let routes = Arc::new(DialAddressOverrides::new(&settings.routes, &moved));
+        let routes = Arc::new(
+            DialAddressOverrides::new(&settings.routes, &moved)
+                .with_members(settings.usable_addresses()),
+        );
         let dialer = Dialer::new(tls.clone(), runtime.clone(), routes);
         let dialer = dialer.with_connector(environment.connector);
         let contact = Arc::new(QuorumContactTracker::with_clock(environment.boot_clock));

@@ -85,6 +85,23 @@ impl PreparedCluster {
         }))
     }
 
+    /// Returns a warning if this node advertises an address that stands for all interfaces.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Cluster`] instead of the warning if the node is new, and would found or join a cluster with other nodes.
+    pub(in crate::node) fn check_advertised_address(&self) -> Result<Option<String>, NodeError> {
+        let Err(wildcard) = self.settings.check_advertised_address() else {
+            return Ok(None);
+        };
+        let is_single =
+            matches!(&self.settings.founders[..], [(name, _)] if *name == self.settings.name);
+        match self.path.join("node.json").try_exists() {
+            Ok(false) if !is_single => Err(NodeError::Cluster(wildcard.to_string())),
+            _ => Ok(Some(wildcard.to_string())),
+        }
+    }
+
     /// Lets the node take corrected unseal services from the configuration `file` while it waits for its root key.
     pub(in crate::node) fn with_config_file(mut self, file: ConfigFile) -> Self {
         self.root_keys.set_config_file(file);

@@ -48,6 +48,11 @@ pub(in crate::raft) trait DialAddressMapper: Send + Sync + 'static {
     /// Returns the `host:port` to dial for the node at `address`.
     fn route(&self, address: &str) -> String;
 
+    /// Returns the address of `member`, which differs from its stored address only if that can't be dialed.
+    fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
+        &member.cluster_address
+    }
+
     /// Returns a fallback `host:port` to dial if the node is unreachable at `address`.
     fn moved_to(&self, _address: &str) -> Option<String> {
         None
@@ -119,8 +124,9 @@ impl Dialer {
         self.tls.node()
     }
 
-    /// Returns the shared connections to `node` at `address`. They are opened on first use.
-    pub(super) fn links(&self, node: NodeId, address: &str) -> Arc<NodeLinks> {
+    /// Returns the shared connections to `node`. They are opened on first use.
+    pub(super) fn links(&self, node: NodeId, member: &Member) -> Arc<NodeLinks> {
+        let address = self.map.address_of(member);
         let mut known = self.lock_nodes();
         if let Some(links) = known.get(&node).filter(|links| links.address == address) {
             return Arc::clone(links);
@@ -169,7 +175,7 @@ impl Dialer {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let links = self.links(node.0, &node.1.cluster_address);
+        let links = self.links(node.0, node.1);
         let rpc = |channel| rpc(client(channel));
         links.calls.call(timeout, timeout, rpc).await
     }

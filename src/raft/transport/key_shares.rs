@@ -36,7 +36,7 @@ impl Dialer {
         let request = proto::RequestKeySharesRequest {
             root_key_id: root_key.0.to_vec().into(),
         };
-        let links = self.links(node.0, &node.1.cluster_address);
+        let links = self.links(node.0, node.1);
         let call = links.calls.call(timeout, timeout, |channel| async move {
             let mut client = KeyShareServiceClient::new(channel);
             client

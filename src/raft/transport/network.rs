@@ -185,7 +185,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             blocking: self.blocking.clone(),
             traced: self.traced.clone(),
             history: self.history.clone(),
-            links: self.dialer.links(target, &node.cluster_address),
+            links: self.dialer.links(target, node),
         }
     }
 }

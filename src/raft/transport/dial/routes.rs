@@ -4,6 +4,8 @@
 use std::collections::HashMap;
 
 use super::DialAddressMapper;
+use crate::raft::wildcard_addresses::is_wildcard;
+use crate::storage::Member;
 
 /// Maps configured addresses to the addresses to dial instead, and leaves all others unchanged. The peer must still
 /// prove that it is the intended node.
@@ -11,6 +13,8 @@ pub(in crate::raft) struct DialAddressOverrides {
     routes: HashMap<String, String>,
     /// Maps a member's stored address to its configured address, if the two differ.
     moved: HashMap<String, String>,
+    /// Configured names and addresses, for members whose stored address stands for all interfaces.
+    members: Vec<(String, String)>,
 }
 
 impl DialAddressOverrides {
@@ -26,7 +30,13 @@ impl DialAddressOverrides {
         Self {
             routes: by_address(routes),
             moved: by_address(moved),
+            members: Vec::new(),
         }
+    }
+
+    /// Sets the configured names and addresses of the members.
+    pub(in crate::raft) fn with_members(self, members: Vec<(String, String)>) -> Self {
+        Self { members, ..self }
     }
 }
 
@@ -34,6 +44,16 @@ impl DialAddressMapper for DialAddressOverrides {
     fn route(&self, address: &str) -> String {
         let detour = self.routes.get(&address.to_ascii_lowercase());
         detour.map_or(address, String::as_str).to_owned()
+    }
+
+    fn address_of<'a>(&'a self, member: &'a Member) -> &'a str {
+        let stored = &member.cluster_address;
+        match self.members.iter().find(|(name, _)| *name == member.name) {
+            Some((_, configured)) if is_wildcard(stored) && !self.routes.contains_key(stored) => {
+                configured
+            }
+            _ => stored,
+        }
     }
 
     fn moved_to(&self, address: &str) -> Option<String> {
@@ -53,6 +73,25 @@ mod tests {
         assert_eq!(routes.route("NODE1:7374"), "192.0.2.1:1");
         for direct in ["node1:7375", "192.0.2.1:1", "node2:7374"] {
             assert_eq!(routes.route(direct), direct);
+        }
+    }
+
+    #[test]
+    fn members_with_the_same_wildcard_address_are_dialed_at_their_configured_addresses() {
+        let members = ["a", "b"].map(|name| (name.to_owned(), format!("{name}:1")));
+        let routes = DialAddressOverrides::new(&[], &[]).with_members(members.to_vec());
+        for (name, stored, dialed) in [
+            ("a", "[::]:1", "a:1"),
+            ("b", "[::]:1", "b:1"),
+            ("b", "0.0.0.0:1", "b:1"),
+            ("b", "c:1", "c:1"),
+        ] {
+            let member = Member {
+                name: name.to_owned(),
+                cluster_address: stored.to_owned(),
+                ..Member::default()
+            };
+            assert_eq!(routes.address_of(&member), dialed);
         }
     }
 }

@@ -123,7 +123,13 @@ fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
         traced: TracedProposals::default(),
         own: 1,
         name: "node2".to_owned(),
-        links: dialer.links(2, "127.0.0.1:1"),
+        links: dialer.links(
+            2,
+            &Member {
+                cluster_address: "127.0.0.1:1".to_owned(),
+                ..Member::default()
+            },
+        ),
         memory: Arc::clone(memory),
         history: LogHistory::default(),
         blocking: BlockingJobs::default(),

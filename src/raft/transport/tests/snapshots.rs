@@ -55,7 +55,7 @@ async fn send(
     to: &Node,
     parts: mpsc::Receiver<proto::InstallSnapshotRequest>,
 ) -> Result<proto::InstallSnapshotResponse, CallError> {
-    let links = from.dialer.links(to.id, &to.member.cluster_address);
+    let links = from.dialer.links(to.id, &to.member);
     let call = links.snapshots.call(LONG, LONG, |channel| async {
         let parts = ReceiverStream::new(parts);
         RaftServiceClient::new(channel)

@@ -34,7 +34,7 @@ async fn append(from: &Node, to: &Node, entries: Vec<proto::Entry>) -> Result<Ou
         entries,
         ..proto::AppendEntriesRequest::default()
     };
-    let links = from.dialer.links(to.id, &to.member.cluster_address);
+    let links = from.dialer.links(to.id, &to.member);
     let call = links.calls.call(LONG, LONG, |channel| async {
         RaftServiceClient::new(channel)
             .append_entries(request)
