@@ -14,6 +14,7 @@ use crate::harness::certs::{api_key, identity, server_pem_with_lifetime};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
+use crate::harness::single_node::generate_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, poll, wait_for};
 use crate::rotation::{rotate, send_ok};
 
@@ -345,7 +346,7 @@ async fn a_bundle_has_the_files_of_all_nodes_and_no_secret() {
     for (name, text) in [
         ("findings.txt", "generate/kes:v1:…"),
         ("node1/error.log", "generate/kes:v1:…"),
-        ("node2/error.log", "Failed to reload"),
+        ("node2/error.log", "the reload has failed"),
         ("node2/settings.txt", "cluster.root_key.value: (hidden)"),
         ("node3/settings.txt", "tls.password: (hidden)"),
         ("node3/metrics.txt", "kes_raft_term"),
@@ -389,4 +390,49 @@ fn file_in(archive: &str, name: &str) -> String {
         .read_to_string(&mut content)
         .expect("text");
     content
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_that_would_prevent_a_start_and_a_failed_reload_are_reported() {
+    let mut cluster = Cluster::start(1).await;
+    let server = &*cluster.nodes[0].server();
+    let (run, config) = (&server.run, server.run.read("server.yml"));
+    generate_root_key(run, "other.key");
+    let other_id = format!("{config}  id: {}\n", "ab".repeat(16));
+    for (file, content, code, text) in [
+        ("server.key", "", "cannot_restart", "tls.key"),
+        (
+            "root.key",
+            &run.read("other.key"),
+            "cannot_restart",
+            "is missing from",
+        ),
+        ("server.yml", "{", "cannot_restart", "configuration file"),
+        ("server.yml", &other_id, "cluster_id_differs", "abab"),
+    ] {
+        let original = run.read(file);
+        run.write(file, content);
+        until_finding(server, code, text);
+        run.write(file, original);
+    }
+    run.write("server.yml", "{");
+    server.signal(Signal::HUP);
+    server.until_logged(&["level=ERROR", "the reload has failed"]);
+    run.write("server.yml", config);
+    until_finding(server, "reload_failed", "SIGHUP");
+    let metrics = ClientSettings::named(server.port, "admin")
+        .get("/v1/metrics")
+        .await;
+    assert!(
+        metrics
+            .expect("metrics")
+            .text()
+            .contains("kes_config_reload_failed 1")
+    );
+    server.reload();
+    wait_for("the end of the findings", WAIT_TIMEOUT, || {
+        let text = printed(server, "diagnose --json");
+        let codes = ["cannot_restart", "cluster_id_differs", "reload_failed"];
+        codes.iter().all(|code| !text.contains(code)).then_some(())
+    });
 }

@@ -527,7 +527,9 @@ async fn lose_a_root_key(stage: &mut MonitoredSetup) {
     let run = Arc::clone(&stage.cluster.nodes[stage.followers()[0]].run);
     let key = run.read("root.key");
     std::fs::remove_file(run.path("root.key")).expect("removed");
-    stage.until_firing(&["KesRootKeyUnavailable"]).await;
+    stage
+        .until_firing(&["KesRootKeyUnavailable", "KesConfigurationInvalid"])
+        .await;
     run.write("root.key", key);
 }
 

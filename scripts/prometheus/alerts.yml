@@ -22,6 +22,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} was started more than twice within 15 minutes."
           runbook: src/docs/alerts.md#kescrashlooping
+      - alert: KesConfigurationInvalid
+        expr: >-
+          kes_config_reload_failed{job="kes"} == 1 or kes_config_files_invalid{job="kes"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} failed to reload its configuration, or would not start with it."
+          runbook: src/docs/alerts.md#kesconfigurationinvalid
       - alert: KesProcessPaused
         expr: >-
           increase(kes_process_paused_seconds_total{job="kes"}[5m]) > 5

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use tokio::sync::{Notify, watch};
+
+use crate::wire::diagnosis::ConfigFacts;
+
 /// The parts of a configuration that a diagnosis may reveal.
 #[derive(Clone, Default)]
 pub struct ConfigSummary {
@@ -11,4 +15,35 @@ pub struct ConfigSummary {
     pub shared: BTreeMap<String, String>,
     /// The configured settings without secrets, one per line.
     pub listing: String,
+}
+
+/// Results of the last reload, and of the last check of the files that a start would read.
+#[derive(Default)]
+pub struct ConfigHealth {
+    facts: watch::Sender<ConfigFacts>,
+    check_request: Notify,
+}
+
+impl ConfigHealth {
+    /// Records the result of a reload or of a check.
+    pub fn update(&self, change: impl FnOnce(&mut ConfigFacts)) {
+        self.facts.send_modify(change);
+    }
+
+    /// Waits until a diagnosis requests a check of the files.
+    pub async fn until_check_is_requested(&self) {
+        self.check_request.notified().await;
+    }
+
+    /// Requests a check of the files, and waits for the next result. The caller must limit the time.
+    pub(super) async fn refresh(&self) {
+        let mut results = self.facts.subscribe();
+        self.check_request.notify_one();
+        // This can't fail, because `self` holds the sender.
+        let _ = results.changed().await;
+    }
+
+    pub(super) fn facts(&self) -> ConfigFacts {
+        self.facts.borrow().clone()
+    }
 }

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
 
-use super::config_summary::ConfigSummary;
+use super::config_summary::{ConfigHealth, ConfigSummary};
 use super::drain::Draining;
 use super::error::ApiError;
 use super::route::RouteSettingsTable;
@@ -67,6 +67,8 @@ pub struct Context {
     pub pulses: Vec<ThreadHeartbeat>,
     /// The parts of the configuration that a diagnosis reports.
     pub config: Published<ConfigSummary>,
+    /// State of the configuration files. `None` for a development server, and while the startup is blocked.
+    pub config_health: Option<Arc<ConfigHealth>>,
     /// Earlier runs of this node. Empty on a standalone server.
     pub restarts: RestartHistory,
 }

@@ -9,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::context::Api;
 use super::reply::Reply;
-use super::store_view::{cache_status, keystore_status, metric_values};
+use super::store_view::{cache_status, config_facts, keystore_status, metric_values};
 use super::{key_problems, phase};
 use crate::audit::AuditLog;
 use crate::base::clock::Timestamp;
@@ -50,7 +50,13 @@ pub(super) async fn survey(api: &Api, scope: ReportScope) -> Reply {
             let _ = tokio::time::timeout(FACTS_TIMEOUT, api.gateway.probe_now()).await;
         }
     };
-    let (members, ()) = tokio::join!(members, refresh_keystore_status);
+    let check_files = async {
+        if let Some(health) = &api.config_health {
+            // Ignore a timeout: the report then has the result of the last check.
+            let _ = tokio::time::timeout(FACTS_TIMEOUT, health.refresh()).await;
+        }
+    };
+    let (members, (), ()) = tokio::join!(members, refresh_keystore_status, check_files);
     let server = own_report(api, scope);
     Reply::json(to_go_json(&Survey { server, members }))
 }
@@ -91,6 +97,7 @@ pub(super) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         cache: cache_status(&api.cache),
         audit: api.audit.audit_log().map(AuditLog::facts),
         settings: config.shared.clone(),
+        config: config_facts(api),
         clients,
         more_clients,
         restarts: api.restarts.clone(),

@@ -44,7 +44,7 @@ mod tests;
 mod transit;
 mod unseal;
 
-pub use config_summary::ConfigSummary;
+pub use config_summary::{ConfigHealth, ConfigSummary};
 pub use context::{Api, Context};
 pub use drain::{DrainSignal, Draining, drain_signal};
 pub use error::ApiError;

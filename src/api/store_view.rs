@@ -13,6 +13,7 @@ use crate::gateway::{KeystoreStatusSnapshot, StoreStatus};
 use crate::migration::MigrationView;
 use crate::telemetry::keystore::{KeystoreCallStats, KeystoreStats, RemoteKeystoreStats};
 use crate::telemetry::metrics::NodeStats;
+use crate::wire::diagnosis::ConfigFacts;
 use crate::wire::status::{CacheStatus, KeystoreMigration, KeystoreStatus};
 
 /// Returns the status of the keystore. An open circuit breaker takes precedence over the failure that opened it.
@@ -73,6 +74,7 @@ pub(super) fn cache_status(cache: &KeyCache) -> CacheStatus {
 
 /// Collects the statistics that other components maintain, for a metrics scrape.
 pub(super) fn metric_values(api: &Api) -> NodeStats {
+    let config = config_facts(api);
     NodeStats {
         phase: phase::last_known(api),
         error_events: api.error_log.events(),
@@ -84,8 +86,18 @@ pub(super) fn metric_values(api: &Api) -> NodeStats {
             .audit_log()
             .map(|trail| trail.buffered_bytes() as u64),
         cluster: api.cluster.as_ref().map(ClusterAdmin::metrics),
+        has_failed_reload: config.reload_failed,
+        would_not_start: config.restart_problem.is_some(),
         recent_crashes: api.restarts.recent_crashes(Timestamp::now().seconds),
     }
+}
+
+/// Returns the known problems with the configuration files.
+pub(super) fn config_facts(api: &Api) -> ConfigFacts {
+    api.config_health
+        .as_ref()
+        .map(|health| health.facts())
+        .unwrap_or_default()
 }
 
 fn keystore_metric_values(api: &Api) -> KeystoreStats {

@@ -91,6 +91,7 @@ impl TestApi {
             draining,
             pulses: Vec::new(),
             config: Published::new(Default::default()),
+            config_health: None,
             restarts: Default::default(),
         });
         Self {

@@ -112,7 +112,6 @@ fn print_exit_reason(reason: &str) {
 struct OutputStreams {
     stdout: Console,
     stderr: Console,
-    error_log: ErrorLog,
 }
 
 impl OutputStreams {
@@ -125,12 +124,9 @@ impl OutputStreams {
         self.stderr.write(redact_keys(text).into_owned());
     }
 
-    /// Reports a failed reload. A support bundle gets only `summary`, because `error` may quote the configuration.
+    /// Reports a failed reload. The error log doesn't get `error`, which may quote the configuration.
     fn print_reload_failure(&self, summary: &str, error: &NodeError) {
-        let now = Timestamp::now().to_rfc3339();
-        self.error_log.keep_for_bundle(&format!(
-            "time={now} level=ERROR msg=\"{summary}; the server's standard error has the reason\""
-        ));
+        tracing::error!("the reload has failed; the server's standard error has the reason");
         self.print_stderr(&format!("{summary}: {error}\n"));
     }
 }
@@ -239,20 +235,13 @@ fn start_telemetry() -> Result<(Telemetry, OutputStreams), NodeError> {
     let traces = TracingState::default();
     error_log.install(&traces);
     let telemetry = Telemetry {
-        error_log: error_log.clone(),
+        error_log,
         traces,
         audit_console: stdout.clone(),
         started_at: Timestamp::now(),
         uptime: Uptime::start(),
     };
-    Ok((
-        telemetry,
-        OutputStreams {
-            stdout,
-            stderr,
-            error_log,
-        },
-    ))
+    Ok((telemetry, OutputStreams { stdout, stderr }))
 }
 
 async fn start_development(
@@ -424,12 +413,15 @@ async fn reload(node: &Node, path: &Path, banner: &mut Banner, consoles: &Output
     let prepared = match prepare_off_thread(path, node.applied_settings()).await {
         Ok(prepared) => prepared,
         Err(error) => {
+            node.record_reload(true);
             return consoles.print_reload_failure("Failed to reload server config", &error);
         }
     };
     let mut reloaded = banner.clone();
     reloaded.fill(&prepared);
-    match node.reload(prepared).await {
+    let result = node.reload(prepared).await;
+    node.record_reload(result.is_err());
+    match result {
         Ok(()) => {
             *banner = reloaded;
             banner.print(consoles);

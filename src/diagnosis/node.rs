@@ -22,7 +22,10 @@ const HIGH_USAGE_PERCENT: u64 = 80;
 /// The rules, in the order in which findings of equal severity are listed.
 const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     lost_directory,
-    secrets,
+    cannot_restart,
+    failed_reload,
+    other_cluster_id,
+    unseal_services,
     duplicate_cluster,
     keystore,
     audit_failure,
@@ -67,13 +70,50 @@ fn lost_directory(report: &NodeReport) -> Option<Finding> {
     ))
 }
 
-fn secrets(report: &NodeReport) -> Option<Finding> {
-    let facts = report.cluster.as_ref()?;
-    if let Some(problem) = &facts.restart_problem {
-        let message = format!("would not start again: {problem}");
-        let action = "do not restart the node; see 'KesRootKeyUnavailable' in alerts.md";
-        return Some(Finding::new(Critical, "cannot_restart", message, action));
-    }
+fn cannot_restart(report: &NodeReport) -> Option<Finding> {
+    let (problem, action) = match report
+        .cluster
+        .as_ref()
+        .and_then(|facts| facts.restart_problem.as_ref())
+    {
+        Some(problem) => (
+            problem,
+            "do not restart the node; see 'KesRootKeyUnavailable' in alerts.md",
+        ),
+        None => (
+            report.config.restart_problem.as_ref()?,
+            "do not restart the node; see 'KesConfigurationInvalid' in alerts.md",
+        ),
+    };
+    let message = format!("would not start again: {problem}");
+    Some(Finding::new(Critical, "cannot_restart", message, action))
+}
+
+fn failed_reload(report: &NodeReport) -> Option<Finding> {
+    let message = "its last reload failed, so it may not use the settings in its files";
+    let action = "read its standard error, correct the cause, and send SIGHUP again";
+    report
+        .config
+        .reload_failed
+        .then(|| Finding::new(Warning, "reload_failed", message, action))
+}
+
+fn other_cluster_id(report: &NodeReport) -> Option<Finding> {
+    let (actual, configured) = (
+        &report.cluster.as_ref()?.cluster_id,
+        report.config.cluster_id.as_ref()?,
+    );
+    let message = format!("belongs to the cluster {actual}, but `cluster.id` is {configured}");
+    let action = "check that the right volume is mounted; then restore the snapshot of that cluster, or correct the setting";
+    (!actual.is_empty() && actual != configured)
+        .then(|| Finding::new(Warning, "cluster_id_differs", message, action))
+}
+
+fn unseal_services(report: &NodeReport) -> Option<Finding> {
+    let facts = report
+        .cluster
+        .as_ref()
+        .filter(|facts| facts.restart_problem.is_none())?;
     let message = format!(
         "an unseal service fails: {}",
         facts.unseal_errors.join("; ")

@@ -68,6 +68,7 @@ impl RunningServer {
         let api = Api::new(Context {
             pulses: Vec::new(),
             config: Published::new(Default::default()),
+            config_health: None,
             restarts: Default::default(),
             authorizer,
             cache: KeyCache::new(gateway.clone()),

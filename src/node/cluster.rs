@@ -40,7 +40,7 @@ use crate::cluster::{
 use crate::crypto::at_rest::{Keyring, RootKey, RootKeyId};
 use crate::keystore::KeyStore;
 use crate::machine::State;
-use crate::raft::{ClusterNode, KeystoreProbeResult, NodeEnvironment, RaftNodeParts};
+use crate::raft::{ClusterNode, KeystoreProbeResult, NodeEnvironment, RaftHandle, RaftNodeParts};
 use crate::storage::{NoopDiskHooks, OpenError, Storage};
 
 fn ids(keyring: &Keyring) -> Vec<RootKeyId> {
@@ -263,6 +263,10 @@ impl RunningCluster {
         let can_change =
             |state: &State| state.cluster_id().is_some() && state.restore_in_progress().is_none();
         view.is_leader() && view.members.len() == 1 && raft.with_state(can_change)
+    }
+
+    pub(super) fn raft(&self) -> RaftHandle {
+        self.node.handle().clone()
     }
 
     pub(super) fn data_directory(&self) -> &Path {

@@ -26,6 +26,7 @@ mod policies;
 mod prepare;
 mod pulse;
 mod recover;
+mod restart_check;
 mod restarts;
 mod root_keys;
 mod routes;

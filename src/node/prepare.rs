@@ -1,7 +1,7 @@
 //! Validates a configuration and loads its resources before anything is changed, so that a mistake in it has no
 //! effect on a running node. A node also starts from such a prepared configuration.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::cluster::PreparedCluster;
 use super::dev::DevCredentials;
@@ -62,6 +62,8 @@ pub struct PreparedConfig {
     /// Maximum number of keys that get their own usage metrics.
     pub(super) metric_keys: usize,
     pub(super) summary: ConfigSummary,
+    /// Path of the configuration file. `None` for a development server, and for a reload.
+    pub(super) path: Option<PathBuf>,
 }
 
 /// The settings of a running node on which the preparation of its next configuration depends.
@@ -143,7 +145,11 @@ impl PreparedConfig {
         let file = ConfigFile::watch(path);
         let config = config::load(path)?;
         telemetry.configure(error_levels(&config), format(&config));
-        Self::of(config, file, telemetry.started_at, None).await
+        let prepared = Self::of(config, file, telemetry.started_at, None).await?;
+        Ok(Self {
+            path: Some(path.to_owned()),
+            ..prepared
+        })
     }
 
     /// Reads the configuration file at `path` for a node that runs with `applied`, loads the TLS files and opens the
@@ -239,6 +245,7 @@ impl PreparedConfig {
             exports,
             metric_keys,
             summary,
+            path: None,
             address: config.address,
             warnings,
         })
@@ -286,6 +293,7 @@ impl PreparedConfig {
             },
             metric_keys: 0,
             summary: ConfigSummary::default(),
+            path: None,
             exports: export::settings(telemetry, None)?,
         })
     }

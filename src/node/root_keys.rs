@@ -377,6 +377,11 @@ fn read(source: &KeySource) -> Result<Vec<RootKeyLine>, NodeError> {
     keys.collect()
 }
 
+/// Returns the IDs of the root keys in `source`, without unwrapping any key.
+pub(super) fn read_ids(source: &KeySource) -> Result<Vec<RootKeyId>, NodeError> {
+    Ok(read(source)?.iter().filter_map(RootKeyLine::id).collect())
+}
+
 fn invalid(key_path: &str, number: usize, error: impl Display) -> NodeError {
     NodeError::Cluster(format!("{key_path}: root key {number}: {error}"))
 }
@@ -451,8 +456,8 @@ async fn test_services(place: Published<RootKeySource>, kept: Arc<RootKeyAvailab
 }
 
 fn root_key_ids_in_file(path: &Path) -> Result<Vec<RootKeyId>, String> {
-    match read(&KeySource::root_keys_from_file(path)) {
-        Ok(given) => Ok(given.iter().filter_map(RootKeyLine::id).collect()),
+    match read_ids(&KeySource::root_keys_from_file(path)) {
+        Ok(ids) => Ok(ids),
         Err(NodeError::Config(ConfigError::Cluster { problem, .. })) => {
             let prefix = format!("{}: ", path.display());
             Err(problem.strip_prefix(&prefix).unwrap_or(&problem).to_owned())

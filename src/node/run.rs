@@ -21,7 +21,7 @@ use super::logs::Telemetry;
 use super::migration::CurrentMigration;
 use super::prepare::{AppliedSettings, PreparedConfig};
 use super::restarts::RestartRecord;
-use crate::api::{ConfigSummary, DrainSignal, PortApis, RouteSettingsTable};
+use crate::api::{ConfigHealth, ConfigSummary, DrainSignal, PortApis, RouteSettingsTable};
 use crate::audit::actor::AuditConsoleSettings;
 use crate::audit::{AuditLogSettings, AuditSink};
 use crate::authz::actor::AuthzActor;
@@ -74,6 +74,8 @@ pub struct Node {
     applied: Published<AppliedSettings>,
     migration: CurrentMigration,
     summary: Published<ConfigSummary>,
+    /// `None` for a development server, which has no configuration file.
+    config_health: Option<Arc<ConfigHealth>>,
     /// `None` for a standalone server, which has no data directory.
     restarts: Option<RestartRecord>,
 }
@@ -134,6 +136,13 @@ impl Node {
     /// Returns the settings on which the preparation of the next configuration depends.
     pub fn applied_settings(&self) -> Arc<AppliedSettings> {
         self.applied.load_full()
+    }
+
+    /// Records for the diagnosis and the metrics whether the last reload has failed.
+    pub fn record_reload(&self, has_failed: bool) {
+        if let Some(health) = &self.config_health {
+            health.update(|facts| facts.reload_failed = has_failed);
+        }
     }
 
     /// Applies a new configuration. Requests in flight finish with the old configuration.

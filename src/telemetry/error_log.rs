@@ -114,7 +114,7 @@ impl ErrorLog {
     }
 
     /// Adds `line` to [`Self::latest_lines`] without logging it.
-    pub fn keep_for_bundle(&self, line: &str) {
+    fn keep_for_bundle(&self, line: &str) {
         self.0
             .latest
             .record(format!("{}\n", truncate(line, KEPT_LINE_BYTES_MAX)));

@@ -87,6 +87,10 @@ pub struct NodeStats {
     pub cluster: Option<ClusterStats>,
     /// Number of restarts in the last 15 minutes that followed a crash. Only cluster nodes record their restarts.
     pub recent_crashes: usize,
+    /// Whether the last reload of the configuration has failed.
+    pub has_failed_reload: bool,
+    /// Whether a missing or invalid file would prevent the next start.
+    pub would_not_start: bool,
 }
 
 /// Gauges that are read from the system at every scrape.
@@ -280,6 +284,16 @@ impl Metrics {
                 figures.recent_crashes as f64,
             );
         }
+        families.gauge(
+            "kes_config_reload_failed",
+            "1 if the last reload of the configuration failed.",
+            f64::from(u8::from(figures.has_failed_reload)),
+        );
+        families.gauge(
+            "kes_config_files_invalid",
+            "1 if the server would not start again, because a file of its configuration is missing or invalid.",
+            f64::from(u8::from(figures.would_not_start)),
+        );
         families.gauge(
             "kes_audit_queue_records",
             "Number of audit records that wait to be written.",

@@ -85,6 +85,8 @@ pub struct NodeReport {
     pub audit: Option<AuditFacts>,
     /// Values of the settings that should be the same on all members.
     pub settings: BTreeMap<String, String>,
+    /// Problems with the configuration files.
+    pub config: ConfigFacts,
     /// The clients that had problems in the last hour. A long list is truncated.
     pub clients: Vec<ClientProblemSummary>,
     /// Number of entries that were truncated from `clients`.
@@ -96,6 +98,18 @@ pub struct NodeReport {
     /// The server's part of a support bundle, if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<BundleFiles>,
+}
+
+/// Problems with the configuration files of a running server.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ConfigFacts {
+    /// Whether the last reload has failed.
+    pub reload_failed: bool,
+    /// Why the server would not start with its files, or `None` if no reason is known.
+    pub restart_problem: Option<String>,
+    /// Value of `cluster.id` in the configuration file, or `None` if it is not set.
+    pub cluster_id: Option<String>,
 }
 
 /// Use of a limited resource.

@@ -36,7 +36,7 @@ use crate::node::migration::CurrentMigration;
 use crate::node::prepare::{AppliedSettings, PreparedConfig};
 use crate::node::restarts::RestartRecord;
 use crate::node::startup_server::{BlockedStartup, StartupServer};
-use crate::node::{audit_log, pulse};
+use crate::node::{audit_log, pulse, restart_check};
 use crate::telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
 use crate::telemetry::process::usable_processors;
 use crate::wire::diagnosis::RestartHistory;
@@ -70,6 +70,7 @@ impl CommonParts {
             draining,
             pulses: self.pulses.clone(),
             config: self.summary.clone(),
+            config_health: None,
             restarts: RestartHistory::default(),
         }
     }
@@ -200,7 +201,17 @@ impl Node {
         let cache_actor =
             KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
         let (draining, draining_seen) = api::drain_signal();
+        let config_health = prepared.path.map(|path| {
+            let (raft, health) = (cluster.as_ref().map(RunningCluster::raft), Arc::default());
+            drop(task::spawn(restart_check::monitor(
+                path,
+                raft,
+                Arc::clone(&health),
+            )));
+            health
+        });
         let api = Api::new(api::Context {
+            config_health: config_health.clone(),
             cluster: cluster.as_ref().map(RunningCluster::admin),
             key_holders: cluster.is_some().then_some(key_holders),
             policies,
@@ -241,6 +252,7 @@ impl Node {
             applied,
             migration,
             summary: common.summary,
+            config_health,
             restarts,
         })
     }

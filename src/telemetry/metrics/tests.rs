@@ -81,6 +81,8 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
     let figures = NodeStats {
         phase: Phase::Sealed,
         recent_crashes: 1,
+        has_failed_reload: true,
+        would_not_start: true,
         error_events: 3,
         client_problems: vec![("removed_key", 1)],
         keystore: KeystoreStats {

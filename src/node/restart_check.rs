@@ -1,0 +1,146 @@
+//! Checks whether a running server would start again with the files that it has now.
+//!
+//! Only local files are read, and only after one of them has changed. The results name settings but don't quote them,
+//! because they reach support bundles.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::join_secrets::JoinSecrets;
+use super::tls::TlsSettings;
+use super::{policies, root_keys, routes};
+use crate::api::ConfigHealth;
+use crate::base::clock::Timestamp;
+use crate::base::task;
+use crate::base::watched_files::WatchedFiles;
+use crate::config::{self, Config, KeystoreConfig, SharedSecretLocation};
+use crate::crypto::at_rest::RootKeyId;
+use crate::keystore::encrypted_fs::EncryptedFsStore;
+use crate::raft::RaftHandle;
+
+/// How often a server looks for changed files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+const INVALID_CONFIG: &str = "its configuration file is missing or invalid";
+
+/// The result of reading the files of a configuration.
+struct FileCheck {
+    /// The configuration file, and the files that it names.
+    files: Vec<WatchedFiles>,
+    problem: Option<&'static str>,
+    /// IDs of the configured root keys, or `None` if they were not read.
+    root_keys: Option<Vec<RootKeyId>>,
+    cluster_id: Option<String>,
+}
+
+/// Keeps `health` up to date for the configuration file at `path`. `raft` is `None` for a standalone server.
+pub(super) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc<ConfigHealth>) {
+    let mut last: Option<FileCheck> = None;
+    loop {
+        let _ = tokio::time::timeout(CHECK_INTERVAL, health.until_check_is_requested()).await;
+        let path = path.clone();
+        let check = move || {
+            last.take_if(FileCheck::is_current)
+                .unwrap_or_else(|| FileCheck::run(&path))
+        };
+        // This fails when the runtime shuts down.
+        let Ok(check) = task::spawn_blocking(check).await else {
+            return;
+        };
+        let problem = check.problem.map(str::to_owned);
+        let problem = problem.or_else(|| check.missing_root_key(raft.as_ref()?));
+        health.update(|facts| {
+            (facts.restart_problem, facts.cluster_id) = (problem, check.cluster_id.clone());
+        });
+        last = Some(check);
+    }
+}
+
+impl FileCheck {
+    /// Reads the configuration file at `path` and the files that it names. Blocks.
+    fn run(path: &Path) -> Self {
+        let mut check = Self {
+            files: Vec::new(),
+            problem: None,
+            root_keys: None,
+            cluster_id: None,
+        };
+        check.problem = check.read_files(path).err();
+        check
+    }
+
+    /// Returns whether no file has changed since the check. Blocks.
+    fn is_current(&mut self) -> bool {
+        !self.files.iter_mut().any(WatchedFiles::take_change)
+    }
+
+    /// Starts watching `paths`, and returns whether they can be read again. Reading a pipe could block forever.
+    fn watch(&mut self, paths: Vec<PathBuf>) -> bool {
+        let mut existing = paths.iter().filter_map(|path| path.metadata().ok());
+        let can_read_again = existing.all(|file| file.is_file() || file.is_dir());
+        self.files.push(WatchedFiles::new(paths));
+        can_read_again
+    }
+
+    fn read_files(&mut self, path: &Path) -> Result<(), &'static str> {
+        if !self.watch(vec![path.to_owned()]) {
+            return Ok(());
+        }
+        let config = config::load(path).map_err(|_| INVALID_CONFIG)?;
+        self.cluster_id = config
+            .cluster
+            .as_ref()
+            .and_then(|cluster| Some(cluster.id?.to_string()));
+        policies::from_config(&config, Timestamp::now()).map_err(|_| INVALID_CONFIG)?;
+        routes::checked_addresses(&config).map_err(|_| INVALID_CONFIG)?;
+        if !self.watch(named_files(&config)) {
+            return Ok(());
+        }
+        let tls = TlsSettings::of(&config).load();
+        tls.map_err(|_| "the file of 'tls.key', 'tls.cert' or 'tls.ca' is missing or invalid")?;
+        if let KeystoreConfig::EncryptedFs(fs) = &config.keystore {
+            let key =
+                EncryptedFsStore::check_master_key(&fs.master_key_path, &fs.master_key_cipher);
+            key.map_err(|_| "the master key of the keystore is missing or invalid")?;
+        }
+        if let Some(cluster) = &config.cluster {
+            let ids = root_keys::read_ids(&cluster.root_keys);
+            self.root_keys = Some(ids.map_err(|_| "'cluster.root_key' is missing or invalid")?);
+            JoinSecrets::load(cluster)
+                .map_err(|_| "'cluster.join_secret' is missing or invalid")?;
+        }
+        Ok(())
+    }
+
+    /// Returns a message if the cluster uses a root key that the files don't have.
+    fn missing_root_key(&self, raft: &RaftHandle) -> Option<String> {
+        let configured = self.root_keys.as_ref()?;
+        let missing = raft.with_state(|state| {
+            let mut used = state.roots().iter().map(|root| RootKeyId(root.key_id));
+            used.find(|id| !configured.contains(id))
+        });
+        Some(format!(
+            "root key {} is missing from 'cluster.root_key'",
+            missing?
+        ))
+    }
+}
+
+fn named_files(config: &Config) -> Vec<PathBuf> {
+    let mut files = vec![config.tls.key.clone(), config.tls.cert.clone()];
+    files.extend(config.tls.ca.clone());
+    if let KeystoreConfig::EncryptedFs(fs) = &config.keystore {
+        files.push(fs.master_key_path.clone());
+    }
+    let secrets = config
+        .cluster
+        .iter()
+        .flat_map(|cluster| cluster.join_secrets.iter().chain([&cluster.root_keys]));
+    for secret in secrets {
+        if let SharedSecretLocation::File(file) = &secret.place {
+            files.push(file.clone());
+        }
+    }
+    files
+}
