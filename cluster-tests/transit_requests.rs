@@ -1,6 +1,8 @@
 //! Tests batches, large bodies and unsupported requests of the Vault transit API.
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::central::central;
 use crate::harness::certs::encode_base64;
@@ -103,6 +105,44 @@ async fn a_list_in_place_of_a_number_is_not_kept_in_memory() {
     // As JSON values, the 2 MB of the list would take more than 100 MiB.
     let growth = server.peak_bytes().saturating_sub(before);
     assert!(growth < 50 << 20, "{growth} bytes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_responses_that_clients_do_not_read_hold_limited_memory() {
+    let (server, client) = start().await;
+    let before = server.peak_bytes();
+    let item = format!(
+        r#"{{"plaintext":"","reference":"{}"}}"#,
+        "a".repeat(1 << 20)
+    );
+    let request = Request::new("PUT", "/v1/transit/encrypt/k")
+        .header("X-Vault-Token", &client.token)
+        .body(format!(
+            r#"{{"batch_input":[{}]}}"#,
+            vec![item; 30].join(",")
+        ))
+        .encode();
+    let send = async || {
+        let mut connection = client.dial.connect().await.expect("a connection");
+        connection.send(&request).await;
+        let head = connection.read_head(Instant::now() + WAIT_TIMEOUT).await;
+        (head.map_or(0, |head| head.status), connection)
+    };
+    // A busy machine can make requests time out, which also frees their memory.
+    let (mut held, deadline) = (Vec::new(), Instant::now() + WAIT_TIMEOUT);
+    while ![200, 503]
+        .iter()
+        .all(|wanted| held.iter().any(|(status, _)| status == wanted))
+    {
+        assert!(
+            Instant::now() < deadline,
+            "no request was served, or none was rejected"
+        );
+        held.extend(join_all([send(), send()]).await);
+        let growth = server.peak_bytes().saturating_sub(before);
+        assert!(growth < 512 << 20, "{growth} bytes");
+    }
+    batch(&client, "encrypt", &[json!({ "plaintext": "aGk=" })]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,8 +12,8 @@ use super::context::Api;
 use super::deadline::with_lazy_timeout;
 use super::error::ApiError;
 use super::incoming::{Body, BodyReceiver};
-use super::reply::Reply;
-use super::route::Route;
+use super::reply::{Reply, ReplyBody};
+use super::route::{Operation, Route};
 use super::routed_request::RoutedRequest;
 use super::{cluster_id, key_problems, span};
 use crate::access::{Failure, Refusal, Request};
@@ -52,7 +52,7 @@ pub(super) async fn dispatch(
     api: &Api,
     call: impl FrontEndOperation,
     request: &mut RoutedRequest<'_>,
-    body: &mut impl BodyReceiver,
+    receiver: &mut impl BodyReceiver,
 ) -> Reply {
     let access = request.settings.access;
     let mut checked_at = request.head.received;
@@ -79,7 +79,7 @@ pub(super) async fn dispatch(
         Duration::ZERO => REQUEST_BODY_TIMEOUT,
         timeout => timeout.min(REQUEST_BODY_TIMEOUT),
     };
-    let body = body.receive(declared.min(longest), body_timeout).await;
+    let body = receiver.receive(declared.min(longest), body_timeout).await;
 
     let mut active = ActiveRequest::start(&api.metrics, request);
     if active.started.duration_since(checked_at) > PERMISSION_AGE_MAX
@@ -93,7 +93,10 @@ pub(super) async fn dispatch(
     let request = &*request;
     let result = match (body, api.seal_status()) {
         (Body::TimedOut, _) => Err(ApiError::BodyTimedOut),
-        (Body::Overloaded, _) => Err(ApiError::Overloaded),
+        // An orchestrator must not restart a server because it is overloaded.
+        (Body::Overloaded, _) if request.route.operation != Operation::Live => {
+            Err(ApiError::Overloaded)
+        }
         (_, Some(sealed)) if !call.is_served_while_sealed() => Err(ApiError::Sealed(sealed)),
         (body, _) => {
             // Pin the handler here: moving it would cost more than running it.
@@ -113,8 +116,12 @@ pub(super) async fn dispatch(
             result.unwrap_or(Err(ApiError::TimedOut))
         }
     };
-    // If a mandatory audit record can't be written, the success turns into an error.
     let result = match result {
+        Ok(Reply {
+            body: ReplyBody::Bytes(bytes),
+            ..
+        }) if !receiver.reserve_response(bytes.len()) => Err(ApiError::Overloaded),
+        // If a mandatory audit record can't be written, the success turns into an error.
         Ok(reply) => match request.common.succeeded(reply.status).await {
             Ok(()) => Ok(reply),
             Err(unwritable) => Err(unwritable.into()),

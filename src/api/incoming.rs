@@ -155,12 +155,24 @@ pub trait BodyReceiver {
     /// Reads the whole body within `timeout`. Keeps at most `keep` bytes, and discards the body if `keep` is 0. Called
     /// at most once.
     fn receive(&mut self, keep: usize, timeout: Duration) -> impl Future<Output = Body>;
+
+    /// Reserves memory for a response of `bytes`, in place of that for the body. Returns `false` if there is not enough.
+    fn reserve_response(&mut self, bytes: usize) -> bool;
 }
 
 /// A body that was read before the request was authorized.
-impl BodyReceiver for Bytes {
+pub(super) struct ReceivedBody<'a, R> {
+    pub(super) bytes: Bytes,
+    pub(super) receiver: &'a mut R,
+}
+
+impl<R: BodyReceiver> BodyReceiver for ReceivedBody<'_, R> {
     async fn receive(&mut self, _keep: usize, _timeout: Duration) -> Body {
-        Body::Complete(std::mem::take(self))
+        Body::Complete(std::mem::take(&mut self.bytes))
+    }
+
+    fn reserve_response(&mut self, bytes: usize) -> bool {
+        self.receiver.reserve_response(bytes)
     }
 }
 
@@ -174,7 +186,7 @@ pub enum Body {
     Aborted,
     /// The body did not arrive in time.
     TimedOut,
-    /// The server has no memory available for the body at the moment.
+    /// The server has no memory available for the request at the moment.
     Overloaded,
 }
 

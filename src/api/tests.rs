@@ -13,8 +13,8 @@ use tokio::runtime::Handle;
 
 use super::aws::sign_request;
 use super::{
-    Api, AwsSettings, Client, Context, DrainSignal, Headers, PortApis, Reply, ReplyBody,
-    RequestHead, RouteSettingsTable, TokenIdentityCache, TransitSettings, drain_signal,
+    Api, AwsSettings, Body, BodyReceiver, Client, Context, DrainSignal, Headers, PortApis, Reply,
+    ReplyBody, RequestHead, RouteSettingsTable, TokenIdentityCache, TransitSettings, drain_signal,
     measured_routes,
 };
 use crate::access::{AuthenticationError, Peer};
@@ -203,4 +203,14 @@ fn status_and_body(reply: Reply) -> (u16, String) {
         ReplyBody::Empty | ReplyBody::Stream(_) => Cow::Borrowed(""),
     };
     (reply.status, text.into_owned())
+}
+
+impl BodyReceiver for Bytes {
+    async fn receive(&mut self, _keep: usize, _timeout: std::time::Duration) -> Body {
+        Body::Complete(std::mem::take(self))
+    }
+
+    fn reserve_response(&mut self, _bytes: usize) -> bool {
+        true
+    }
 }

@@ -199,9 +199,6 @@ pub const AUDIT_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Approximate maximum size of the audit log lines that are queued for the syslog server.
 pub const AUDIT_SYSLOG_BYTES: usize = 16 << 20;
 
-/// Total memory for receiving request bodies that exceed [`INLINE_BODY_BYTES_MAX`].
-pub const BODY_MEMORY_BYTES_MAX: usize = 256 << 20;
-
 /// Maximum number of keys in a cluster. All keys are kept in memory, and this many take about 0.5 GB.
 ///
 /// This limit and the next seven determine which Raft commands are rejected, so they must be equal on all nodes.

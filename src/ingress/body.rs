@@ -1,23 +1,19 @@
 //! Receives request bodies. Every body is read to its end before anything else is awaited, even if the request fails.
-//! Each body has a size limit and a timeout, and all bodies share a memory budget.
+//! Each body has a size limit and a timeout, and needs a reservation of memory.
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::memory::{Reservation, TINY_BODY_BYTES_MAX};
 use crate::api::deadline::with_lazy_timeout;
 use crate::api::{Body, BodyReceiver};
-use crate::base::limits::{BODY_MEMORY_BYTES_MAX, INLINE_BODY_BYTES_MAX};
+use crate::base::limits::INLINE_BODY_BYTES_MAX;
 
 /// Maximum number of bytes that are read and discarded for a route that takes no body.
 const IGNORED_BODY_BYTES_MAX: usize = 1_000_000;
-
-/// Size of the steps in which a large body reserves memory. One step holds any body of the KES API.
-const RESERVATION_STEP_BYTES: usize = 1 << 20;
 
 /// A body that arrives in chunks.
 pub(super) trait BodySource {
@@ -29,51 +25,28 @@ pub(super) trait BodySource {
 #[derive(Debug)]
 pub(super) struct BodyAborted;
 
-/// Memory budget for large bodies, shared by all connections.
-#[derive(Clone)]
-pub(super) struct BodyMemoryBudget(Arc<Semaphore>);
-
-impl BodyMemoryBudget {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(
-            BODY_MEMORY_BYTES_MAX / INLINE_BODY_BYTES_MAX,
-        )))
-    }
-
-    /// Extends `reserved` to a body of up to `bytes`. Returns `false` if the budget is exhausted.
-    fn reserve(&self, bytes: usize, reserved: &mut Option<OwnedSemaphorePermit>) -> bool {
-        let held = reserved
-            .as_ref()
-            .map_or(0, OwnedSemaphorePermit::num_permits);
-        let missing = bytes.div_ceil(INLINE_BODY_BYTES_MAX).saturating_sub(held);
-        let missing = u32::try_from(missing).unwrap_or(u32::MAX);
-        let Ok(more) = Arc::clone(&self.0).try_acquire_many_owned(missing) else {
-            return false;
-        };
-        match reserved {
-            Some(reserved) => reserved.merge(more),
-            None => *reserved = Some(more),
-        }
-        true
-    }
-}
-
-/// A request body that is yet to be read. Its memory reservation is held until the request ends.
+/// A request body that is yet to be read.
 pub(super) struct UnreadBody<'a, S> {
     source: &'a mut S,
-    memory: &'a BodyMemoryBudget,
-    reserved: Option<OwnedSemaphorePermit>,
+    /// Whether the request has declared the length of the body.
+    has_length: bool,
+    /// Memory of the request, or `None` if the server is too overloaded to serve it.
+    pub(super) reservation: Option<Reservation>,
     /// Whether the body was read to its end, or `None` if reading hasn't been attempted. An HTTP/1 connection can't be
     /// reused after an incomplete read.
     pub(super) is_finished: Option<bool>,
 }
 
 impl<'a, S> UnreadBody<'a, S> {
-    pub(super) fn new(source: &'a mut S, memory: &'a BodyMemoryBudget) -> Self {
+    pub(super) fn new(
+        source: &'a mut S,
+        has_length: bool,
+        reservation: Option<Reservation>,
+    ) -> Self {
         Self {
             source,
-            memory,
-            reserved: None,
+            has_length,
+            reservation,
             is_finished: None,
         }
     }
@@ -81,48 +54,84 @@ impl<'a, S> UnreadBody<'a, S> {
 
 impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
     async fn receive(&mut self, keep: usize, timeout: Duration) -> Body {
-        let all = pin!(receive_all(
-            self.source,
-            keep,
-            self.memory,
-            &mut self.reserved
-        ));
-        let body = with_lazy_timeout(timeout, all)
-            .await
-            .unwrap_or(Body::TimedOut);
-        self.is_finished = Some(matches!(body, Body::Complete(_)));
+        self.is_finished = Some(false);
+        let Some(reservation) = &mut self.reservation else {
+            return Body::Overloaded;
+        };
+        let body = {
+            let all = pin!(receive_all(self.source, keep, self.has_length, reservation));
+            with_lazy_timeout(timeout, all)
+                .await
+                .unwrap_or(Body::TimedOut)
+        };
+        self.is_finished = Some(match body {
+            Body::Complete(_) => true,
+            // Read the rest, because most clients see a response only after they have sent their whole request.
+            Body::Overloaded => {
+                reservation.resize(0);
+                let rest = Box::pin(tokio::time::timeout(timeout, discard(self.source, keep)));
+                matches!(rest.await, Ok(Body::Complete(_)))
+            }
+            Body::TooLarge | Body::Aborted | Body::TimedOut => false,
+        });
         body
+    }
+
+    fn reserve_response(&mut self, bytes: usize) -> bool {
+        bytes <= TINY_BODY_BYTES_MAX
+            || self
+                .reservation
+                .as_mut()
+                .is_some_and(|memory| memory.resize(bytes))
     }
 }
 
-async fn receive_all(
-    source: &mut impl BodySource,
-    keep: usize,
-    memory: &BodyMemoryBudget,
-    permit: &mut Option<OwnedSemaphorePermit>,
-) -> Body {
-    let mut kept = BufferedChunks::Nothing;
+/// Reads a body of at most `limit` bytes without keeping it.
+async fn discard(source: &mut impl BodySource, limit: usize) -> Body {
     let mut total = 0_usize;
     while let Some(chunk) = source.next_chunk().await {
         let Ok(chunk) = chunk else {
             return Body::Aborted;
         };
         total = total.saturating_add(chunk.len());
-        if keep == 0 {
-            if total > IGNORED_BODY_BYTES_MAX {
-                return Body::TooLarge;
-            }
-            continue;
+        if total > limit {
+            return Body::TooLarge;
         }
+    }
+    Body::Complete(Bytes::new())
+}
+
+async fn receive_all(
+    source: &mut impl BodySource,
+    keep: usize,
+    has_length: bool,
+    memory: &mut Reservation,
+) -> Body {
+    if keep == 0 {
+        return discard(source, IGNORED_BODY_BYTES_MAX).await;
+    }
+    let mut kept = BufferedChunks::Nothing;
+    let (mut total, mut values) = (0_usize, 0);
+    while let Some(chunk) = source.next_chunk().await {
+        let Ok(chunk) = chunk else {
+            return Body::Aborted;
+        };
+        total = total.saturating_add(chunk.len());
         if total > keep {
             return Body::TooLarge;
         }
-        // Reserve in steps, because `keep` is far too high for most bodies of unknown length.
-        let needed = total.next_multiple_of(RESERVATION_STEP_BYTES).min(keep);
-        if total > INLINE_BODY_BYTES_MAX && !memory.reserve(needed, permit) {
-            return Body::Overloaded;
+        // Reserve all of a large body early. Otherwise concurrent bodies could all be rejected halfway.
+        let expected = match has_length && total > INLINE_BODY_BYTES_MAX {
+            true => keep,
+            false => total,
+        };
+        if total > TINY_BODY_BYTES_MAX {
+            values += memchr::memchr_iter(b',', &chunk).count();
+            if !memory.cover_body(expected, values) {
+                return Body::Overloaded;
+            }
         }
-        kept.push(chunk);
+        kept.push(chunk, expected);
     }
     Body::Complete(kept.into_bytes())
 }
@@ -135,19 +144,21 @@ enum BufferedChunks {
 }
 
 impl BufferedChunks {
-    fn push(&mut self, chunk: Bytes) {
+    /// Adds `chunk` to a body that will have at least `expected` bytes.
+    fn push(&mut self, chunk: Bytes, expected: usize) {
         if chunk.is_empty() {
             return;
         }
         *self = match std::mem::replace(self, Self::Nothing) {
             Self::Nothing => Self::One(chunk),
             Self::One(first) => {
-                let mut bytes = BytesMut::with_capacity((first.len() + chunk.len()) * 2);
+                let mut bytes = BytesMut::with_capacity(expected);
                 bytes.extend_from_slice(&first);
                 bytes.extend_from_slice(&chunk);
                 Self::Many(bytes)
             }
             Self::Many(mut bytes) => {
+                bytes.reserve(expected - bytes.len());
                 bytes.extend_from_slice(&chunk);
                 Self::Many(bytes)
             }
@@ -166,6 +177,7 @@ impl BufferedChunks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ingress::memory::MemoryBudget;
 
     const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -180,26 +192,26 @@ mod tests {
     struct Received {
         body: Body,
         is_finished: bool,
-        _reserved: Option<OwnedSemaphorePermit>,
+        _reserved: Option<Reservation>,
     }
 
     async fn receive(
         chunks: &mut Chunks,
         keep: usize,
         timeout: Duration,
-        memory: &BodyMemoryBudget,
+        memory: &MemoryBudget,
     ) -> Received {
-        let mut unread = UnreadBody::new(chunks, memory);
+        let mut unread = UnreadBody::new(chunks, true, memory.admit(0, || true));
         Received {
             body: unread.receive(keep, timeout).await,
             is_finished: unread.is_finished.expect("an attempt"),
-            _reserved: unread.reserved,
+            _reserved: unread.reservation,
         }
     }
 
     #[tokio::test]
     async fn bodies_are_kept_up_to_the_limit() {
-        let memory = BodyMemoryBudget::new();
+        let memory = MemoryBudget::new();
         let received = receive(
             &mut Chunks(vec![b"ab", b"", b"cd", b"e"]),
             5,
@@ -217,40 +229,45 @@ mod tests {
     #[tokio::test]
     async fn an_unused_body_is_drained() {
         let mut chunks = Chunks(vec![b"ab", b"cd"]);
-        let received = receive(&mut chunks, 0, TIMEOUT, &BodyMemoryBudget::new()).await;
+        let received = receive(&mut chunks, 0, TIMEOUT, &MemoryBudget::new()).await;
         assert!(received.is_finished && chunks.0.is_empty());
         assert!(matches!(received.body, Body::Complete(body) if body.is_empty()));
     }
 
     #[tokio::test]
-    async fn large_bodies_share_a_budget() {
+    async fn bodies_share_a_budget_and_a_rejected_body_is_drained() {
         static LARGE: [u8; INLINE_BODY_BYTES_MAX + 1] = [0; INLINE_BODY_BYTES_MAX + 1];
-        let memory = BodyMemoryBudget::new();
-        let mut held = Vec::new();
-        loop {
-            let received = receive(&mut Chunks(vec![&LARGE]), 1_000_000, TIMEOUT, &memory).await;
-            match received.body {
-                Body::Complete(_) => held.push(received),
-                Body::Overloaded => break,
-                _ => panic!("neither taken nor refused"),
+        static VALUES: [u8; 8000] = [b','; 8000];
+        for start in [&LARGE[..], &VALUES] {
+            let (memory, mut held) = (MemoryBudget::new(), Vec::new());
+            for _ in 0..60 {
+                held.push(
+                    receive(
+                        &mut Chunks(vec![start, b"rest"]),
+                        1_000_000,
+                        TIMEOUT,
+                        &memory,
+                    )
+                    .await,
+                );
             }
+            assert!(matches!(
+                (&held[40].body, &held[59].body),
+                (Body::Complete(_), Body::Overloaded)
+            ));
+            assert!(held[59].is_finished);
         }
-        assert_eq!(
-            held.len(),
-            BODY_MEMORY_BYTES_MAX / (16 * INLINE_BODY_BYTES_MAX)
-        );
     }
 
     #[tokio::test]
     async fn a_body_of_unknown_length_reserves_only_what_it_needs() {
-        static STEP: [u8; RESERVATION_STEP_BYTES] = [0; RESERVATION_STEP_BYTES];
-        let memory = BodyMemoryBudget::new();
-        let mut chunks = Chunks(vec![&STEP, b"a", b"b"]);
-        let _held = receive(&mut chunks, BODY_MEMORY_BYTES_MAX, TIMEOUT, &memory).await;
-        assert_eq!(
-            memory.0.available_permits() * INLINE_BODY_BYTES_MAX,
-            BODY_MEMORY_BYTES_MAX - 2 * RESERVATION_STEP_BYTES
-        );
+        static LARGE: [u8; 1 << 20] = [0; 1 << 20];
+        let mut chunks = Chunks(vec![&LARGE, b"a", b"b"]);
+        let mut unread = UnreadBody::new(&mut chunks, false, MemoryBudget::new().admit(0, || true));
+        assert!(matches!(
+            unread.receive(1 << 30, TIMEOUT).await,
+            Body::Complete(_)
+        ));
     }
 
     #[tokio::test]
@@ -261,7 +278,8 @@ mod tests {
                 Some(Err(BodyAborted))
             }
         }
-        let body = receive_all(&mut Aborting, 5, &BodyMemoryBudget::new(), &mut None).await;
+        let mut memory = MemoryBudget::new().admit(0, || true).expect("admitted");
+        let body = receive_all(&mut Aborting, 5, true, &mut memory).await;
         assert!(matches!(body, Body::Aborted));
     }
 }

@@ -1,5 +1,6 @@
 //! Serves HTTP/1.1 with actix-web.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -9,21 +10,27 @@ use std::time::Instant;
 
 use actix_http::{Extensions, HttpService, Protocol};
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, fn_service, map_config};
+use actix_web::body::SizedStream;
 use actix_web::dev::{AppConfig, Payload, ServiceRequest, ServiceResponse};
 use actix_web::http::KeepAlive;
 use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use actix_web::{App, HttpRequest, HttpResponse};
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream};
 use tokio::time::Sleep;
 
 use super::body::{BodyAborted, BodySource};
 use super::listener::LocalFuture;
+use super::memory::header_bytes;
 use super::request_handler::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
 use crate::api::{Draining, Headers, ReplyBody, RequestHead};
 use crate::base::limits::{IDLE_GRACE, KEEP_ALIVE, REQUEST_HEAD_TIMEOUT, SHUTDOWN_GRACE};
 use crate::base::trace::TRACEPARENT;
+
+/// Size of the parts in which a large response is passed to actix-web. It copies each part into a buffer that keeps its
+/// capacity until the connection is closed.
+const RESPONSE_PART_BYTES: usize = 16 << 10;
 
 /// A TLS stream together with the peer's identity from the handshake.
 pub(super) type Stream = IdentifiedStream;
@@ -162,8 +169,15 @@ async fn serve_request(
         authority: None,
         received: Instant::now(),
     };
+    let headers = request
+        .headers()
+        .iter()
+        .map(|(name, value)| header_bytes(name.as_str(), value.as_bytes()))
+        .sum();
     let mut body = Http1Body(payload);
-    let answer = exchange.handle_request(connection, &head, &mut body).await;
+    let answer = exchange
+        .handle_request(connection, &head, headers, &mut body)
+        .await;
     if !answer.body_is_finished {
         connection.ending.notify_one();
     }
@@ -198,7 +212,14 @@ fn to_response(answer: HandledRequest, is_draining: bool) -> HttpResponse {
     }
     let mut response = match reply.body {
         ReplyBody::Empty => response.finish(),
-        ReplyBody::Bytes(bytes) => response.body(bytes),
+        ReplyBody::Bytes(bytes) if bytes.len() <= RESPONSE_PART_BYTES => response.body(bytes),
+        ReplyBody::Bytes(bytes) => {
+            let length = bytes.len();
+            let parts = (0..length).step_by(RESPONSE_PART_BYTES).map(move |start| {
+                Ok::<_, Infallible>(bytes.slice(start..length.min(start + RESPONSE_PART_BYTES)))
+            });
+            response.body(SizedStream::new(length as u64, stream::iter(parts)))
+        }
         // If the stream fails, the connection is closed without the terminating chunk.
         ReplyBody::Stream(stream) => response.streaming(stream),
     };
@@ -232,7 +253,6 @@ impl Headers for HttpRequest {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::stream;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
@@ -249,6 +269,7 @@ mod tests {
             let answer = HandledRequest {
                 reply,
                 body_is_finished: true,
+                reservation: None,
             };
             let response = to_response(answer, true);
             std::future::ready(Ok::<_, actix_web::Error>(response))

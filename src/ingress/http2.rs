@@ -19,6 +19,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use tokio::time::{sleep_until, timeout};
 
 use super::body::{BodyAborted, BodySource};
+use super::memory::header_bytes;
 use super::request_handler::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
 use crate::api::deadline::with_lazy_timeout;
@@ -210,12 +211,17 @@ async fn serve_request(
         authority: parts.uri.authority().map(Authority::as_str),
         received,
     };
+    let headers = parts
+        .headers
+        .iter()
+        .map(|(name, value)| header_bytes(name.as_str(), value.as_bytes()))
+        .sum();
     let mut body = Http2Body {
         stream: body,
         empty_frames: 0,
     };
     let answer = {
-        let answering = pin!(exchange.handle_request(connection, &head, &mut body));
+        let answering = pin!(exchange.handle_request(connection, &head, headers, &mut body));
         tokio::select! {
             biased;
             answer = answering => answer,
@@ -273,8 +279,11 @@ async fn send(answer: HandledRequest, is_head: bool, respond: &mut SendResponse<
             let Ok(mut stream) = respond.send_response(response, is_end) else {
                 return;
             };
-            if !is_end {
-                send_bytes(&mut stream, bytes).await;
+            match &answer.reservation {
+                _ if is_end => {}
+                Some(_) => send_bytes(&mut stream, bytes).await,
+                // Don't wait for flow control, because there is no memory for the task of this request.
+                None => drop(stream.send_data(bytes, true)),
             }
         }
         ReplyBody::Stream(body) => {
@@ -409,6 +418,7 @@ mod tests {
             let answer = HandledRequest {
                 reply,
                 body_is_finished: true,
+                reservation: None,
             };
             send(answer, false, &mut respond).await;
             while connection.accept().await.is_some() {}

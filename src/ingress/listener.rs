@@ -18,9 +18,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::body::BodyMemoryBudget;
 use super::connection::{ClientChain, peer};
 use super::eviction::{ConnectionSlot, until_evicted};
+use super::memory::MemoryBudget;
 use super::request_handler::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
 use super::tls::{TlsState, with_rejected_certificate};
@@ -107,7 +107,7 @@ pub(super) fn server(
     api: Api,
     tls: Published<TlsState>,
 ) -> io::Result<Server> {
-    let memory = BodyMemoryBudget::new();
+    let memory = MemoryBudget::new();
     let files = getrlimit(Resource::Nofile).current;
     let connections_max = connections_per_worker(workers, files);
     let mut server = Server::build()
@@ -123,7 +123,7 @@ pub(super) fn server(
         let exchange = RequestHandler {
             api: api.clone(),
             tls: tls.clone(),
-            memory: memory.clone(),
+            memory,
             port,
         };
         server = server.listen("kes", listener, move || WorkerFactory {

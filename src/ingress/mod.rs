@@ -15,6 +15,7 @@ mod head_timeout;
 mod http1;
 mod http2;
 pub mod listener;
+mod memory;
 pub(crate) mod messages;
 mod plain_http;
 mod proxy;

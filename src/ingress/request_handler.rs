@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use super::body::{BodyMemoryBudget, BodySource, UnreadBody};
+use super::body::{BodySource, UnreadBody};
 use super::connection::ClientChain;
+use super::memory::{MemoryBudget, Reservation, TINY_BODY_BYTES_MAX};
 use super::proxy::forwarded_peer;
 use super::tls::TlsState;
 use crate::access::Peer;
@@ -33,7 +34,7 @@ pub(super) struct RequestHandler {
     /// Current TLS settings. They are read per request, because a peer may stop being a trusted proxy while it is
     /// connected.
     pub(super) tls: Published<TlsState>,
-    pub(super) memory: BodyMemoryBudget,
+    pub(super) memory: MemoryBudget,
     /// The APIs of this port. A port without the KES API accepts clients without a certificate.
     pub(super) port: PortApis,
 }
@@ -127,16 +128,22 @@ impl Drop for ActiveRequest<'_> {
 pub(super) struct HandledRequest {
     pub(super) reply: Reply,
     pub(super) body_is_finished: bool,
+    /// Memory of the request, or `None` if the server had none for it.
+    pub(super) reservation: Option<Reservation>,
 }
 
 impl RequestHandler {
-    /// Returns the idle timeout of `connection`.
-    pub(super) fn keep_alive(&self, connection: &Connection) -> Duration {
-        let is_known = connection.has_known_identity(|identity| {
+    /// Returns whether the client of `connection` appears in a policy or in the configuration.
+    fn is_known_client(&self, connection: &Connection) -> bool {
+        connection.has_known_identity(|identity| {
             self.api.authorizer.is_known_identity(identity)
                 || self.tls.load().proxy.identities.contains(identity)
-        });
-        match is_known {
+        })
+    }
+
+    /// Returns the idle timeout of `connection`.
+    pub(super) fn keep_alive(&self, connection: &Connection) -> Duration {
+        match self.is_known_client(connection) {
             true => KEEP_ALIVE,
             false => UNKNOWN_CLIENT_KEEP_ALIVE,
         }
@@ -155,11 +162,12 @@ impl RequestHandler {
         }
     }
 
-    /// Handles one request. The body is always drained before the response is sent.
+    /// Handles one request, whose headers take `header_bytes` of memory. The body is drained before the response is sent.
     pub(super) async fn handle_request(
         &self,
         connection: &Connection,
         head: &RequestHead<'_>,
+        header_bytes: usize,
         source: &mut impl BodySource,
     ) -> HandledRequest {
         let _active = connection.begin_request(head.received);
@@ -175,7 +183,11 @@ impl RequestHandler {
             port: self.port,
             last_token: &connection.last_token,
         };
-        let mut body = UnreadBody::new(source, &self.memory);
+        let head_bytes = header_bytes + head.path.len() + head.query.map_or(0, str::len);
+        let reservation = self
+            .memory
+            .admit(head_bytes, || self.is_known_client(connection));
+        let mut body = UnreadBody::new(source, head.body_bytes.is_some(), reservation);
         let mut reply = self.api.respond(head, &client, &mut body).await;
         reply.close |= matches!(forwarded, Err(ApiError::OutdatedConnection));
         if reply.status == 503 {
@@ -189,9 +201,16 @@ impl RequestHandler {
         if body.is_finished.is_none() {
             body.receive(0, REQUEST_BODY_TIMEOUT).await;
         }
+        if let (ReplyBody::Bytes(bytes), Some(memory)) = (&mut reply.body, &mut body.reservation) {
+            match bytes.len() > TINY_BODY_BYTES_MAX {
+                true => *bytes = memory.transfer_to(std::mem::take(bytes)),
+                false => drop(memory.resize(0)),
+            }
+        }
         HandledRequest {
             reply,
-            body_is_finished: body.is_finished == Some(true),
+            reservation: body.reservation,
+            body_is_finished: body.is_finished == Some(true) || head.body_bytes == Some(0),
         }
     }
 }

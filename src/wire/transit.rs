@@ -59,7 +59,17 @@ pub fn parse_crypto_request(body: &[u8]) -> Result<TransitRequest, InvalidBody> 
     if body.is_empty() {
         return Ok(TransitRequest::default());
     }
-    object::parse(body).map_err(|_| InvalidBody)
+    let request: TransitRequest = object::parse(body).map_err(|_| InvalidBody)?;
+    // The parser accepts raw control characters and invalid UTF-8, which make the response up to six times as large.
+    let references = request
+        .batch
+        .iter()
+        .flatten()
+        .map(BatchItem::escaped_reference_bytes);
+    match references.sum::<usize>() <= body.len() + ENVELOPE_BYTES {
+        true => Ok(request),
+        false => Err(InvalidBody),
+    }
 }
 
 impl TransitRequest {

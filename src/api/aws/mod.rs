@@ -25,7 +25,7 @@ use self::signature::{Authorization, SignedRequest};
 use super::context::Api;
 use super::dispatch::{FrontEndOperation, dispatch, log_failure, refuse};
 use super::error::ApiError;
-use super::incoming::{Body, BodyReceiver, Client, RequestHead};
+use super::incoming::{Body, BodyReceiver, Client, ReceivedBody, RequestHead};
 use super::reply::Reply;
 use super::route::{Operation, Route, index_of};
 use super::route_list::{FrontEnd, ListedRoute};
@@ -75,9 +75,9 @@ pub(super) async fn respond(
     api: &Api,
     head: &RequestHead<'_>,
     client: &Client<'_>,
-    body: &mut impl BodyReceiver,
+    receiver: &mut impl BodyReceiver,
 ) -> Reply {
-    let body = body.receive(BODY_BYTES_MAX, REQUEST_BODY_TIMEOUT).await;
+    let body = receiver.receive(BODY_BYTES_MAX, REQUEST_BODY_TIMEOUT).await;
     let Some(call) = head
         .headers
         .text(TARGET)
@@ -85,7 +85,7 @@ pub(super) async fn respond(
     else {
         return error::unknown_operation();
     };
-    let mut bytes = match body {
+    let bytes = match body {
         Body::Complete(bytes) => bytes,
         Body::TooLarge | Body::Aborted => return call.error_reply(&ApiError::InvalidBody),
         Body::TimedOut => return call.error_reply(&ApiError::BodyTimedOut),
@@ -147,7 +147,13 @@ pub(super) async fn respond(
         log_failure(api, &request.common, &error);
         return refuse(api, call, &request, &error);
     }
-    dispatch(api, call, &mut request, &mut bytes).await
+    dispatch(
+        api,
+        call,
+        &mut request,
+        &mut ReceivedBody { bytes, receiver },
+    )
+    .await
 }
 
 /// Returns the KES path of a request. If its alias can't be resolved, the path names the alias, and the error says why.

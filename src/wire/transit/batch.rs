@@ -22,6 +22,18 @@ pub struct BatchItem {
     pub reference: String,
 }
 
+impl BatchItem {
+    /// Returns the length of the reference in a response. Valid JSON needs at least as many bytes for it in the request.
+    pub(super) fn escaped_reference_bytes(&self) -> usize {
+        let lengths = self.reference.bytes().map(|byte| match byte {
+            b'"' | b'\\' | b'\x08' | b'\x0c' | b'\n' | b'\r' | b'\t' => 2,
+            ..b' ' => 6,
+            _ => 1,
+        });
+        lengths.sum()
+    }
+}
+
 impl<'de> Members<'de> for BatchItem {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         if is_field(name, "reference") {
@@ -139,5 +151,24 @@ mod tests {
             { "error": "a\"b", "reference": "c" },
         ]);
         assert_eq!(response["data"]["batch_results"], expected);
+    }
+
+    #[test]
+    fn references_cannot_make_a_response_much_larger_than_its_request() {
+        for (text, count, is_accepted) in [
+            ("\\u0001\\n", 1000, true),
+            ("\x01", 10, true),
+            ("\x01", 1000, false),
+        ] {
+            let body = format!(
+                r#"{{"batch_input":[{{"reference":"{}"}}]}}"#,
+                text.repeat(count)
+            );
+            assert_eq!(
+                parse_crypto_request(body.as_bytes()).is_ok(),
+                is_accepted,
+                "{text:?} {count}"
+            );
+        }
     }
 }
