@@ -1,6 +1,7 @@
 //! Fallback after a migration from a keystore whose listings may omit keys. A key that the new keystore lacks is looked
 //! up in the old keystore and copied. The fallback lasts until the process exits or reloads its configuration.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,14 +36,14 @@ impl FallbackKeyStore {
         Self { new, old, uses }
     }
 
-    /// Copies the key `name` from the old keystore if the listings omitted it. An unreachable old keystore is not an
-    /// error, because every listed key was copied.
+    /// Copies the key `name` from the old keystore if the listings omitted it. Fails if the old keystore can't
+    /// report whether it has the key.
     async fn fetch(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         if self.uses.is_compared(name) {
             return Ok(());
         }
         let Ok(answer) = timeout(LIVE_COPY_TIMEOUT, self.old.get_newest(name)).await else {
-            return Ok(());
+            return Err(old_keystore_error("timed out"));
         };
         match answer {
             Ok(value) if KeyVersion::decode(value.expose()).is_ok() => {
@@ -57,12 +58,20 @@ impl FallbackKeyStore {
                     Err(error) => return Err(error),
                 }
             }
-            Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
-            Err(_) => return Ok(()),
+            Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {}
+            Err(error) => return Err(old_keystore_error(error)),
         }
         self.uses.record_compared(name);
         Ok(())
     }
+}
+
+fn old_keystore_error(cause: impl Display) -> StoreError {
+    let message = format!(
+        "failed to look for the key in the old keystore of the migration: {cause}; if that keystore has been shut down, \
+         send SIGHUP"
+    );
+    StoreError::Unavailable { store: "keystore", source: message.into() }
 }
 
 impl KeyStore for FallbackKeyStore {

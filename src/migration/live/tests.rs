@@ -475,6 +475,10 @@ async fn a_key_that_is_never_listed_is_copied_when_it_is_used() {
     let new = Arc::clone(&bench.new) as Arc<dyn KeyStore>;
     bench.migration.cut_over(&*new).await.expect("cut over");
     let new = bench.migration.store_after_cut_over(new);
+    old.set_failing(true);
+    assert!(new.get(name("later")).await.is_err_and(|error| error.is_transient()));
+    assert!(new.create(name("later"), value("other")).await.is_err());
+    old.set_failing(false);
     let exists = new.create(name("later"), value("other")).await;
     assert!(matches!(exists, Err(StoreError::Exists)), "{exists:?}");
     assert!(has(&*new, "later", "2").await);
