@@ -162,7 +162,11 @@ pub struct RestoreOrPurgeRequest {
     pub hmac: bool,
     /// Whether to purge the key even if a cluster member has not confirmed its removal. Any data that this member still
     /// encrypts with the key becomes unrecoverable.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(
+        default,
+        deserialize_with = "or_default",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub skip_member_check: bool,
 }
 
@@ -324,5 +328,12 @@ mod tests {
         assert_eq!(parse_key_list(expected).expect("JSON"), list);
         let null = parse_key_list(br#"{"names":null,"continue_at":null}"#).expect("JSON");
         assert_eq!(null, KeyList::default());
+    }
+
+    #[test]
+    fn null_does_not_skip_the_member_check() {
+        let request: RestoreOrPurgeRequest =
+            serde_json::from_str(r#"{"skip_member_check":null}"#).expect("valid");
+        assert!(!request.skip_member_check);
     }
 }
