@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keswick::internals::{Access, FrontEnd, ListedRoute, all_routes};
+use keswick_access::Access;
+use keswick_api::{FrontEnd, ListedRoute, all_routes};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -139,7 +139,7 @@ async fn a_keystore_outage_is_reported_and_cached_keys_serve_for_the_configured_
     until_error_logged(&server, "keystore is online again");
 }
 
-/// Counts fetches with the server's own metric. `cache::handle::tests` counts them at the keystore.
+/// Counts fetches with the server's own metric. `keys::cache::handle::tests` counts them at the keystore.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_requests_for_a_cold_key_cause_one_fetch() {
     const FETCHES: &str = "kes_keystore_fetches";

@@ -135,6 +135,8 @@ for arch in "${archs[@]}"; do
     cargo cyclonedx --quiet --format json --spec-version 1.5 --no-build-deps \
         --target "${cpus[$arch]}-unknown-linux-gnu" --override-filename sbom
     mv sbom.json "$dist/$name.cdx.json"
+    # The other crates of the workspace get such a file too.
+    "$isolate" --write src find src -name sbom.json -delete
     sed -i "s|$PWD|/keswick|g" "$dist/$name.cdx.json"
 done
 

@@ -2,7 +2,7 @@
 # Runs the tests whose names contain FILTER, including ignored tests: scripts/test-filter.sh TARGET FILTER [ARGUMENT...]
 #
 # Fails if no test matches, for example after a rename. Plain `cargo test` would succeed in that case.
-# TARGET is "lib" or "cluster". The remaining arguments are passed to the test program.
+# TARGET is "lib" (the unit tests of all crates) or "cluster". The remaining arguments are passed to the test program.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,5 +1,5 @@
-//! Checks rules of the source tree that the compiler can't enforce: layering, where libraries may be used, file
-//! headers, hot paths, and test hygiene. All violations are reported at once.
+//! Checks rules of the source tree that the compiler can't enforce: layers within a crate, file headers,
+//! clocks, hot paths, and test hygiene. All violations are reported at once.
 
 #![expect(clippy::expect_used, reason = "all of this is test code")]
 
@@ -18,22 +18,14 @@ use proc_macro2::{Span, TokenStream, TokenTree};
 use syn::spanned::Spanned as _;
 use syn::visit::Visit;
 
-/// Module layers, lowest first. Modules in the same layer never import each other.
-const LAYERS: &[&[&str]] = &[
-    &["base"],
-    &["crypto", "wire", "telemetry"],
-    &["client", "authz", "audit", "diagnosis", "machine"],
-    &["access", "keystore", "kubernetes_kms", "storage"],
-    &["raft", "migration"],
-    &["cluster"],
-    &["gateway"],
-    &["cache"],
-    &["keys"],
-    &["api"],
-    &["ingress"],
-    &["config"],
-    &["node"],
-    &["cli"],
+/// Modules that share a crate with a higher layer. Each imports only from itself and from the listed modules of its crate.
+const LOWER_LAYERS: &[(&str, &[&str])] = &[
+    ("access/audit/", &["audit"]),
+    ("access/authz/", &["authz"]),
+    ("config/", &["config"]),
+    ("keys/cache/", &["cache", "gateway"]),
+    ("keys/gateway/", &["gateway"]),
+    ("node/", &["node", "config"]),
 ];
 
 /// Entries that are allowed in the repository root, in addition to dotfiles.
@@ -62,15 +54,15 @@ const MAY_SLEEP: &[(&str, &str)] = &[
         "time is simulated",
     ),
     (
-        "src/cache/actor/tests.rs",
+        "src/keys/cache/actor/tests.rs",
         "time is paused: a sleep only moves the clock",
     ),
     (
-        "src/gateway/actor/tests.rs",
+        "src/keys/gateway/actor/tests.rs",
         "time is paused: a sleep only moves the clock",
     ),
     (
-        "src/gateway/pending_keys.rs",
+        "src/keys/gateway/pending_keys.rs",
         "time is paused: a sleep only moves the clock",
     ),
     (
@@ -78,7 +70,7 @@ const MAY_SLEEP: &[(&str, &str)] = &[
         "time is paused: a sleep only moves the clock",
     ),
     (
-        "src/migration/live/tests.rs",
+        "src/keystore/migration/live/tests.rs",
         "time is paused: a sleep only moves the clock",
     ),
     (
@@ -87,68 +79,12 @@ const MAY_SLEEP: &[(&str, &str)] = &[
     ),
 ];
 
-/// A library and the places where it may be used: directories of `src/`, or file names.
-struct LibraryUsageRule {
-    names: &'static [&'static str],
-    places: &'static [&'static str],
-}
-
-const LIBRARIES: &[LibraryUsageRule] = &[
-    LibraryUsageRule {
-        names: &["actix"],
-        places: &[
-            "actor.rs",
-            "actor/tests.rs",
-            "ingress/tests.rs",
-            "cluster/keystore/tests.rs",
-            "messages.rs",
-            "node/",
-        ],
-    },
-    LibraryUsageRule {
-        names: &["actix_web", "actix_http", "actix_server"],
-        places: &["api/", "ingress/"],
-    },
-    LibraryUsageRule {
-        names: &["sled"],
-        places: &["storage/"],
-    },
-    LibraryUsageRule {
-        names: &["openraft"],
-        places: &["storage/", "raft/"],
-    },
-    LibraryUsageRule {
-        names: &["bincode"],
-        places: &["machine/codec.rs"],
-    },
-    LibraryUsageRule {
-        names: &["tonic", "tonic_prost"],
-        places: &["raft/transport/", "telemetry/otlp/", "kubernetes_kms/"],
-    },
-    LibraryUsageRule {
-        names: &[
-            "opentelemetry",
-            "opentelemetry_sdk",
-            "opentelemetry_otlp",
-            "opentelemetry_proto",
-            "tracing_opentelemetry",
-        ],
-        places: &["telemetry/"],
-    },
-    LibraryUsageRule {
-        names: &["reqwest"],
-        places: &[
-            "base/http_proxy.rs",
-            "client/",
-            "keystore/",
-            "telemetry/otlp/",
-        ],
-    },
-];
+/// The only places that may use the actor library.
+const ACTORS: &[&str] = &["actor.rs", "messages.rs", "node/"];
 
 /// Directories that must not use the wall clock, because it can jump. `WALL_CLOCK_EXCEPTIONS` lists exceptions, such as
 /// certificates, which have dates.
-const NO_WALL_CLOCK: &[&str] = &["machine/", "storage/", "raft/", "cache/"];
+const NO_WALL_CLOCK: &[&str] = &["machine/", "storage/", "raft/", "keys/cache/"];
 const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
     "raft/transport/tls/",
     "raft/transport/tls.rs",
@@ -158,6 +94,7 @@ const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
 
 /// The only places that may read environment variables.
 const ENVIRONMENT: &[&str] = &[
+    "base/build.rs",
     "base/http_proxy.rs",
     "config/env.rs",
     "cli/",
@@ -190,10 +127,6 @@ const WHITE_BOX: &[&str] = &[
     "cluster-tests/simulation/",
     "cluster-tests/access_matrix.rs",
 ];
-
-fn layer_of(module: &str) -> Option<usize> {
-    LAYERS.iter().position(|row| row.contains(&module))
-}
 
 /// A source file and the violations found in it.
 struct Source {
@@ -251,24 +184,28 @@ impl Source {
 
     /// Checks one path as written in a `use`, an expression, a type or a macro.
     fn check_path(&mut self, segments: &[String], span: Span) {
-        if let Some(target) = self.module_at_top(segments) {
-            self.check_layer(&target, span);
-        }
+        self.check_layer(segments, span);
         if self.test_depth == 0 {
             self.siblings.extend(self.sibling(segments));
         }
         let first = segments.first().map(String::as_str).unwrap_or_default();
-        for library in LIBRARIES {
-            let used = library.names.contains(&first);
-            if used && !self.below_src.is_empty() && !self.lies_in(library.places) {
-                let places = library.places.join(", ");
-                self.violation(span, &format!("`{first}` may be used only in {places}"));
-            }
+        if first == "actix"
+            && self.test_depth == 0
+            && !self.below_src.is_empty()
+            && !self.lies_in(ACTORS)
+        {
+            self.violation(
+                span,
+                &format!("`actix` may be used only in {}", ACTORS.join(", ")),
+            );
         }
         let is_black_box = self.path.starts_with(BLACK_BOX)
             && !WHITE_BOX.iter().any(|place| self.path.starts_with(place));
-        if first == "keswick" && is_black_box {
-            self.violation(span, "a black-box test knows nothing of the crate");
+        if first.starts_with("keswick") && first != "keswick_test_services" && is_black_box {
+            self.violation(
+                span,
+                "a black-box test knows nothing of the product's crates",
+            );
         }
         let tail: Vec<&str> = segments.iter().rev().take(2).map(String::as_str).collect();
         let reads_environment = matches!(tail[..], ["var" | "var_os" | "vars" | "vars_os", "env"]);
@@ -314,41 +251,29 @@ impl Source {
         }
     }
 
-    /// Returns the top-level module of this crate that a path refers to, if any.
-    fn module_at_top(&self, segments: &[String]) -> Option<String> {
-        let climbed = segments.iter().take_while(|name| *name == "super").count();
-        match segments.first()?.as_str() {
-            "crate" => segments.get(1).cloned(),
-            "super" if climbed >= self.module.len() => segments.get(climbed).cloned(),
-            _ => None,
-        }
-    }
-
     /// Returns the direct child of this file's top-level module that a path refers to, unless that child contains this
     /// file.
     fn sibling(&self, segments: &[String]) -> Option<String> {
         let climbed = segments.iter().take_while(|name| *name == "super").count();
         let target = match segments {
-            [first, top, target, ..] if first == "crate" && Some(top) == self.module.first() => {
-                target
-            }
+            [first, target, ..] if first == "crate" => target,
             _ if climbed > 0 && climbed + 1 == self.module.len() => segments.get(climbed)?,
             _ => return None,
         };
         (Some(target) != self.module.get(1)).then(|| target.clone())
     }
 
-    fn check_layer(&mut self, target: &str, span: Span) {
-        let Some(own) = self.module.first().cloned() else {
-            return;
-        };
-        let (Some(own_layer), Some(target_layer)) = (layer_of(&own), layer_of(target)) else {
-            return;
-        };
-        if own != target && target_layer >= own_layer {
+    fn check_layer(&mut self, segments: &[String], span: Span) {
+        let layer = LOWER_LAYERS
+            .iter()
+            .find(|(folder, _)| self.lies_in(&[folder]));
+        if let (Some((folder, allowed)), [first, target, ..]) = (layer, segments)
+            && first == "crate"
+            && !allowed.contains(&target.as_str())
+        {
             self.violation(
                 span,
-                &format!("`{own}` (layer {own_layer}) imports `{target}` (layer {target_layer})"),
+                &format!("`{folder}` imports `{target}`, which is a higher layer"),
             );
         }
     }
@@ -559,12 +484,6 @@ fn inspect(path: &str, text: &str) -> Vec<String> {
     if !text.starts_with("//!") {
         source.violations.push(format!("{path}:1: no `//!` header"));
     }
-    let module = source.module.first().cloned().unwrap_or_default();
-    if !module.is_empty() && module != "docs" && layer_of(&module).is_none() {
-        source
-            .violations
-            .push(format!("{path}:1: module `{module}` is in no layer"));
-    }
     match syn::parse_file(text) {
         Ok(file) => source.visit_file(&file),
         Err(error) => source.violation(error.span(), &format!("does not parse: {error}")),
@@ -696,25 +615,19 @@ fn the_repository_root_has_only_allowed_entries() {
 #[test]
 fn violations_are_found() {
     let cases = [
-        ("src/crypto/a.rs", "//! x\nuse crate::wire::key;", 1),
-        ("src/crypto/a.rs", "//! x\nuse crate::{base::name, api};", 1),
-        ("src/crypto/a.rs", "//! x\nfn f() { crate::cli::run(); }", 1),
-        ("src/crypto/a.rs", "//! x\nuse super::super::cli::run;", 1),
-        ("src/crypto/mod.rs", "//! x\nuse super::cli::run;", 1),
         (
-            "src/crypto/a.rs",
-            "//! x\nfn f() { vec![crate::cli::run()]; }",
+            "src/config/a.rs",
+            "//! x\nuse crate::{config::env, node};",
             1,
         ),
         (
-            "src/cli/a.rs",
-            "//! x\nuse crate::crypto::cipher;\nuse super::args;",
-            0,
+            "src/node/a.rs",
+            "//! x\nfn f() { vec![crate::cli::run()]; }",
+            1,
         ),
+        ("src/node/a.rs", "//! x\nuse crate::config::env;", 0),
         ("src/api/a.rs", "//! x\nuse actix::Actor;", 1),
-        ("src/authz/actor.rs", "//! x\nuse actix::Actor;", 0),
-        ("src/cache/a.rs", "//! x\nuse actix_web::web;", 1),
-        ("src/cli/a.rs", "//! x\nfn f() { reqwest::get(); }", 1),
+        ("src/access/authz/actor.rs", "//! x\nuse actix::Actor;", 0),
         (
             "src/node/a.rs",
             "//! x\nfn f() { std::env::var(\"A\"); }",
@@ -788,10 +701,10 @@ fn violations_are_found() {
             "//! x\n#![allow(unsafe_code)]",
             0,
         ),
-        ("cluster-tests/a.rs", "//! x\nuse keswick::raft;", 1),
+        ("cluster-tests/a.rs", "//! x\nuse keswick_raft::Role;", 1),
         (
             "cluster-tests/simulation/a.rs",
-            "//! x\nuse keswick::raft;",
+            "//! x\nuse keswick_raft::Role;",
             0,
         ),
         (
@@ -799,7 +712,6 @@ fn violations_are_found() {
             "//! x\nfn f() { select! { _ = tokio::time::sleep(d) => {} } }",
             1,
         ),
-        ("src/helper/a.rs", "//! x\n", 1),
     ];
     for (path, text, expected) in cases {
         let found = inspect(path, text);

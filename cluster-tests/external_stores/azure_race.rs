@@ -1,14 +1,14 @@
 //! Tests cluster nodes that race to create the same key in a keystore that has no atomic create operation.
 
-use serde_json::{Value, json};
-use tokio::task::JoinSet;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use keswick_test_services::{RunningFake, azure};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
 use crate::harness::cluster::Cluster;
 use crate::harness::documented::keystore_block;
-use crate::harness::fakes::{RunningFake, azure};
 use crate::harness::http::{ClientSettings, Request};
 use crate::shared_keystore::request_with_retries;
 

@@ -4,6 +4,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
+use keswick_test_services::{RunningFake, Service as _, azure, entrust, fortanix, gcp, keysecure};
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -13,8 +15,6 @@ use super::openbao::{assert_recovers, config, create, send_request, startup_erro
 use crate::audit::requests;
 use crate::harness::certs::{hex, server_tls};
 use crate::harness::documented::keystore_block;
-use crate::harness::fakes::server::{FakeRequest, FakeResponse, FakeServer, Fault};
-use crate::harness::fakes::{RunningFake, Service as _, azure, entrust, fortanix, gcp, keysecure};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::otlp::{Receiver, Span};
 use crate::harness::server::{Server, TestDirectory};
@@ -46,7 +46,7 @@ impl<S> FakeHandle for RunningFake<S> {
 }
 
 /// Starts a fake service over TLS, with `{RUN}/server.crt` as its certificate.
-fn start_fake_over_tls<S: crate::harness::fakes::Service + Default>(
+fn start_fake_over_tls<S: keswick_test_services::Service + Default>(
     run: &TestDirectory,
 ) -> Box<dyn FakeHandle> {
     let tls = server_tls(&run.read("server.crt"), &run.read("server.key"));

@@ -1,6 +1,6 @@
 //! Tests servers with external keystores. Tests against real services are skipped unless the environment names their
 //! programs; `scripts/stores.sh` installs and runs all of them. Services that can't run locally are faked
-//! ([`crate::harness::fakes`]).
+//! ([`keswick_test_services`]).
 
 mod azure_race;
 mod fake_services;

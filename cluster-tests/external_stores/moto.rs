@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -12,7 +13,6 @@ use super::openbao::{
     startup_error, witness,
 };
 use crate::harness::documented::keystore_block;
-use crate::harness::fakes::server::{FakeRequest, FakeResponse, FakeServer};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::moto::Moto;
 use crate::harness::server::{Server, TestDirectory};

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use keswick_test_services::server::{FakeResponse, Fault};
+use keswick_test_services::{RunningFake, azure, gcp};
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -13,8 +15,6 @@ use crate::auto_unseal::{
 };
 use crate::harness::bao::Bao;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::fakes::server::{FakeResponse, Fault};
-use crate::harness::fakes::{RunningFake, azure, gcp};
 use crate::harness::moto::Moto;
 use crate::harness::otlp::Receiver;
 use crate::harness::server::TestDirectory;

@@ -7,9 +7,6 @@ pub(crate) mod certs;
 pub(crate) mod cluster;
 pub(crate) mod cluster_limit;
 pub(crate) mod documented;
-#[expect(dead_code, reason = "the unit tests use more of it")]
-#[path = "../../src/keystore/fakes/mod.rs"]
-pub(crate) mod fakes;
 pub(crate) mod faulty_disk;
 pub(crate) mod files;
 pub(crate) mod frames;

@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use keswick::internals::{KeyName, KeyStore as _, SecretBytes, StoreError};
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::{KeyStore as _, StoreError};
 
 use crate::harness::history::{self, Call, CallResponse, Event, NODES_MAX};
 use crate::harness::rng::Rng;
@@ -146,6 +148,7 @@ impl Clients {
         let exists = |name: &usize| {
             server
                 .raft
+                .local()
                 .with_state(|state| state.key(&key_name(*name)).is_some())
         };
         (0..self.names() - 2).find(exists)

@@ -1,6 +1,7 @@
 //! Starts faults of machines, links and disks, and plans their end.
 
-use keswick::internals::{DiskOperation, FINAL_REJECTIONS_LEVEL};
+use keswick_machine::level::FINAL_REJECTIONS_LEVEL;
+use keswick_storage::DiskOperation;
 
 use crate::cluster::Cluster;
 use crate::harness::rng::Rng;
@@ -219,7 +220,10 @@ fn change_request_interval(cluster: &mut Cluster, interval: Option<Millis>, dura
 /// Makes `node` write a Raft snapshot and purge its log, except for the last `kept` entries.
 pub(crate) fn compact_log(cluster: &Cluster, node: usize, kept: u64) {
     cluster.request(node, async move |server| {
-        let (raft, applied) = (server.raft.consensus(), server.raft.applied_index());
+        let (raft, applied) = (
+            server.raft.local().consensus(),
+            server.raft.local().applied_index(),
+        );
         let mut metrics = raft.metrics();
         // Ignore the errors: Raft has stopped.
         let _ = raft.trigger().snapshot().await;

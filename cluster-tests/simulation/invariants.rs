@@ -6,7 +6,8 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use keswick::internals::{LogId, Member, NodeId, State, Vote};
+use keswick_machine::State;
+use keswick_storage::{LogId, Member, NodeId, Vote};
 use openraft::{LeaderId, Membership, RaftMetrics, ServerState, StoredMembership};
 use serde::{Deserialize, Serialize};
 
@@ -152,8 +153,8 @@ impl Observer {
             _ => NodeObservation::default(),
         };
         let (metrics, data) = (
-            server.raft.consensus().metrics(),
-            server.raft.consensus().data_metrics(),
+            server.raft.local().consensus().metrics(),
+            server.raft.local().consensus().data_metrics(),
         );
         let metrics = metrics.borrow();
         // openraft publishes empty metrics until its first loop iteration.
@@ -176,7 +177,7 @@ impl Observer {
             if seen.applied != before.applied {
                 self.check_state(node, server, is_restarted);
             }
-            if server.raft.refuses_leader() && !server.raft.is_excluded() {
+            if server.raft.recovery().refuses_leader() && !server.raft.recovery().is_excluded() {
                 fail(
                     Invariant::LeadersAreAccepted,
                     format_args!("node{} rejects its leader", node.index),

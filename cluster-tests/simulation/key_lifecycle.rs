@@ -4,14 +4,16 @@
 #[path = "../../src/cluster/in_memory/tests/model_changes.rs"]
 mod model_changes;
 
-use keswick::internals::{
-    Change, Deleted, KeyCommand, KeyName, KeyOrigin, KeyStore as _, KeyVersion, PurgePrecondition,
-    RestoreMode, StoreError, VersionedKey,
+use keswick_base::name::KeyName;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::versioned_key::VersionedKey;
+use keswick_keystore::command::{
+    Change, Deleted, KeyCommand, KeyOrigin, PurgePrecondition, RestoreMode,
 };
+use keswick_keystore::{KeyStore as _, StoreError, VersionedStore as _};
 
 use self::model::{NAMES, Step};
 use crate::cluster::Cluster;
-use crate::faults;
 use crate::harness::key_group::{ChangeResult, KeyGroup};
 use crate::harness::key_model as model;
 use crate::harness::rng::Rng;
@@ -20,9 +22,9 @@ use crate::operator::{Operator, repeat};
 use crate::plan::{Fault, OLD_RELEASE};
 use crate::report::{count, fail};
 use crate::scenarios::STEP_LIMIT;
-use crate::trace;
 use crate::world::network;
 use crate::world::timeline::{Millis, SECOND};
+use crate::{faults, trace};
 
 /// Number of changes that the client tries.
 const CHANGES: usize = 60;

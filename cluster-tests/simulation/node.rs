@@ -6,11 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick::internals::{
-    ActorExitGuard, ClusterAdmin, ClusterNode, Key256, KeyLifecycleSettings, Keyring,
-    NodeEnvironment, NodeId, Phase, Published, RaftHandle, RaftKeyStore, RaftNodeParts,
-    RecordSealer, RootKey, RootKeyId, Settings, Storage, StorageHandle,
-};
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::phase::Phase;
+use keswick_base::published::Published;
+use keswick_base::secret::Key256;
+use keswick_cluster::{ClusterAdmin, KeyLifecycleSettings, RaftKeyStore, RecordSealer};
+use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyId};
+use keswick_raft::{ClusterNode, NodeEnvironment, RaftHandle, RaftNodeParts, Settings};
+use keswick_storage::{NodeId, Storage, StorageHandle};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 

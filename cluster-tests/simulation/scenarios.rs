@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::rc::Rc;
 
-use keswick::internals::{
-    DataDirCopy, Key256, KeyName, KeyStore as _, LogId, SecretBytes, Storage, StoreError,
-    recover_as_single_node,
-};
+use keswick_base::name::KeyName;
+use keswick_base::secret::{Key256, SecretBytes};
+use keswick_keystore::{KeyStore as _, StoreError};
+use keswick_raft::recover_as_single_node;
+use keswick_storage::{DataDirCopy, LogId, Storage};
 
 use crate::cluster::{Cluster, NEVER};
 use crate::faults::compact_log;
@@ -66,7 +67,7 @@ pub(crate) fn quiesce(cluster: &mut Cluster) {
         let views: Vec<_> = cluster
             .nodes
             .iter()
-            .filter_map(|node| Some(node.server()?.raft.view()))
+            .filter_map(|node| Some(node.server()?.raft.local().view()))
             .collect();
         let last = views.iter().map(|view| view.last_log_index).max();
         match cluster.clients.are_done()
@@ -80,7 +81,10 @@ pub(crate) fn quiesce(cluster: &mut Cluster) {
 
 fn leader_and_term(cluster: &Cluster) -> Option<(usize, u64)> {
     let leader = cluster.leader()?;
-    Some((leader, cluster.nodes[leader].server()?.raft.view().term))
+    Some((
+        leader,
+        cluster.nodes[leader].server()?.raft.local().view().term,
+    ))
 }
 
 /// Kills the leader of a new cluster before it can raise the feature level.
@@ -266,7 +270,13 @@ fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
     };
     split(&[first, learner]);
     cluster.request(first, async move |server| {
-        drop(server.raft.promote(&name_of(learner), true).await);
+        drop(
+            server
+                .raft
+                .membership()
+                .promote(&name_of(learner), true)
+                .await,
+        );
     });
     if cluster.run_until(STEP_LIMIT, |cluster| {
         cluster.leader().is_some_and(|leader| leader != first)
@@ -277,7 +287,7 @@ fn rival_leaders(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
             .collect();
         split(&[first, learner, *rng.pick(&others)]);
         cluster.request(second, async move |server| {
-            drop(server.raft.remove(&name_of(first), true).await);
+            drop(server.raft.membership().remove(&name_of(first), true).await);
         });
         cluster.run_for(rng.within(3 * SECOND..8 * SECOND));
     }
@@ -301,6 +311,7 @@ fn interrupted_join(cluster: &mut Cluster, operator: &Operator, joiner: usize, r
     let admit = async move |server: Rc<Server>| {
         server
             .raft
+            .membership()
             .admit(&name_of(joiner), &grpc::address_of(joiner), true)
             .await
     };
@@ -338,11 +349,17 @@ fn interrupted_removal(cluster: &mut Cluster, operator: &Operator, removed: usiz
     };
     let last_index = |cluster: &Cluster| {
         let server = cluster.nodes[removed].server();
-        server.map(|server| server.raft.view().last_log_index)
+        server.map(|server| server.raft.local().view().last_log_index)
     };
     let before = last_index(cluster);
     cluster.request(first, async move |server| {
-        drop(server.raft.remove(&name_of(removed), true).await);
+        drop(
+            server
+                .raft
+                .membership()
+                .remove(&name_of(removed), true)
+                .await,
+        );
     });
     cluster.run_until(SECOND, |cluster| last_index(cluster) != before);
     cluster.kill(first, NEVER);
@@ -350,7 +367,7 @@ fn interrupted_removal(cluster: &mut Cluster, operator: &Operator, removed: usiz
     cluster.run_for(rng.within(0..SECOND));
     if let Some(second) = cluster.leader() {
         cluster.call(second, STEP_LIMIT, async move |server| {
-            drop(server.raft.remove(&name_of(first), true).await);
+            drop(server.raft.membership().remove(&name_of(first), true).await);
         });
     }
     operator.restore_health(cluster);
@@ -500,7 +517,11 @@ fn check_newest_key(cluster: &mut Cluster, node: usize, name: String) {
             .get(KeyName::parse(&name).expect("a name"))
             .await;
         match read {
-            _ if server.raft.with_state(|state| state.key(&name).is_none()) => {
+            _ if server
+                .raft
+                .local()
+                .with_state(|state| state.key(&name).is_none()) =>
+            {
                 Err(format!("has lost {name}"))
             }
             Ok(value) if value.expose() == b"current" => Ok(()),

@@ -1,7 +1,8 @@
 //! Scenarios in which a fault must hit within a few milliseconds, or several faults must coincide. Random faults reach
 //! these situations only once in hundreds or thousands of seeds.
 
-use keswick::internals::{FINAL_REJECTIONS_LEVEL, SNAPSHOT_LOG_KEPT};
+use keswick_base::limits::SNAPSHOT_LOG_KEPT;
+use keswick_machine::level::FINAL_REJECTIONS_LEVEL;
 
 use crate::clients::STALE_READS_MARGIN;
 use crate::cluster::Cluster;
@@ -114,7 +115,7 @@ pub(crate) fn lagging_member_with_higher_vote(cluster: &mut Cluster, rng: &mut R
     cut_off(follower);
     // Skip the pre-vote, as if the follower had won it just before it was cut off.
     cluster.request(follower, async |server| {
-        drop(server.raft.consensus().trigger().elect().await);
+        drop(server.raft.local().consensus().trigger().elect().await);
     });
     append_entries(cluster, leader, 3);
     compact_log(cluster, leader, 0);

@@ -6,12 +6,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use keswick_access::audit::{
+    AuditLogSettings, FileSettings, Mode, RequestOutcome, RequestRecord, ResponseDelivery,
+    SyncPolicy, writer,
+};
+use keswick_base::clock::Timestamp;
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::trace::RequestTrace;
+use keswick_telemetry::metrics::Metrics;
+use keswick_telemetry::process::Uptime;
 
 use crate::Failure;
-use keswick::internals::{
-    ActorExitGuard, AuditLogSettings, FileSettings, Metrics, Mode, RequestOutcome, RequestRecord,
-    RequestTrace, ResponseDelivery, SyncPolicy, Timestamp, Uptime, writer,
-};
 
 /// Number of records to write between two waits for the writer.
 const RECORDS_PER_BATCH: u32 = 1000;

@@ -6,7 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use h2::client::SendRequest;
-use keswick::internals::{ApiKey, CertificateRequest, Identity, SecretString, certificate, pem};
+use keswick_base::identity::Identity;
+use keswick_base::secret::SecretString;
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::certificate::{self, CertificateRequest};
+use keswick_crypto::pem;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};

@@ -124,7 +124,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         calls = measure(Path(directory), str(Path(sys.argv[1]).resolve()), sys.argv[2:] == ["create"])
     # A function with fewer calls than requests belongs to a background task.
-    names = sorted(name for name, count in calls.items() if count >= REQUESTS and re.match("<?keswick::", name))
+    names = sorted(name for name, count in calls.items() if count >= REQUESTS and re.match(r"<?keswick\w*::", name))
     print(*names, f"{len(names)} functions", sep="\n")
 
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::Request;
 use http::header::CONTENT_TYPE;
-use keswick::internals::{request, response};
+use keswick_wire::{request, response};
 
 use crate::client::Http1;
 use crate::{Failure, KEY_NAME};

@@ -5,13 +5,18 @@ use std::io::BufWriter;
 use std::path::PathBuf;
 
 use clap::Parser;
+use keswick_base::clock::Timestamp;
+use keswick_cluster::{RecordSealer, write_backup};
+use keswick_crypto::at_rest::{Keyring, RootKey};
+use keswick_crypto::cipher::Cipher;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_machine::level::supported;
+use keswick_machine::{
+    Command, KeyRecord, Op, Outcome, Proposal, Sealed, SealedVersion, State, VersionRecord,
+    VersionStage, version_id,
+};
 
 use crate::Failure;
-use keswick::internals::{
-    Cipher, Command, KeyRecord, KeyVersion, Keyring, Op, Outcome, Proposal, RecordSealer, RootKey,
-    Sealed, SealedVersion, State, Timestamp, VersionRecord, VersionStage, supported, version_id,
-    write_backup,
-};
 
 /// Writes a snapshot of many keys, to be restored.
 #[derive(Parser)]

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use keswick::internals::{
-    DiskHooks, Entry, LogId, NoopDiskHooks, State, Storage, StorageError, Vote,
-};
+use keswick_machine::State;
+use keswick_storage::{DiskHooks, Entry, LogId, NoopDiskHooks, Storage, StorageError, Vote};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, StorageHelper};
 

@@ -7,10 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick::internals::{
-    ClusterId, Command, Entry, KeyRecord, LogId, LoggedCommand, NoopDiskHooks, Op, Proposal,
-    RootKeyInfo, SealedVersion, Storage, Timestamp, TypeConfig, Vote,
+use keswick_base::clock::Timestamp;
+use keswick_crypto::at_rest::ClusterId;
+use keswick_machine::{
+    Command, KeyRecord, LoggedCommand, Op, Proposal, RootKeyInfo, SealedVersion,
 };
+use keswick_storage::{Entry, LogId, NoopDiskHooks, Storage, TypeConfig, Vote};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt as _, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader, RaftSnapshotBuilder};
 

@@ -28,7 +28,8 @@ while waiting:
 
 users = defaultdict(list)
 print("Keswick contains these libraries:\n")
-for package in sorted((packages[name] for name in linked - {root}), key=lambda it: (it["name"], it["version"])):
+libraries = linked - set(metadata["workspace_members"])
+for package in sorted((packages[name] for name in libraries), key=lambda it: (it["name"], it["version"])):
     name = f"{package['name']} {package['version']}"
     print(f"  {name}: {package['license'] or 'see below'}")
     for path in sorted(Path(package["manifest_path"]).parent.rglob("*")):

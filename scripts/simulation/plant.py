@@ -38,9 +38,10 @@ def edited_files(faults: list[Fault], openraft: Path) -> dict[str, str]:
         inside = name.removeprefix("openraft/")
         return (ROOT / name if inside == name else openraft / inside).read_text()
 
-    files = {name: read(name) + SWITCH for name in ("src/lib.rs", "openraft/src/lib.rs")}
+    crates = [str(path.relative_to(ROOT)) for path in ROOT.glob("src/*/lib.rs")]
+    files = {name: "#![allow(unused)]\n" + read(name) + SWITCH for name in [*crates, "openraft/src/lib.rs"]}
     # Leave out the program, so that the compiler only optimizes the code that the simulation calls.
-    files["src/lib.rs"] = "#![allow(unused)]\n" + files["src/lib.rs"].replace("pub use cli::run;", "")
+    files["src/lib.rs"] = ""
     files["src/main.rs"] = "fn main() {}\n"
     for fault in faults:
         for edit in fault["edits"]:
@@ -65,8 +66,9 @@ def write_copy(copy: Path, openraft: Path, files: dict[str, str]) -> None:
     originals = {str(path.relative_to(ROOT)): path for folder in folders for path in folder.rglob("*")}
     originals |= {f"openraft/{path.relative_to(openraft)}": path for path in openraft.rglob("*")}
     originals |= {name: ROOT / name for name in ("Cargo.toml", "Cargo.lock")}
-    patch = '\n[patch.crates-io]\nopenraft = { path = "openraft" }\n\n[workspace]\nexclude = ["openraft", "scripts"]\n'
-    files = {**files, "Cargo.toml": (ROOT / "Cargo.toml").read_text() + patch}
+    patch = '\n[patch.crates-io]\nopenraft = { path = "openraft" }\n'
+    manifest = (ROOT / "Cargo.toml").read_text().replace("exclude = [", 'exclude = ["openraft", ')
+    files = {**files, "Cargo.toml": manifest + patch}
     for name, original in originals.items():
         if not original.is_file() or "target" in Path(name).parts:
             continue

@@ -127,7 +127,7 @@ fn unforwarded_methods(source: &str, methods: &[String]) -> Vec<(String, String)
 fn wrapper_keystores_forward_all_optional_methods() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let read = |path: &Path| std::fs::read_to_string(path).expect("a source file");
-    let mut methods = optional_methods(&read(&root.join("keystore/mod.rs")));
+    let mut methods = optional_methods(&read(&root.join("keystore/lib.rs")));
     for (method, _) in NEVER_FORWARDED {
         let at = methods.iter().position(|known| known == method);
         methods.remove(at.expect("a method of the trait"));

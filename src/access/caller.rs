@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::base::identity::Identity;
+use keswick_base::identity::Identity;
 
 /// Why a client cannot be identified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +37,7 @@ pub struct Peer {
 
 impl Peer {
     /// Returns the client's identity, or the unknown identity if authentication failed.
-    pub fn identity_or_unknown(&self) -> Identity {
+    pub(crate) fn identity_or_unknown(&self) -> Identity {
         self.identity
             .clone()
             .unwrap_or_else(|_| Identity::unknown())

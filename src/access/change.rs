@@ -3,18 +3,18 @@
 use std::future::Future;
 use std::time::Instant;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::task;
+use keswick_telemetry::request::with_current_request;
 use tokio::sync::oneshot;
 use tracing::Instrument as _;
 
-use super::guard::Guard;
-use super::request::{Failure, Request, outcome_of};
 use crate::audit::{
     AuditEvent, AuditLog, AuditLogUnwritable, Overloaded, RequestOutcome, RequestRecord,
     ResponseDelivery,
 };
-use crate::base::clock::Timestamp;
-use crate::base::task;
-use crate::telemetry::request::with_current_request;
+use crate::guard::Guard;
+use crate::request::{Failure, Request, outcome_of};
 
 /// The pending audit record for a state-changing request. Dropping it submits the record, even if the client has
 /// disconnected.

@@ -15,10 +15,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use keswick_base::identity::Identity;
+use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
+
 use self::log_limit::{LogDecision, LogLimiter};
 use self::recent::RecentProblems;
-use crate::base::identity::Identity;
-use crate::wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 
 /// Maximum number of entries in each table. A new entry replaces the least recently used one.
 const ENTRIES_MAX: usize = 1000;

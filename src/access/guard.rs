@@ -5,17 +5,17 @@
 use std::fmt;
 use std::sync::Arc;
 
+use keswick_base::identity::Identity;
+use keswick_telemetry::metrics::Rejection;
+use keswick_wire::diagnosis::ClientProblemKind;
+use keswick_wire::error::NOT_ALLOWED;
 use tokio::runtime::Handle;
 
-use super::caller::AuthenticationError;
-use super::client_problems::{ClientProblem, ClientProblems};
-use super::request::{Failure, Request, RequestInfo};
 use crate::audit::{AuditLogUnwritable, AuditSink, Detail};
 use crate::authz::{AccessDenied, Authorizer, Permit};
-use crate::base::identity::Identity;
-use crate::telemetry::metrics::Rejection;
-use crate::wire::diagnosis::ClientProblemKind;
-use crate::wire::error::NOT_ALLOWED;
+use crate::caller::AuthenticationError;
+use crate::client_problems::{ClientProblem, ClientProblems};
+use crate::request::{Failure, Request, RequestInfo};
 
 /// Which clients may call a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,10 +110,10 @@ impl fmt::Display for DenialReason<'_> {
 /// Authorizes requests and ensures that they get audit records. Clones share their state.
 #[derive(Clone)]
 pub struct Guard {
-    pub(super) authorizer: Authorizer,
-    pub(super) audit: AuditSink,
+    pub(crate) authorizer: Authorizer,
+    pub(crate) audit: AuditSink,
     /// Runtime for state-changing requests.
-    pub(super) runtime: Handle,
+    pub(crate) runtime: Handle,
     problems: Arc<ClientProblems>,
     /// Returns whether key names are case-insensitive in the keystore.
     ignores_case: Arc<dyn Fn() -> bool + Send + Sync>,

@@ -11,21 +11,21 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::time::Instant;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::printable::truncate;
+use keswick_base::redaction::redact_keys;
+use keswick_base::trace::RequestTrace;
+use keswick_telemetry::traces::SPAN_TARGET;
+use keswick_wire::diagnosis::ClientProblemKind;
 use tracing::{Instrument as _, Span};
 
-use super::caller::Peer;
-use super::client_problems::ClientProblem;
 use crate::audit::{
     AuditLog, AuditLogUnwritable, CLIENT_CLOSED_REQUEST, Detail, PendingWrite, RequestOutcome,
     RequestRecord, ResponseDelivery,
 };
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::base::printable::truncate;
-use crate::base::redaction::redact_keys;
-use crate::base::trace::RequestTrace;
-use crate::telemetry::traces::SPAN_TARGET;
-use crate::wire::diagnosis::ClientProblemKind;
+use crate::caller::Peer;
+use crate::client_problems::ClientProblem;
 
 /// Maximum length of a path in the error log. Clients without any rights can send much longer paths.
 const LOGGED_PATH_BYTES_MAX: usize = 512;
@@ -87,26 +87,26 @@ pub struct Request<'a> {
     pub info: RequestInfo<'a>,
     /// Rule that the log suggests after a denial instead of the path. Set if the path has a random name.
     pub rule_to_suggest: Option<&'static str>,
-    pub(super) identity: Identity,
+    pub(crate) identity: Identity,
     /// Whether a policy allowed the request, or the client is the admin.
-    pub(super) is_authorized: bool,
+    pub(crate) is_authorized: bool,
     /// Whether this node had caught up with the cluster's policies when it checked the request.
-    pub(super) has_current_policies: bool,
+    pub(crate) has_current_policies: bool,
     /// Whether the client is unknown to this node, meaning that it has no policy and is not the admin. Audit records
     /// for unknown clients are rate-limited.
-    pub(super) is_unknown_client: bool,
+    pub(crate) is_unknown_client: bool,
     /// The audit log, if one is configured.
-    pub(super) trail: Option<&'a AuditLog>,
+    pub(crate) trail: Option<&'a AuditLog>,
     /// Whether the request's audit record still has to be written.
-    pub(super) is_due: Cell<bool>,
+    pub(crate) is_due: Cell<bool>,
     /// Whether the request body names another key than the path.
-    pub(super) has_second_key: Cell<bool>,
+    pub(crate) has_second_key: Cell<bool>,
     /// Additional fields of the audit record.
     details: RefCell<Vec<(&'static str, Detail)>>,
 }
 
 impl<'a> Request<'a> {
-    pub(super) fn new(info: RequestInfo<'a>, trail: Option<&'a AuditLog>) -> Self {
+    pub(crate) fn new(info: RequestInfo<'a>, trail: Option<&'a AuditLog>) -> Self {
         Self {
             info,
             rule_to_suggest: None,
@@ -137,7 +137,7 @@ impl<'a> Request<'a> {
     }
 
     /// Describes a problem of this request's client.
-    pub(super) fn problem<'p>(
+    pub(crate) fn problem<'p>(
         &'p self,
         kind: ClientProblemKind,
         message: &'p str,
@@ -169,14 +169,14 @@ impl<'a> Request<'a> {
 
     /// Takes over the job of writing this request's audit record, and returns the audit log. Returns `None` if auditing
     /// is disabled or no record is pending.
-    pub(super) fn take_audit_obligation(&self) -> Option<&'a AuditLog> {
+    pub(crate) fn take_audit_obligation(&self) -> Option<&'a AuditLog> {
         match self.is_due.replace(false) {
             true => self.trail,
             false => None,
         }
     }
 
-    pub(super) fn record(
+    pub(crate) fn record(
         &self,
         outcome: RequestOutcome,
         status: u16,
@@ -250,7 +250,7 @@ impl<'a> Request<'a> {
     }
 
     /// Creates a child span for one step of the request.
-    pub(super) fn step_span(&self, name: &'static str) -> Span {
+    pub(crate) fn step_span(&self, name: &'static str) -> Span {
         match self.info.span.is_disabled() {
             true => Span::none(),
             false => {
@@ -265,7 +265,7 @@ impl<'a> Request<'a> {
     }
 
     /// Logs why the request was rejected. Logs a warning if `is_news` is true, and a debug message otherwise.
-    pub(super) fn log_denied(&self, reason: &str, is_news: bool) {
+    pub(crate) fn log_denied(&self, reason: &str, is_news: bool) {
         match is_news {
             true => log!(warn, self, truncate(reason, LOGGED_REASON_BYTES_MAX)),
             false => log!(debug, self, truncate(reason, LOGGED_REASON_BYTES_MAX)),
@@ -285,7 +285,7 @@ impl Drop for Request<'_> {
 }
 
 /// Maps an error to its audit log outcome.
-pub(super) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
+pub(crate) fn outcome_of(failure: &impl Failure) -> RequestOutcome {
     match failure.is_denied() {
         true => RequestOutcome::Denied,
         false => RequestOutcome::Failed,

@@ -6,24 +6,24 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use futures_util::future::BoxFuture;
+use keswick_base::clock::Timestamp;
+use keswick_base::polling;
+use keswick_base::published::Published;
+use keswick_base::trace::RequestTrace;
+use keswick_telemetry::error_log::testing::capture_log_lines;
+use keswick_telemetry::levels::Levels;
+use keswick_telemetry::slog::{Format, Severity};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use super::{Access, AuthenticationError, Failure, Guard, Peer, Refusal, Request, RequestInfo};
 use crate::audit::recorder::CapturingAuditSink;
 use crate::audit::{AuditLogUnwritable, Overloaded};
 use crate::authz::policy::Policy;
 use crate::authz::policy_set::{Origin, PolicyDefinition, PolicySet};
 use crate::authz::replicated::{Assignment, ReplicatedChange, ReplicatedPolicies};
 use crate::authz::{Authorizer, ClusterPolicySource};
-use crate::base::clock::Timestamp;
-use crate::base::polling;
-use crate::base::published::Published;
-use crate::base::trace::RequestTrace;
-use crate::telemetry::error_log::tests::capture_log_lines;
-use crate::telemetry::levels::Levels;
-use crate::telemetry::slog::{Format, Severity};
+use crate::{Access, AuthenticationError, Failure, Guard, Peer, Refusal, Request, RequestInfo};
 
 const UNKNOWN: Peer = Peer {
     ip: None,

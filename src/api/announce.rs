@@ -1,11 +1,12 @@
 //! Reports this node's readiness to the other nodes, and provides metrics to exporters.
 
-use super::context::{Api, Context};
-use super::diagnosis::own_report;
-use super::phase;
-use super::store_view::metric_values;
-use crate::base::phase::Phase;
-use crate::telemetry::metrics::MetricsSnapshot;
+use keswick_base::phase::Phase;
+use keswick_telemetry::metrics::MetricsSnapshot;
+
+use crate::context::{Api, Context};
+use crate::diagnosis::own_report;
+use crate::phase;
+use crate::store_view::metric_values;
 
 impl Api {
     /// Creates the API, and starts reporting this node's readiness to the other cluster nodes.

@@ -1,15 +1,15 @@
 //! Helpers that run a state-changing request and write its audit record. They delegate to
-//! [`Guard`](crate::access::Guard).
+//! [`Guard`](keswick_access::Guard).
 
 use std::future::Future;
 
-use super::context::Api;
-use super::error::ApiError;
-use super::reply::Reply;
-use super::routed_request::RoutedRequest;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
 
 /// Runs `change`, emits an audit event with `message`, and returns an empty response.
-pub(super) async fn run_audited(
+pub(crate) async fn run_audited(
     api: &Api,
     request: &RoutedRequest<'_>,
     message: String,
@@ -20,7 +20,7 @@ pub(super) async fn run_audited(
 }
 
 /// Runs `work`, and emits an audit event with the text that `message` builds from the result.
-pub(super) async fn run_audited_with<T: Send + 'static>(
+pub(crate) async fn run_audited_with<T: Send + 'static>(
     api: &Api,
     request: &RoutedRequest<'_>,
     message: impl FnOnce(&T) -> String + Send + 'static,
@@ -32,7 +32,7 @@ pub(super) async fn run_audited_with<T: Send + 'static>(
 }
 
 /// Runs `work` and writes the request's audit record, but emits no audit event.
-pub(super) async fn run_recorded<T: Send + 'static>(
+pub(crate) async fn run_recorded<T: Send + 'static>(
     api: &Api,
     request: &RoutedRequest<'_>,
     work: impl Future<Output = Result<T, ApiError>> + Send + 'static,

@@ -1,24 +1,25 @@
 //! Handler of `/v1/identity/aws-secrets`, which replaces the secrets of all AWS KMS clients, and the derivation of
 //! secrets through `/v1/key/hmac/`.
 
-use super::audited::run_audited_with;
-use super::context::Api;
-use super::error::ApiError;
-use super::incoming::Body;
-use super::reply::Reply;
-use super::routed_request::RoutedRequest;
-use crate::audit::Detail;
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::base::name::{KeyName, OwnedKeyName};
-use crate::crypto::signing_secret::{SecretAge, message_for};
-use crate::keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX, KeyError};
-use crate::machine::level::AWS_SECRET_REPLACEMENT_LEVEL;
-use crate::wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY};
-use crate::wire::go_json::to_go_json;
+use keswick_access::audit::Detail;
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_crypto::signing_secret::{SecretAge, message_for};
+use keswick_keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX, KeyError};
+use keswick_machine::level::AWS_SECRET_REPLACEMENT_LEVEL;
+use keswick_wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY};
+use keswick_wire::go_json::to_go_json;
+
+use crate::audited::run_audited_with;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::Body;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
 
 /// Replaces the secrets, or changes when the old ones end. Responds when all servers know the change.
-pub(super) async fn change(
+pub(crate) async fn change(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -81,7 +82,7 @@ async fn check_feature_level(api: &Api) -> Result<(), ApiError> {
 
 /// Returns the HMAC input for a request that asks for a secret of `client`. A request for an old secret that has ended
 /// gets the current secret.
-pub(super) async fn hmac_input(
+pub(crate) async fn hmac_input(
     api: &Api,
     request: &RoutedRequest<'_>,
     (client, age): (Identity, SecretAge),

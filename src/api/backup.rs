@@ -2,24 +2,24 @@
 //! admin.
 
 use futures_util::stream;
-
-use super::audited::{run_audited_with, run_recorded};
-use super::cluster::cluster;
-use super::context::Api;
-use super::error::ApiError;
-use super::incoming::Body;
-use super::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
-use super::routed_request::RoutedRequest;
-use crate::base::clock::Timestamp;
-use crate::cluster::{BackupStream, MergeReport, RestoreError};
-use crate::machine::RestoreId;
-use crate::wire::cluster::{
+use keswick_base::clock::Timestamp;
+use keswick_cluster::{BackupStream, MergeReport, RestoreError};
+use keswick_machine::RestoreId;
+use keswick_wire::cluster::{
     MergeSummary, RestoreBeginResponse, RestoreSummary, SNAPSHOT_CONTENT_TYPE, SnapshotSummary,
     TruncatedKeyList,
 };
-use crate::wire::go_json::to_go_json;
+use keswick_wire::go_json::to_go_json;
 
-pub(super) async fn save(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+use crate::audited::{run_audited_with, run_recorded};
+use crate::cluster::cluster;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::Body;
+use crate::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
+use crate::routed_request::RoutedRequest;
+
+pub(crate) async fn save(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let backups = cluster(api)?.backups().clone();
     let begun = async move { Ok(backups.begin().await?) };
     let message = |_: &BackupStream| "cluster snapshot taken".to_owned();
@@ -29,7 +29,7 @@ pub(super) async fn save(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
 
 /// Streams a snapshot file built from this node's local data, which may be stale. It includes all changes up to the
 /// time in the `Last-Modified` header.
-pub(super) async fn save_local(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn save_local(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let backups = cluster(api)?.backups().clone();
     let begun = async move { Ok(backups.begin_from_local_state()?) };
     let message =
@@ -55,7 +55,7 @@ fn backup_reply(backup: BackupStream) -> Reply {
 }
 
 /// Describes a snapshot file, given its first bytes as the request body.
-pub(super) fn inspect(api: &Api, body: &Body) -> Result<Reply, ApiError> {
+pub(crate) fn inspect(api: &Api, body: &Body) -> Result<Reply, ApiError> {
     let Body::Complete(head) = body else {
         return Err(ApiError::InvalidBody);
     };
@@ -75,7 +75,7 @@ pub(super) fn inspect(api: &Api, body: &Body) -> Result<Reply, ApiError> {
     })))
 }
 
-pub(super) async fn begin_restore(
+pub(crate) async fn begin_restore(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
@@ -88,7 +88,7 @@ pub(super) async fn begin_restore(
     })))
 }
 
-pub(super) async fn upload_chunk(
+pub(crate) async fn upload_chunk(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -107,7 +107,7 @@ pub(super) async fn upload_chunk(
     Ok(Reply::empty())
 }
 
-pub(super) async fn commit_restore(
+pub(crate) async fn commit_restore(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
@@ -134,7 +134,7 @@ pub(super) async fn commit_restore(
     Ok(Reply::json(to_go_json(&restored)))
 }
 
-pub(super) async fn begin_merge(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn begin_merge(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let restores = cluster(api)?.restores().clone();
     let begun = async move { Ok(restores.begin_merge().await?) };
     let id = run_recorded(api, request, begun).await?;
@@ -143,7 +143,7 @@ pub(super) async fn begin_merge(api: &Api, request: &RoutedRequest<'_>) -> Resul
     })))
 }
 
-pub(super) async fn compare_merge(
+pub(crate) async fn compare_merge(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
@@ -154,7 +154,7 @@ pub(super) async fn compare_merge(
     Ok(Reply::json(to_go_json(&summary_of(&merged))))
 }
 
-pub(super) async fn commit_merge(
+pub(crate) async fn commit_merge(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {

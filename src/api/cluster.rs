@@ -3,26 +3,28 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use super::audited::run_recorded;
-use super::context::Api;
-use super::error::ApiError;
-use super::incoming::Body;
-use super::reply::Reply;
-use super::routed_request::RoutedRequest;
-use crate::base::name::is_valid_name;
-use crate::base::phase::Phase;
-use crate::base::version::VERSION;
-use crate::cluster::{ClusterAdmin, ClusterStatusView, Health};
-use crate::machine::level::supported;
-use crate::machine::{KeyLocation, MigrationStep, MinimumRelease};
-use crate::raft::{FeatureLevelStatus, LevelWaitReason, MemberView, MembershipError, Role};
-use crate::wire::cluster::{
-    self as wire, ClusterHealth, ClusterStatus, MemberRole, MemberStatus, MigrationStatus,
-    PendingFeatureLevel, RootKeyStatus, RotationSummary, UpgradeSummary,
+use keswick_base::name::is_valid_name;
+use keswick_base::phase::Phase;
+use keswick_base::version::VERSION;
+use keswick_cluster::{ClusterAdmin, ClusterStatusView, Health};
+use keswick_machine::level::supported;
+use keswick_machine::{KeyLocation, MigrationStep, MinimumRelease};
+use keswick_raft::{FeatureLevelStatus, LevelWaitReason, MemberView, MembershipError, Role};
+use keswick_wire::cluster as wire;
+use keswick_wire::cluster::{
+    ClusterHealth, ClusterStatus, MemberRole, MemberStatus, MigrationStatus, PendingFeatureLevel,
+    RootKeyStatus, RotationSummary, UpgradeSummary,
 };
-use crate::wire::go_json::to_go_json;
+use keswick_wire::go_json::to_go_json;
 
-pub(super) async fn status(api: &Api) -> Result<Reply, ApiError> {
+use crate::audited::run_recorded;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::Body;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
+
+pub(crate) async fn status(api: &Api) -> Result<Reply, ApiError> {
     let overview = cluster(api)?.overview().await;
     Ok(Reply::json(to_go_json(&to_wire(&overview))))
 }
@@ -30,7 +32,7 @@ pub(super) async fn status(api: &Api) -> Result<Reply, ApiError> {
 /// Query parameter that allows rotating back to a previously used root key.
 const ALLOW_FORMER_KEY: &str = "allow_former_key";
 
-pub(super) async fn rotate_root_key(
+pub(crate) async fn rotate_root_key(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
@@ -51,7 +53,7 @@ pub(super) async fn rotate_root_key(
     })))
 }
 
-pub(super) async fn raise_level(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn raise_level(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     let raising = async move { Ok(cluster.raise_level().await?) };
     let level = run_recorded(api, request, raising).await?;
@@ -60,7 +62,7 @@ pub(super) async fn raise_level(api: &Api, request: &RoutedRequest<'_>) -> Resul
     })))
 }
 
-pub(super) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     let action = request.resource().to_owned();
     run_recorded(api, request, async move {
@@ -78,7 +80,7 @@ pub(super) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Re
     .await
 }
 
-pub(super) async fn bootstrap(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn bootstrap(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = "a new cluster".to_owned();
     run_membership_change(api, request, "bootstrap", name, |cluster, _| {
         Box::pin(cluster.bootstrap())
@@ -86,7 +88,7 @@ pub(super) async fn bootstrap(api: &Api, request: &RoutedRequest<'_>) -> Result<
     .await
 }
 
-pub(super) async fn join(
+pub(crate) async fn join(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -105,7 +107,7 @@ pub(super) async fn join(
     .await
 }
 
-pub(super) async fn promote(
+pub(crate) async fn promote(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: &Body,
@@ -121,7 +123,7 @@ pub(super) async fn promote(
     .await
 }
 
-pub(super) async fn remove(
+pub(crate) async fn remove(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: &Body,
@@ -133,7 +135,7 @@ pub(super) async fn remove(
     .await
 }
 
-pub(super) async fn leave(
+pub(crate) async fn leave(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: &Body,
@@ -175,7 +177,7 @@ async fn run_membership_change(
 }
 
 /// Returns the cluster handle. The dispatcher already rejects cluster routes on a node without a cluster.
-pub(super) fn cluster(api: &Api) -> Result<&ClusterAdmin, ApiError> {
+pub(crate) fn cluster(api: &Api) -> Result<&ClusterAdmin, ApiError> {
     api.cluster.as_ref().ok_or_else(|| api.no_cluster_error())
 }
 

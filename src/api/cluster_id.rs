@@ -1,17 +1,18 @@
 //! Identifies this cluster to other servers: to an edge server with [`CLUSTER_ID_HEADER`], and to a node that uses the
 //! cluster as its unseal service with [`REQUIRED_ROOT_KEYS_HEADER`].
 
-use super::context::Api;
-use super::error::ApiError;
-use super::incoming::RequestHead;
-use super::reply::Reply;
-use crate::crypto::at_rest::ClusterId;
-use crate::wire::cluster::{CLUSTER_ID_HEADER, REQUIRED_ROOT_KEYS_HEADER};
+use keswick_crypto::at_rest::ClusterId;
+use keswick_wire::cluster::{CLUSTER_ID_HEADER, REQUIRED_ROOT_KEYS_HEADER};
+
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::RequestHead;
+use crate::reply::Reply;
 
 /// Checks that a request is not meant for another cluster.
 ///
 /// Hot path: one header lookup, and no allocation.
-pub(super) fn check(api: &Api, head: &RequestHead<'_>) -> Result<(), ApiError> {
+pub(crate) fn check(api: &Api, head: &RequestHead<'_>) -> Result<(), ApiError> {
     let expected = head
         .headers
         .text(CLUSTER_ID_HEADER)
@@ -27,7 +28,7 @@ pub(super) fn check(api: &Api, head: &RequestHead<'_>) -> Result<(), ApiError> {
 }
 
 /// Adds the ID of this cluster to `reply`, if the client has requested it.
-pub(super) fn report(api: &Api, head: &RequestHead<'_>, mut reply: Reply) -> Reply {
+pub(crate) fn report(api: &Api, head: &RequestHead<'_>, mut reply: Reply) -> Reply {
     let own = head
         .headers
         .last(CLUSTER_ID_HEADER)
@@ -41,7 +42,7 @@ pub(super) fn report(api: &Api, head: &RequestHead<'_>, mut reply: Reply) -> Rep
 /// Adds the IDs of the root keys that this cluster needs in order to start to `reply`, if the client has requested them.
 ///
 /// Hot path: one header lookup, and no allocation.
-pub(super) fn report_required_root_keys(api: &Api, head: &RequestHead<'_>, reply: &mut Reply) {
+pub(crate) fn report_required_root_keys(api: &Api, head: &RequestHead<'_>, reply: &mut Reply) {
     if let Some(cluster) = &api.cluster
         && head.headers.last(REQUIRED_ROOT_KEYS_HEADER).is_some()
     {

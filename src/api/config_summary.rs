@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use keswick_wire::diagnosis::ConfigFacts;
 use tokio::sync::{Notify, watch};
-
-use crate::wire::diagnosis::ConfigFacts;
 
 /// The parts of a configuration that a diagnosis may reveal.
 #[derive(Clone, Default)]
@@ -36,14 +35,14 @@ impl ConfigHealth {
     }
 
     /// Requests a check of the files, and waits for the next result. The caller must limit the time.
-    pub(super) async fn refresh(&self) {
+    pub(crate) async fn refresh(&self) {
         let mut results = self.facts.subscribe();
         self.check_request.notify_one();
         // This can't fail, because `self` holds the sender.
         let _ = results.changed().await;
     }
 
-    pub(super) fn facts(&self) -> ConfigFacts {
+    pub(crate) fn facts(&self) -> ConfigFacts {
         self.facts.borrow().clone()
     }
 }

@@ -3,31 +3,32 @@
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
 
-use super::config_summary::{ConfigHealth, ConfigSummary};
-use super::drain::Draining;
-use super::error::ApiError;
-use super::route::RouteSettingsTable;
-use crate::access::{ClientProblems, Guard};
-use crate::audit::AuditSink;
-use crate::authz::Authorizer;
-use crate::base::published::Published;
-use crate::base::pulse::ThreadHeartbeat;
-use crate::cache::KeyCache;
-use crate::cluster::{ClusterAdmin, KeyShareCollector, PolicyAdmin, Sealed};
-use crate::gateway::KeystoreHandle;
-use crate::keys::Keys;
-use crate::telemetry::error_log::ErrorLog;
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::process::Uptime;
-use crate::telemetry::traces::TracingState;
-use crate::wire::diagnosis::RestartHistory;
+use keswick_access::audit::AuditSink;
+use keswick_access::authz::Authorizer;
+use keswick_access::{ClientProblems, Guard};
+use keswick_base::published::Published;
+use keswick_base::pulse::ThreadHeartbeat;
+use keswick_cluster::{ClusterAdmin, KeyShareCollector, PolicyAdmin, Sealed};
+use keswick_keys::Keys;
+use keswick_keys::cache::KeyCache;
+use keswick_keys::gateway::KeystoreHandle;
+use keswick_telemetry::error_log::ErrorLog;
+use keswick_telemetry::metrics::Metrics;
+use keswick_telemetry::process::Uptime;
+use keswick_telemetry::traces::TracingState;
+use keswick_wire::diagnosis::RestartHistory;
+
+use crate::config_summary::{ConfigHealth, ConfigSummary};
+use crate::drain::Draining;
+use crate::error::ApiError;
+use crate::route::RouteSettingsTable;
 
 /// The API of a node. Clones share their state.
 #[derive(Clone)]
 pub struct Api(Arc<ApiState>);
 
 /// A weak reference to an `Api`.
-pub(super) struct WeakApi(Weak<ApiState>);
+pub(crate) struct WeakApi(Weak<ApiState>);
 
 struct ApiState {
     context: Context,
@@ -74,7 +75,7 @@ pub struct Context {
 }
 
 impl Api {
-    pub(super) fn from_context(context: Context) -> Self {
+    pub(crate) fn from_context(context: Context) -> Self {
         let runtime = context.gateway.runtime().clone();
         let guard = Guard::new(context.authorizer.clone(), context.audit.clone(), runtime);
         let gateway = context.gateway.clone();
@@ -95,17 +96,17 @@ impl Api {
         }))
     }
 
-    pub(super) fn downgrade(&self) -> WeakApi {
+    pub(crate) fn downgrade(&self) -> WeakApi {
         WeakApi(Arc::downgrade(&self.0))
     }
 
     /// Returns whether the node belongs to a cluster, even if it still waits for key shares.
-    pub(super) fn is_clustered(&self) -> bool {
+    pub(crate) fn is_clustered(&self) -> bool {
         self.key_holders.is_some()
     }
 
     /// Returns the unseal status if the node waits for key shares, otherwise `None`.
-    pub(super) fn seal_status(&self) -> Option<Sealed> {
+    pub(crate) fn seal_status(&self) -> Option<Sealed> {
         match self.cluster {
             Some(_) => None,
             None => self.key_holders.as_ref().map(KeyShareCollector::sealed),
@@ -113,13 +114,13 @@ impl Api {
     }
 
     /// Returns the error to report when a request needs the cluster but this node is standalone or still sealed.
-    pub(super) fn no_cluster_error(&self) -> ApiError {
+    pub(crate) fn no_cluster_error(&self) -> ApiError {
         self.seal_status()
             .map_or(ApiError::NotAvailable, ApiError::Sealed)
     }
 
     /// Returns the guard that authorizes requests.
-    pub(super) fn guard(&self) -> &Guard {
+    pub(crate) fn guard(&self) -> &Guard {
         &self.0.guard
     }
 
@@ -129,13 +130,13 @@ impl Api {
     }
 
     /// Returns the service that performs key operations.
-    pub(super) fn keys(&self) -> &Keys {
+    pub(crate) fn keys(&self) -> &Keys {
         &self.0.keys
     }
 }
 
 impl WeakApi {
-    pub(super) fn upgrade(&self) -> Option<Api> {
+    pub(crate) fn upgrade(&self) -> Option<Api> {
         self.0.upgrade().map(Api)
     }
 }

@@ -9,7 +9,10 @@ use std::time::Duration;
 ///
 /// Hot path: the timer is created only if the future is not ready immediately. Pass a large future as `pin!(future)`,
 /// so that this function's future doesn't reserve space for a second copy.
-pub async fn with_lazy_timeout<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn with_lazy_timeout<T>(
+    timeout: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
     let mut future = pin!(future);
     match poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await {
         Poll::Ready(value) => Some(value),

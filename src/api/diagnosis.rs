@@ -5,23 +5,23 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use keswick_access::audit::AuditLog;
+use keswick_base::clock::Timestamp;
+use keswick_base::phase::Phase;
+use keswick_base::printable::truncate;
+use keswick_base::version::VERSION;
+use keswick_cluster::ClusterAdmin;
+use keswick_telemetry::memory_limit::memory_limit;
+use keswick_telemetry::metrics::Format;
+use keswick_telemetry::process::ProcessStats;
+use keswick_wire::diagnosis::{BundleFiles, NodeReport, ReportScope, Survey, Usage};
+use keswick_wire::go_json::to_go_json;
 use rustix::process::{Resource, getrlimit};
 
-use super::context::Api;
-use super::reply::Reply;
-use super::store_view::{cache_status, config_facts, keystore_status, metric_values};
-use super::{key_problems, phase};
-use crate::audit::AuditLog;
-use crate::base::clock::Timestamp;
-use crate::base::phase::Phase;
-use crate::base::printable::truncate;
-use crate::base::version::VERSION;
-use crate::cluster::ClusterAdmin;
-use crate::telemetry::memory_limit::memory_limit;
-use crate::telemetry::metrics::Format;
-use crate::telemetry::process::ProcessStats;
-use crate::wire::diagnosis::{BundleFiles, NodeReport, ReportScope, Survey, Usage};
-use crate::wire::go_json::to_go_json;
+use crate::context::Api;
+use crate::reply::Reply;
+use crate::store_view::{cache_status, config_facts, keystore_status, metric_values};
+use crate::{key_problems, phase};
 
 /// How long the other members may take to send their facts.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ const BUNDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const FILE_BYTES_MAX: usize = 512 << 10;
 
 /// Responds with the reports of this server and of the members that it reaches.
-pub(super) async fn survey(api: &Api, scope: ReportScope) -> Reply {
+pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Reply {
     let timeout = match scope {
         ReportScope::Clock | ReportScope::Facts => FACTS_TIMEOUT,
         ReportScope::Bundle => BUNDLE_TIMEOUT,
@@ -62,7 +62,7 @@ pub(super) async fn survey(api: &Api, scope: ReportScope) -> Reply {
 }
 
 /// Returns the facts about this server.
-pub(super) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
+pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
     let time = Some(Timestamp::now().seconds);
     let paused_seconds = api.metrics.pauses().recent_total().as_secs();
     if scope == ReportScope::Clock {

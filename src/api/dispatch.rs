@@ -6,20 +6,20 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use keswick_access::{Failure, Refusal, Request};
+use keswick_base::limits::REQUEST_BODY_TIMEOUT;
+use keswick_telemetry::metrics::Metrics;
+use keswick_telemetry::request::for_request;
 use tracing::Instrument as _;
 
-use super::context::Api;
-use super::deadline::with_lazy_timeout;
-use super::error::ApiError;
-use super::incoming::{Body, BodyReceiver};
-use super::reply::{Reply, ReplyBody};
-use super::route::{Operation, Route};
-use super::routed_request::RoutedRequest;
-use super::{cluster_id, key_problems, span};
-use crate::access::{Failure, Refusal, Request};
-use crate::base::limits::REQUEST_BODY_TIMEOUT;
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::request::for_request;
+use crate::context::Api;
+use crate::deadline::with_lazy_timeout;
+use crate::error::ApiError;
+use crate::incoming::{Body, BodyReceiver};
+use crate::reply::{Reply, ReplyBody};
+use crate::route::{Operation, Route};
+use crate::routed_request::RoutedRequest;
+use crate::{cluster_id, key_problems, span};
 
 /// Time after which a request that has waited for its body is authorized again.
 const PERMISSION_AGE_MAX: Duration = Duration::from_millis(100);
@@ -28,7 +28,7 @@ const PERMISSION_AGE_MAX: Duration = Duration::from_millis(100);
 ///
 /// Each API maps its requests to a KES route and path, then calls [`dispatch`]. Policies, audit records, metrics and
 /// traces therefore work the same way for all APIs.
-pub(super) trait FrontEndOperation: Copy {
+pub(crate) trait FrontEndOperation: Copy {
     /// Returns the maximum body size of this operation in bytes. `route` is the operation's route.
     fn body_bytes_max(self, route: &Route) -> usize;
 
@@ -48,7 +48,7 @@ pub(super) trait FrontEndOperation: Copy {
 }
 
 /// Authorizes `request`, reads its body and serves it.
-pub(super) async fn dispatch(
+pub(crate) async fn dispatch(
     api: &Api,
     call: impl FrontEndOperation,
     request: &mut RoutedRequest<'_>,
@@ -151,7 +151,7 @@ pub(super) async fn dispatch(
 }
 
 /// Fails a request and returns the error response. Also updates the metrics, ends the span and writes the audit record.
-pub(super) fn refuse(
+pub(crate) fn refuse(
     api: &Api,
     call: impl FrontEndOperation,
     request: &RoutedRequest<'_>,
@@ -181,7 +181,7 @@ impl Failure for ErrorWithStatus<'_> {
 }
 
 /// Logs an error's internal cause, if it has one. The client never sees the cause.
-pub(super) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
+pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
     if let ApiError::Key(error) = error {
         return match key_problems::explain(api, request, error) {
             Some((kind, cause)) => api.guard().log_key_problem(request, kind, &cause),

@@ -3,15 +3,16 @@
 //! MinIO KES rejects such names as invalid. This API does the same, unless a key has the name: the Vault API creates
 //! such keys, and operators must be able to manage them.
 
-use super::context::Api;
-use super::routed_request::RoutedRequest;
-use crate::base::name::{KeyName, ListPattern, has_dots};
-use crate::keys::{KeyError, Operation};
-use crate::wire::key::DOTTED_NAMES_HEADER;
+use keswick_base::name::{KeyName, ListPattern, has_dots};
+use keswick_keys::{KeyError, Operation};
+use keswick_wire::key::DOTTED_NAMES_HEADER;
+
+use crate::context::Api;
+use crate::routed_request::RoutedRequest;
 
 /// Rejects a request whose key name or listing prefix has dots and matches no key. Other invalid names are left to the
 /// handlers.
-pub(super) async fn check(
+pub(crate) async fn check(
     api: &Api,
     request: &RoutedRequest<'_>,
     operation: Operation,

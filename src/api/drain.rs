@@ -47,7 +47,7 @@ impl Draining {
     }
 
     /// Waits until shutdown begins or the sender is dropped.
-    pub async fn wait_until_begun(mut self) {
+    pub(crate) async fn wait_until_begun(mut self) {
         let _ = self.told.wait_for(|begun| *begun).await;
     }
 }

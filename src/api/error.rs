@@ -3,17 +3,17 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use crate::access::Refusal;
-use crate::audit::{AuditLogUnwritable, Overloaded};
-use crate::base::phase::Phase;
-use crate::cluster::{
+use keswick_access::Refusal;
+use keswick_access::audit::{AuditLogUnwritable, Overloaded};
+use keswick_base::phase::Phase;
+use keswick_cluster::{
     BackupError, MigrationError, PolicyChangeError, RestoreError, RotationError, Sealed,
     UnusableShare,
 };
-use crate::crypto::at_rest::KeyShareError;
-use crate::keys::KeyError;
-use crate::raft::MembershipError;
-use crate::telemetry::metrics::Rejection;
+use keswick_crypto::at_rest::KeyShareError;
+use keswick_keys::KeyError;
+use keswick_raft::MembershipError;
+use keswick_telemetry::metrics::Rejection;
 
 /// Why a request failed. `error_reply.rs` maps each variant to a response.
 #[derive(Debug)]
@@ -132,7 +132,7 @@ impl ApiError {
     }
 
     /// Returns the cause for the error log, or `None` if there is nothing to log.
-    pub(super) fn cause(&self) -> Option<String> {
+    pub(crate) fn cause(&self) -> Option<String> {
         match self {
             Self::Key(error) => error.cause(),
             Self::NoClientsKey(error) => {

@@ -3,31 +3,30 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-
-use super::error::ApiError;
-use super::reply::{Reply, ReplyBody};
-use crate::access::Failure;
-use crate::base::phase::Phase;
-use crate::base::printable::escape_for_display;
-use crate::cluster::{
+use keswick_access::Failure;
+use keswick_base::phase::Phase;
+use keswick_base::printable::escape_for_display;
+use keswick_cluster::{
     BackupError, CutOverError, MigrationError, OpenBackupError, PolicyChangeError, RestoreError,
     RotationError, SealError, UploadError,
 };
-use crate::crypto::at_rest::BackupError as SealedBackupError;
-use crate::keys::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
-use crate::raft::{ClusterError, MembershipError, ProposeError};
-use crate::telemetry::levels::Module;
-use crate::wire;
-use crate::wire::error::{ROUTE_NOT_FOUND, invalid_name, invalid_pattern};
+use keswick_crypto::at_rest::BackupError as SealedBackupError;
+use keswick_keys::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
+use keswick_raft::{ClusterError, MembershipError, ProposeError};
+use keswick_telemetry::levels::Module;
+use keswick_wire::error::{ROUTE_NOT_FOUND, invalid_name, invalid_pattern};
+
+use crate::error::ApiError;
+use crate::reply::{Reply, ReplyBody};
 
 /// Returns the KES API response for `error`.
-pub fn error_reply(error: &ApiError) -> Reply {
+pub(crate) fn error_reply(error: &ApiError) -> Reply {
     let (status, message) = status_and_message(error);
     let mut reply = Reply {
         status,
         ..Reply::with_content_type(
             "application/json",
-            Bytes::from(wire::error::error_body(&message)),
+            Bytes::from(keswick_wire::error::error_body(&message)),
         )
     };
     match error {
@@ -45,7 +44,7 @@ pub fn error_reply(error: &ApiError) -> Reply {
 }
 
 /// Returns the 404 response for a path without a route. It is plain text, as in MinIO KES.
-pub(super) fn route_not_found() -> Reply {
+pub(crate) fn route_not_found() -> Reply {
     Reply {
         status: 404,
         headers: vec![("X-Content-Type-Options", "nosniff".to_owned())],
@@ -57,7 +56,7 @@ pub(super) fn route_not_found() -> Reply {
 }
 
 /// Returns the 400 response for a request target that is not a path.
-pub(super) fn malformed_target() -> Reply {
+pub(crate) fn malformed_target() -> Reply {
     Reply {
         status: 400,
         close: true,
@@ -69,7 +68,7 @@ pub(super) fn malformed_target() -> Reply {
 }
 
 /// Returns the 400 response for the request target `*` (`OPTIONS *`). It has no body, as in MinIO KES.
-pub(super) fn no_target() -> Reply {
+pub(crate) fn no_target() -> Reply {
     Reply {
         status: 400,
         close: true,
@@ -78,7 +77,7 @@ pub(super) fn no_target() -> Reply {
 }
 
 /// Returns a 301 redirect to `location`. For GET, the body is a small HTML page with a link.
-pub(super) fn redirect(method: &str, location: String) -> Reply {
+pub(crate) fn redirect(method: &str, location: String) -> Reply {
     let mut reply = Reply {
         status: 301,
         ..Reply::empty()
@@ -116,7 +115,7 @@ impl Failure for ApiError {
     }
 }
 
-pub(super) fn status_and_message(error: &ApiError) -> StatusAndMessage {
+pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
     let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));
     match error {
         ApiError::Refused(refusal) => (refusal.status(), refusal.to_string().into()),
@@ -164,8 +163,8 @@ pub(super) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         }
         ApiError::NoClientsKey(_) => fixed(503, "clients cannot be identified at the moment"),
         ApiError::WrongKey => fixed(400, "the ciphertext was encrypted with another key"),
-        ApiError::PolicyNotFound => fixed(404, wire::error::POLICY_NOT_FOUND),
-        ApiError::IdentityNotFound => fixed(404, wire::error::IDENTITY_NOT_FOUND),
+        ApiError::PolicyNotFound => fixed(404, keswick_wire::error::POLICY_NOT_FOUND),
+        ApiError::IdentityNotFound => fixed(404, keswick_wire::error::IDENTITY_NOT_FOUND),
         ApiError::Membership(error) => membership_error(error),
         ApiError::NoBackup(error) => backup_error(error),
         ApiError::NotRestored(error) => restore_error(error),
@@ -178,7 +177,10 @@ pub(super) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         ApiError::Sealed(sealed) => (503, sealed.to_string().into()),
         ApiError::UselessShare(error) => (400, error.to_string().into()),
         ApiError::InvalidShare(error) => (400, error.to_string().into()),
-        ApiError::NotReady(phase) => fixed(503, phase.refusal().unwrap_or("server is not ready")),
+        ApiError::NotReady(phase) => fixed(
+            503,
+            not_ready_message(*phase).unwrap_or("server is not ready"),
+        ),
         ApiError::UnknownRestore => (404, RestoreError::Unknown.to_string().into()),
         ApiError::InvalidOffset => fixed(400, "invalid chunk offset"),
         ApiError::RootKeyNotRotated(error) => rotation_error(error),
@@ -311,12 +313,32 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
     (status, error.to_string().into())
 }
 
+/// Returns the 503 error message for a node that is not ready. Returns `None` if the node is ready, and for
+/// keystore failures, which use the MinIO KES responses.
+fn not_ready_message(phase: Phase) -> Option<&'static str> {
+    Some(match phase {
+        Phase::Draining => "server is shutting down",
+        Phase::Starting => "server is starting: waiting for cluster quorum",
+        Phase::Restoring => "a snapshot is being restored",
+        Phase::Outdated => "this node must be updated; its error log names the required release",
+        Phase::Excluded => "the cluster was recovered without this node",
+        Phase::Removed => "this node was removed from the cluster",
+        Phase::Sealed => "server is sealed: a root key of the cluster is missing or wrong",
+        Phase::NoQuorum => "cluster has no quorum",
+        Phase::DiskFull => "disk full; writes are rejected",
+        Phase::Unrecorded => "audit log not writable",
+        Phase::Stale => "cluster quorum lost for too long; not serving keys",
+        _ => return None,
+    })
+}
+
 #[cfg(test)]
 mod tests {
+    use keswick_keys::cache::LoadError;
+    use keswick_keys::gateway::StoreCall;
+    use keswick_keystore::StoreError;
+
     use super::*;
-    use crate::cache::LoadError;
-    use crate::gateway::StoreCall;
-    use crate::keystore::StoreError;
 
     fn assert_overloaded(error: &ApiError) {
         let reply = error_reply(error);
@@ -324,7 +346,7 @@ mod tests {
         let ReplyBody::Bytes(body) = reply.body else {
             panic!("no body: {error:?}");
         };
-        let text = wire::error::error_body("server is overloaded");
+        let text = keswick_wire::error::error_body("server is overloaded");
         assert_eq!(body, Bytes::from(text), "{error:?}");
         assert!(!reply.close, "other requests may find room");
         assert!(error.cause().is_some(), "the operator is told: {error:?}");

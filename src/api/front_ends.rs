@@ -1,13 +1,13 @@
-//! Selects the API that handles a request. To add an API, implement [`FrontEndOperation`](super::dispatch::FrontEndOperation) and call it
+//! Selects the API that handles a request. To add an API, implement [`FrontEndOperation`](crate::dispatch::FrontEndOperation) and call it
 //! here.
 //!
 //! Hot path.
 
-use super::context::Api;
-use super::incoming::{BodyReceiver, Client, RequestHead};
-use super::reply::Reply;
-use super::route_list::ListedRoute;
-use super::{aws, kes, transit};
+use crate::context::Api;
+use crate::incoming::{BodyReceiver, Client, RequestHead};
+use crate::reply::Reply;
+use crate::route_list::ListedRoute;
+use crate::{aws, kes, transit};
 
 impl Api {
     /// Responds to a request. The body is only read if the request is authorized or the body is needed to verify a
@@ -48,8 +48,9 @@ pub fn all_routes() -> Vec<ListedRoute> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use keswick_access::Access;
+
     use super::*;
-    use crate::access::Access;
 
     #[test]
     fn the_manual_lists_the_paths_that_need_no_policy() {

@@ -1,19 +1,20 @@
 //! Handlers of `/v1/identity/`.
 
-use super::audited::run_audited;
-use super::context::Api;
-use super::error::ApiError;
-use super::policy::{Source, pattern, policies_for_lookup, policy_admin, rules};
-use super::reply::Reply;
-use super::routed_request::RoutedRequest;
-use crate::authz::policy_set::PolicySet;
-use crate::base::identity::Identity;
-use crate::base::name::is_valid_name;
-use crate::wire::go_json::to_go_json;
-use crate::wire::identity::{IdentityDescription, IdentityList, SelfDescription};
-use crate::wire::policy::Patterns;
+use keswick_access::authz::policy_set::PolicySet;
+use keswick_base::identity::Identity;
+use keswick_base::name::is_valid_name;
+use keswick_wire::go_json::to_go_json;
+use keswick_wire::identity::{IdentityDescription, IdentityList, SelfDescription};
+use keswick_wire::policy::Patterns;
 
-pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+use crate::audited::run_audited;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::policy::{Source, pattern, policies_for_lookup, policy_admin, rules};
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
+
+pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let written = named_identity(request)?;
     let meant = Identity::from_user_input(written.as_str());
     let find =
@@ -44,7 +45,7 @@ pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
     })))
 }
 
-pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let identity = named_identity(request)?;
     let policies = policy_admin(api)?.clone();
     let message = format!("identity '{identity}' deleted");
@@ -52,7 +53,7 @@ pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     run_audited(api, request, message, delete).await
 }
 
-pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let pattern = pattern(request)?;
     let policies = policies_for_lookup(api, |_| None).await?;
     let identities = policies
@@ -65,7 +66,7 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     })))
 }
 
-pub(super) async fn describe_self(
+pub(crate) async fn describe_self(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {

@@ -1,9 +1,10 @@
 //! Finds permissions that a policy grants through a wildcard without naming them. MinIO KES has no routes that change
 //! policies, so its users write `/v1/policy/*` to grant read access. In a cluster, that rule also grants write access.
 
-use super::route::{ROUTES, Route};
-use crate::access::Access;
-use crate::authz::policy::Policy;
+use keswick_access::Access;
+use keswick_access::authz::policy::Policy;
+
+use crate::route::{ROUTES, Route};
 
 /// A wildcard rule that grants extra permissions when the server runs as a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -5,16 +5,16 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use keswick_access::{AuthenticationError, Peer};
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::child_token::ChildToken;
 use subtle::ConstantTimeEq as _;
 
-use super::error::ApiError;
-use super::settings::PortApis;
-use crate::access::{AuthenticationError, Peer};
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::base::secret::SecretBytes;
-use crate::crypto::api_key::ApiKey;
-use crate::crypto::child_token::ChildToken;
+use crate::error::ApiError;
+use crate::settings::PortApis;
 
 /// The head of a request, independent of the HTTP version.
 pub struct RequestHead<'a> {
@@ -67,13 +67,13 @@ pub struct Client<'a> {
 
 impl<'a> Client<'a> {
     /// Returns whether the client has presented a certificate that the TLS settings accept.
-    pub(super) fn has_certificate(&self) -> bool {
+    pub(crate) fn has_certificate(&self) -> bool {
         self.peer_error.is_none() && self.peer.identity.is_ok()
     }
 
     /// Returns the peer for routes that don't require a certificate. A client that could not be identified is
     /// treated as anonymous.
-    pub(super) fn peer_or_anonymous(&self) -> Cow<'a, Peer> {
+    pub(crate) fn peer_or_anonymous(&self) -> Cow<'a, Peer> {
         match self.peer_error {
             None => Cow::Borrowed(self.peer),
             Some(_) => Cow::Owned(Peer {
@@ -136,12 +136,12 @@ impl TokenIdentityCache {
     }
 
     /// Records the identity that has signed a request.
-    pub(super) fn record_signer(&self, identity: &Identity) {
+    pub(crate) fn record_signer(&self, identity: &Identity) {
         self.signer.replace(Some(identity.clone()));
     }
 
     /// Returns the identity of `token`, which is an API key or a child token.
-    pub(super) fn identify(&self, token: &str) -> Result<Identity, AuthenticationError> {
+    pub(crate) fn identify(&self, token: &str) -> Result<Identity, AuthenticationError> {
         let mut last = self.token.borrow_mut();
         match &*last {
             Some(known) if known.text.expose().ct_eq(token.as_bytes()).into() => known.identity(),
@@ -161,9 +161,9 @@ pub trait BodyReceiver {
 }
 
 /// A body that was read before the request was authorized.
-pub(super) struct ReceivedBody<'a, R> {
-    pub(super) bytes: Bytes,
-    pub(super) receiver: &'a mut R,
+pub(crate) struct ReceivedBody<'a, R> {
+    pub(crate) bytes: Bytes,
+    pub(crate) receiver: &'a mut R,
 }
 
 impl<R: BodyReceiver> BodyReceiver for ReceivedBody<'_, R> {
@@ -192,7 +192,7 @@ pub enum Body {
 
 impl Body {
     /// Returns the complete body, or `ApiError::InvalidBody` if it was not fully received.
-    pub(super) fn complete(self) -> Result<Bytes, ApiError> {
+    pub(crate) fn complete(self) -> Result<Bytes, ApiError> {
         match self {
             Self::Complete(body) => Ok(body),
             Self::TooLarge | Self::Aborted | Self::TimedOut | Self::Overloaded => {

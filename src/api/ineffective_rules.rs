@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-use super::route::{ROUTES, Route};
-use crate::authz::pattern::Pattern;
-use crate::authz::policy::Policy;
+use keswick_access::authz::pattern::Pattern;
+use keswick_access::authz::policy::Policy;
+
+use crate::route::{ROUTES, Route};
 
 /// A policy rule that has no effect.
 #[derive(Clone, PartialEq, Eq, Debug)]

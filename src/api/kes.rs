@@ -4,24 +4,24 @@
 
 use std::borrow::Cow;
 
-use super::context::Api;
-use super::dispatch::{FrontEndOperation, dispatch, refuse};
-use super::error::ApiError;
-use super::error_reply::{error_reply, malformed_target, no_target, redirect, route_not_found};
-use super::incoming::{Body, BodyReceiver, Client, RequestHead};
-use super::reply::Reply;
-use super::route::{Operation, ROUTES, Route, RouteMatch, find};
-use super::route_list::{FrontEnd, ListedRoute};
-use super::routed_request::RoutedRequest;
-use super::{
+use keswick_access::Access;
+use keswick_base::name::has_dots;
+use keswick_telemetry::metrics::Rejection;
+use keswick_wire::diagnosis::ReportScope;
+
+use crate::context::Api;
+use crate::dispatch::{FrontEndOperation, dispatch, refuse};
+use crate::error::ApiError;
+use crate::error_reply::{error_reply, malformed_target, no_target, redirect, route_not_found};
+use crate::incoming::{Body, BodyReceiver, Client, RequestHead};
+use crate::reply::Reply;
+use crate::route::{Operation, ROUTES, Route, RouteMatch, find};
+use crate::route_list::{FrontEnd, ListedRoute};
+use crate::routed_request::RoutedRequest;
+use crate::{
     aws_secrets, backup, cluster, cluster_id, diagnosis, dotted_names, identity, key, lifecycle,
     log, log_level, policy, status, unseal,
 };
-use crate::access::Access;
-use crate::base::name::has_dots;
-use crate::keys;
-use crate::telemetry::metrics::Rejection;
-use crate::wire::diagnosis::ReportScope;
 
 /// Maximum length of a request path.
 const PATH_BYTES_MAX: usize = 32 << 10;
@@ -30,7 +30,7 @@ const PATH_BYTES_MAX: usize = 32 << 10;
 const METHOD_BYTES_MAX: usize = 64;
 
 /// Responds to a request of the KES API.
-pub(super) async fn respond(
+pub(crate) async fn respond(
     api: &Api,
     head: &RequestHead<'_>,
     client: &Client<'_>,
@@ -81,7 +81,7 @@ pub(super) async fn respond(
 }
 
 /// Describes all routes of the KES API.
-pub(super) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
+pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
     ROUTES.iter().map(|route| ListedRoute {
         front_end: FrontEnd::Kes,
         method: route.method,
@@ -108,7 +108,7 @@ fn is_health_check(operation: Operation) -> bool {
 }
 
 /// Returns whether the path or the method of a request is longer than any API accepts.
-pub(super) fn is_oversized(head: &RequestHead<'_>) -> bool {
+pub(crate) fn is_oversized(head: &RequestHead<'_>) -> bool {
     head.path.len() > PATH_BYTES_MAX || head.method.len() > METHOD_BYTES_MAX
 }
 
@@ -170,17 +170,17 @@ impl FrontEndOperation for Operation {
         // The futures of the frequent operations are small, so they are not boxed.
         match self {
             Self::Key(operation) => match operation {
-                keys::Operation::Decrypt => key::decrypt(api, request, body).await,
-                keys::Operation::Generate => key::generate(api, request, body).await,
-                keys::Operation::Encrypt => key::encrypt(api, request, body).await,
-                keys::Operation::Hmac => key::hmac(api, request, body).await,
-                keys::Operation::Describe => Box::pin(key::describe(api, request)).await,
-                keys::Operation::Create => Box::pin(key::create(api, request)).await,
-                keys::Operation::Import => Box::pin(key::import(api, request, body)).await,
-                keys::Operation::List => Box::pin(key::list(api, request)).await,
-                keys::Operation::Delete => Box::pin(key::delete(api, request)).await,
-                keys::Operation::Rotate => Box::pin(key::rotate(api, request)).await,
-                keys::Operation::Rewrap => Box::pin(key::rewrap(api, request, body)).await,
+                keswick_keys::Operation::Decrypt => key::decrypt(api, request, body).await,
+                keswick_keys::Operation::Generate => key::generate(api, request, body).await,
+                keswick_keys::Operation::Encrypt => key::encrypt(api, request, body).await,
+                keswick_keys::Operation::Hmac => key::hmac(api, request, body).await,
+                keswick_keys::Operation::Describe => Box::pin(key::describe(api, request)).await,
+                keswick_keys::Operation::Create => Box::pin(key::create(api, request)).await,
+                keswick_keys::Operation::Import => Box::pin(key::import(api, request, body)).await,
+                keswick_keys::Operation::List => Box::pin(key::list(api, request)).await,
+                keswick_keys::Operation::Delete => Box::pin(key::delete(api, request)).await,
+                keswick_keys::Operation::Rotate => Box::pin(key::rotate(api, request)).await,
+                keswick_keys::Operation::Rewrap => Box::pin(key::rewrap(api, request, body)).await,
                 operation => {
                     Box::pin(lifecycle::handle_operation(api, request, operation, body)).await
                 }

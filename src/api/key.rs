@@ -1,31 +1,32 @@
-//! Handlers of `/v1/key/`. Each parses the request, calls [`Keys`](crate::keys::Keys), and writes the response.
+//! Handlers of `/v1/key/`. Each parses the request, calls [`Keys`](keswick_keys::Keys), and writes the response.
 //!
 //! Hot path: encrypt, decrypt, generate and HMAC never wait if the key is cached.
 
-use super::aws_secrets;
-use super::context::Api;
-use super::error::ApiError;
-use super::incoming::Body;
-use super::reply::Reply;
-use super::routed_request::RoutedRequest;
-use crate::base::secret::SecretBytes;
-use crate::crypto::cipher::Cipher;
-use crate::crypto::signing_secret::requested_secret;
-use crate::keys::{
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::cipher::Cipher;
+use keswick_crypto::signing_secret::requested_secret;
+use keswick_keys::{
     Create, Decrypt, Delete, Describe, Encrypt, Generate, Hmac, Import, List, Permission, Rewrap,
     Rotate, offload_if_large,
 };
-use crate::wire::go_json::to_go_json;
-use crate::wire::key::{
+use keswick_wire::go_json::to_go_json;
+use keswick_wire::key::{
     ALIAS_QUERY, AliasResolution, CONFIRMED_ALIAS_QUERY, KeyList, KeyRotationResponse,
     WITH_VERSIONS,
 };
-use crate::wire::request::{
+use keswick_wire::request::{
     InvalidBody, parse_decrypt, parse_encrypt, parse_generate, parse_hmac, parse_import,
 };
-use crate::wire::response;
+use keswick_wire::response;
 
-pub(super) async fn encrypt(
+use crate::aws_secrets;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::Body;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
+
+pub(crate) async fn encrypt(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -40,7 +41,7 @@ pub(super) async fn encrypt(
     ciphertext_reply(ciphertext).await
 }
 
-pub(super) async fn decrypt(
+pub(crate) async fn decrypt(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -57,7 +58,7 @@ pub(super) async fn decrypt(
     Ok(offload_if_large(bytes, write).await?)
 }
 
-pub(super) async fn generate(
+pub(crate) async fn generate(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -75,7 +76,7 @@ pub(super) async fn generate(
     Ok(secret_reply(key))
 }
 
-pub(super) async fn hmac(
+pub(crate) async fn hmac(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -91,7 +92,7 @@ pub(super) async fn hmac(
     Ok(secret_reply(response::hmac(&mac.sum)))
 }
 
-pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
     if let Some(query @ (ALIAS_QUERY | CONFIRMED_ALIAS_QUERY)) = request.head.query {
         let resolved = api
@@ -108,13 +109,13 @@ pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
     Ok(Reply::json(to_go_json(&known)))
 }
 
-pub(super) async fn rotate(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn rotate(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Rotate>::of(&request.common)?;
     let version = api.keys().change(permission, Rotate).await?.version;
     Ok(Reply::json(to_go_json(&KeyRotationResponse { version })))
 }
 
-pub(super) async fn rewrap(
+pub(crate) async fn rewrap(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -129,13 +130,13 @@ pub(super) async fn rewrap(
     ciphertext_reply(ciphertext).await
 }
 
-pub(super) async fn create(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn create(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Create>::of(&request.common)?;
     api.keys().change(permission, Create).await?;
     Ok(Reply::empty())
 }
 
-pub(super) async fn import(
+pub(crate) async fn import(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -156,7 +157,7 @@ pub(super) async fn import(
     Ok(Reply::empty())
 }
 
-pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Delete>::of(&request.common)?;
     api.keys()
         .change(
@@ -169,7 +170,7 @@ pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     Ok(Reply::empty())
 }
 
-pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<List>::of(&request.common)?;
     let listing = api.keys().list(permission).await?;
     Ok(Reply::json(to_go_json(&KeyList {
@@ -178,7 +179,7 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     })))
 }
 
-pub(super) async fn parse_body<T: Send + 'static>(
+pub(crate) async fn parse_body<T: Send + 'static>(
     body: Body,
     parse: fn(&[u8]) -> Result<T, InvalidBody>,
 ) -> Result<T, ApiError> {
@@ -194,6 +195,6 @@ async fn ciphertext_reply(ciphertext: Vec<u8>) -> Result<Reply, ApiError> {
 }
 
 /// Returns a JSON response whose `body` is wiped after it was sent.
-pub(super) fn secret_reply(body: Vec<u8>) -> Reply {
+pub(crate) fn secret_reply(body: Vec<u8>) -> Reply {
     Reply::secret_json(SecretBytes::new(body))
 }

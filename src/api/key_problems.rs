@@ -1,13 +1,14 @@
 //! Explains to the operator why a client can't use a key. The client's response has fewer details.
 
-use super::context::Api;
-use crate::access::Request;
-use crate::base::clock::Timestamp;
-use crate::base::redaction::redact_urls;
-use crate::keys::{KeyError, Operation};
-use crate::keystore::StoreError;
-use crate::machine::VersionStage;
-use crate::wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
+use keswick_access::Request;
+use keswick_base::clock::Timestamp;
+use keswick_base::redaction::redact_urls;
+use keswick_keys::{KeyError, Operation};
+use keswick_keystore::StoreError;
+use keswick_machine::VersionStage;
+use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
+
+use crate::context::Api;
 
 /// The operations that use a key. Clients call the other operations to find out whether a key exists.
 const USES: [Operation; 5] = [
@@ -19,7 +20,7 @@ const USES: [Operation; 5] = [
 ];
 
 /// Returns the kind and description of the problem, or `None` if `error` isn't about an unusable key or ciphertext.
-pub(super) fn explain(
+pub(crate) fn explain(
     api: &Api,
     request: &Request<'_>,
     error: &KeyError,
@@ -53,7 +54,7 @@ pub(super) fn explain(
 }
 
 /// Updates a problem with one removed key if the cluster has a key of that name again.
-pub(super) fn update_summary(api: &Api, summary: &mut ClientProblemSummary) {
+pub(crate) fn update_summary(api: &Api, summary: &mut ClientProblemSummary) {
     let (Some(cluster), Some(name)) = (&api.cluster, summary.keys.first()) else {
         return;
     };

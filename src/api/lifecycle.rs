@@ -1,59 +1,60 @@
 //! Handlers of the key lifecycle routes under `/v1/key/`: schedule rotation, disable, enable, remove, restore, purge,
 //! edit, and list removed keys.
 
-use super::context::Api;
-use super::error::ApiError;
-use super::incoming::Body;
-use super::reply::Reply;
-use super::routed_request::RoutedRequest;
-use crate::base::name::is_valid_name;
-use crate::keys::{
-    self, Deleted, Disable, Edit, Enable, ListDeleted, Permission, Purge, PurgePrecondition,
-    Remove, Restore, RestoreHow, Schedule,
+use keswick_base::name::is_valid_name;
+use keswick_keys::{
+    Deleted, Disable, Edit, Enable, ListDeleted, Permission, Purge, PurgePrecondition, Remove,
+    Restore, RestoreHow, Schedule,
 };
-use crate::machine::KeyEdit;
-use crate::wire::go_json::to_go_json;
-use crate::wire::key::{
+use keswick_machine::KeyEdit;
+use keswick_wire::go_json::to_go_json;
+use keswick_wire::key::{
     DeletedKeyDescription, DeletedKeyList, KeyEditRequest, KeyPurgeResponse,
     KeyVersionChangeRequest, RestorableVersion, RestoreOrPurgeRequest, RotationScheduleRequest,
 };
 
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::Body;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
+
 /// Responds to a request for a key lifecycle operation.
-pub(super) async fn handle_operation(
+pub(crate) async fn handle_operation(
     api: &Api,
     request: &RoutedRequest<'_>,
-    operation: keys::Operation,
+    operation: keswick_keys::Operation,
     body: Body,
 ) -> Result<Reply, ApiError> {
     let (keys, request) = (api.keys(), &request.common);
     match operation {
-        keys::Operation::Schedule => {
+        keswick_keys::Operation::Schedule => {
             let permission = Permission::of(request)?;
             let every = parse_body::<RotationScheduleRequest>(body)?.every_hours;
             keys.change(permission, Schedule { every }).await?;
         }
-        keys::Operation::Disable => {
+        keswick_keys::Operation::Disable => {
             let permission = Permission::of(request)?;
             let version = parse_body::<KeyVersionChangeRequest>(body)?.version;
             keys.change(permission, Disable { version }).await?;
         }
-        keys::Operation::Enable => {
+        keswick_keys::Operation::Enable => {
             let permission = Permission::of(request)?;
             let version = parse_body::<KeyVersionChangeRequest>(body)?.version;
             keys.change(permission, Enable { version }).await?;
         }
-        keys::Operation::Remove => {
+        keswick_keys::Operation::Remove => {
             let permission = Permission::of(request)?;
             let version = parse_body::<KeyVersionChangeRequest>(body)?.version;
             let version = version.ok_or(ApiError::InvalidBody)?;
             keys.change(permission, Remove { version }).await?;
         }
-        keys::Operation::Restore => {
+        keswick_keys::Operation::Restore => {
             let permission = Permission::of(request)?;
             let restore = parse_restore(parse_body(body)?)?;
             keys.change(permission, restore).await?;
         }
-        keys::Operation::Purge => {
+        keswick_keys::Operation::Purge => {
             let permission = Permission::of(request)?;
             let request: RestoreOrPurgeRequest = parse_body(body)?;
             let purge = Purge {
@@ -66,7 +67,7 @@ pub(super) async fn handle_operation(
             let pending = keys.change(permission, purge).await?.unwiped_nodes;
             return Ok(Reply::json(to_go_json(&KeyPurgeResponse { pending })));
         }
-        keys::Operation::Edit => {
+        keswick_keys::Operation::Edit => {
             let permission = Permission::of(request)?;
             let body: KeyEditRequest = parse_body(body)?;
             let edit = KeyEdit {
@@ -83,7 +84,7 @@ pub(super) async fn handle_operation(
     Ok(Reply::empty())
 }
 
-async fn list(api: &Api, request: &crate::access::Request<'_>) -> Result<Reply, ApiError> {
+async fn list(api: &Api, request: &keswick_access::Request<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<ListDeleted>::of(request)?;
     let listing = api.keys().list_deleted(permission).await?;
     let keys = listing
@@ -136,7 +137,7 @@ fn parse_restore(request: RestoreOrPurgeRequest) -> Result<Restore, ApiError> {
         (None, true, gives_hmac) => RestoreHow::AddToKey { gives_hmac },
         (Some(to), false, false) => match is_valid_name(&to) {
             true => RestoreHow::As(to),
-            false => return Err(keys::KeyError::InvalidName(to).into()),
+            false => return Err(keswick_keys::KeyError::InvalidName(to).into()),
         },
         _ => return Err(ApiError::InvalidBody),
     };

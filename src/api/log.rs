@@ -8,45 +8,44 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::StreamExt as _;
 use futures_util::stream;
+use keswick_access::audit::AuditEvent;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
-use super::context::Api;
-use super::drain::Draining;
-use super::error::ApiError;
-use super::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
-use super::routed_request::RoutedRequest;
-use crate::audit::AuditEvent;
-use crate::wire;
+use crate::context::Api;
+use crate::drain::Draining;
+use crate::error::ApiError;
+use crate::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
+use crate::routed_request::RoutedRequest;
 
 /// Content type of the log streams.
 const STREAM_TYPE: &str = "application/x-ndjson";
 
-pub(super) fn errors(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) fn errors(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let lines = api.error_log.subscribe().ok_or(ApiError::Overloaded)?;
     Ok(stream_reply(lines, api, request, |text: Arc<str>| {
-        wire::log::ErrorEvent {
+        keswick_wire::log::ErrorEvent {
             message: text.to_string(),
         }
         .to_line()
     }))
 }
 
-pub(super) fn audit(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) fn audit(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let events = api.audit.subscribe().ok_or(ApiError::Overloaded)?;
     Ok(stream_reply(
         events,
         api,
         request,
         |event: Arc<AuditEvent>| {
-            let event = wire::log::AuditEvent {
+            let event = keswick_wire::log::AuditEvent {
                 time: event.time.to_rfc3339_local(),
-                request: wire::log::AuditRequest {
+                request: keswick_wire::log::AuditRequest {
                     ip: event.ip.map(|ip| ip.to_string()).unwrap_or_default(),
                     path: event.path.clone(),
                     identity: event.identity.to_string(),
                 },
-                response: wire::log::AuditResponse {
+                response: keswick_wire::log::AuditResponse {
                     code: event.status,
                     time: u64::try_from(event.duration.as_nanos()).unwrap_or(u64::MAX),
                 },

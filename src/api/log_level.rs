@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use super::context::Api;
-use super::error::ApiError;
-use super::incoming::Body;
-use super::reply::Reply;
-use crate::telemetry::levels::{EffectiveLevels, Module, TemporaryLevel};
-use crate::telemetry::slog::Severity;
-use crate::wire::go_json::to_go_json;
-use crate::wire::log_level::{LogLevels, ModuleLevel, parse_change};
+use keswick_telemetry::levels::{EffectiveLevels, Module, TemporaryLevel};
+use keswick_telemetry::slog::Severity;
+use keswick_wire::go_json::to_go_json;
+use keswick_wire::log_level::{LogLevels, ModuleLevel, parse_change};
+
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::Body;
+use crate::reply::Reply;
 
 /// Default duration of a temporary log level.
 const LOG_LEVEL_DURATION_DEFAULT: Duration = Duration::from_secs(10 * 60);
@@ -18,7 +19,7 @@ const LOG_LEVEL_DURATION_DEFAULT: Duration = Duration::from_secs(10 * 60);
 const LOG_LEVEL_DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Changes a log level if the body names a module, and responds with the levels in effect.
-pub(super) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
+pub(crate) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
     let Body::Complete(body) = body else {
         return Err(ApiError::InvalidBody);
     };

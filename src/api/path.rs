@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 /// Removes empty, `.` and `..` segments from the encoded `path`, and keeps a trailing slash. Borrows `path` if it is
 /// already clean.
-pub(super) fn clean(path: &str) -> Cow<'_, str> {
+pub(crate) fn clean(path: &str) -> Cow<'_, str> {
     if is_clean(path) {
         return Cow::Borrowed(path);
     }
@@ -52,7 +52,7 @@ fn is_clean(path: &str) -> bool {
 /// Percent-decodes `text`. Returns `None` if an escape is malformed. Invalid UTF-8 becomes U+FFFD.
 ///
 /// Hot path: doesn't allocate if `text` has no escapes.
-pub(super) fn decode(text: &str) -> Option<Cow<'_, str>> {
+pub(crate) fn decode(text: &str) -> Option<Cow<'_, str>> {
     if !text.contains('%') {
         return Some(Cow::Borrowed(text));
     }

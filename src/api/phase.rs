@@ -2,34 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use super::context::Api;
-use crate::base::phase::Phase;
-use crate::cluster::ClusterAdmin;
-use crate::keystore::StoreError;
+use keswick_base::phase::Phase;
+use keswick_cluster::ClusterAdmin;
+use keswick_keystore::StoreError;
 
-impl Phase {
-    /// Returns the 503 error message for a node that is not ready. Returns `None` if the node is ready, and for
-    /// keystore failures, which use the MinIO KES responses.
-    pub(super) fn refusal(self) -> Option<&'static str> {
-        Some(match self {
-            Self::Draining => "server is shutting down",
-            Self::Starting => "server is starting: waiting for cluster quorum",
-            Self::Restoring => "a snapshot is being restored",
-            Self::Outdated => "this node must be updated; its error log names the required release",
-            Self::Excluded => "the cluster was recovered without this node",
-            Self::Removed => "this node was removed from the cluster",
-            Self::Sealed => "server is sealed: a root key of the cluster is missing or wrong",
-            Self::NoQuorum => "cluster has no quorum",
-            Self::DiskFull => "disk full; writes are rejected",
-            Self::Unrecorded => "audit log not writable",
-            Self::Stale => "cluster quorum lost for too long; not serving keys",
-            _ => return None,
-        })
-    }
-}
+use crate::context::Api;
 
 /// Checks whether the node can serve requests. Also returns the keystore's latency or error, if it was probed.
-pub(super) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreError>>) {
+pub(crate) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreError>>) {
     if api.draining.has_begun() {
         return (Phase::Draining, None);
     }
@@ -58,7 +38,7 @@ pub(super) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreE
 
 /// Returns the node's last known readiness, without querying the keystore or the cluster. Used for metrics and for
 /// reports to other nodes.
-pub(super) fn last_known(api: &Api) -> Phase {
+pub(crate) fn last_known(api: &Api) -> Phase {
     if api.draining.has_begun() {
         return Phase::Draining;
     }
@@ -69,7 +49,7 @@ pub(super) fn last_known(api: &Api) -> Phase {
 }
 
 /// Returns all known reasons why the node can't serve some requests. [`last_known`] returns only the first one.
-pub(super) fn all_obstacles(api: &Api) -> Vec<Phase> {
+pub(crate) fn all_obstacles(api: &Api) -> Vec<Phase> {
     let mut phases = vec![last_known(api), key_availability(api)];
     if api.cluster.as_ref().is_some_and(ClusterAdmin::is_disk_full) {
         phases.push(Phase::DiskFull);

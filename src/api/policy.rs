@@ -2,28 +2,29 @@
 
 use std::sync::Arc;
 
-use super::audited::{run_audited, run_audited_with};
-use super::context::Api;
-use super::error::ApiError;
-use super::implied::implied_permissions;
-use super::incoming::Body;
-use super::ineffective_rules::ineffective_rules;
-use super::reply::Reply;
-use super::routed_request::RoutedRequest;
-use crate::audit::Detail;
-use crate::authz::pattern::Pattern;
-use crate::authz::policy::Policy;
-use crate::authz::policy_set::{Origin, PolicySet};
-use crate::base::identity::Identity;
-use crate::base::name::{ListPattern, has_dots, is_valid_name};
-use crate::base::printable::is_deceptive;
-use crate::cluster::{AssignedIdentities, PolicyAdmin};
-use crate::keys::offload_if_large;
-use crate::wire::go_json::to_go_json;
-use crate::wire::policy::{Patterns, PolicyDescription, PolicyList, PolicyResponse};
-use crate::wire::policy_request::{ONLY_UNUSED, parse_assign_request, parse_policy_request};
+use keswick_access::audit::Detail;
+use keswick_access::authz::pattern::Pattern;
+use keswick_access::authz::policy::Policy;
+use keswick_access::authz::policy_set::{Origin, PolicySet};
+use keswick_base::identity::Identity;
+use keswick_base::name::{ListPattern, has_dots, is_valid_name};
+use keswick_base::printable::is_deceptive;
+use keswick_cluster::{AssignedIdentities, PolicyAdmin};
+use keswick_keys::offload_if_large;
+use keswick_wire::go_json::to_go_json;
+use keswick_wire::policy::{Patterns, PolicyDescription, PolicyList, PolicyResponse};
+use keswick_wire::policy_request::{ONLY_UNUSED, parse_assign_request, parse_policy_request};
 
-pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+use crate::audited::{run_audited, run_audited_with};
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::implied::implied_permissions;
+use crate::incoming::Body;
+use crate::ineffective_rules::ineffective_rules;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
+
+pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = policy_name(request)?;
     let policies = policies_for_lookup(api, |policies| source(policies, name)).await?;
     let defined = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
@@ -34,7 +35,7 @@ pub(super) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
     })))
 }
 
-pub(super) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = policy_name(request)?;
     let policies = policies_for_lookup(api, |policies| source(policies, name)).await?;
     let defined = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
@@ -47,7 +48,7 @@ pub(super) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     })))
 }
 
-pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let pattern = pattern(request)?;
     // A listing must be complete, so always catch up with the leader first.
     let policies = policies_for_lookup(api, |_| None).await?;
@@ -61,7 +62,7 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     })))
 }
 
-pub(super) async fn write(
+pub(crate) async fn write(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -100,7 +101,7 @@ pub(super) async fn write(
     run_audited(api, request, message, write).await
 }
 
-pub(super) async fn assign(
+pub(crate) async fn assign(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,
@@ -124,7 +125,7 @@ pub(super) async fn assign(
     run_audited(api, request, message, assign).await
 }
 
-pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = policy_name(request)?.to_owned();
     let policies = policy_admin(api)?.clone();
     let only_unused = request.head.query == Some(ONLY_UNUSED);
@@ -140,7 +141,7 @@ pub(super) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
 
 /// Where a policy or an assignment is defined.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Configuration,
     Cluster,
 }
@@ -158,7 +159,7 @@ impl From<&Origin> for Source {
 ///
 /// Entries from the configuration file are always current. For all others, this first catches up with the leader. If
 /// that fails, it falls back to the local copy, provided that the copy has the entry and is not stale.
-pub(super) async fn policies_for_lookup(
+pub(crate) async fn policies_for_lookup(
     api: &Api,
     find: impl Fn(&PolicySet) -> Option<Source>,
 ) -> Result<Arc<PolicySet>, ApiError> {
@@ -179,17 +180,17 @@ fn source(policies: &PolicySet, name: &str) -> Option<Source> {
 }
 
 /// Returns the handle for changing policies. On a standalone server, the dispatcher has already rejected the request.
-pub(super) fn policy_admin(api: &Api) -> Result<&PolicyAdmin, ApiError> {
+pub(crate) fn policy_admin(api: &Api) -> Result<&PolicyAdmin, ApiError> {
     api.policies.as_ref().ok_or(ApiError::NotAvailable)
 }
 
 /// Converts patterns to their wire format, a JSON object with the patterns as sorted keys.
-pub(super) fn rules(patterns: &[Pattern]) -> Patterns {
+pub(crate) fn rules(patterns: &[Pattern]) -> Patterns {
     patterns.iter().map(Pattern::as_str).collect()
 }
 
 /// Parses the pattern of a list request.
-pub(super) fn pattern<'a>(request: &'a RoutedRequest<'_>) -> Result<ListPattern<'a>, ApiError> {
+pub(crate) fn pattern<'a>(request: &'a RoutedRequest<'_>) -> Result<ListPattern<'a>, ApiError> {
     // Only key listings support continuation tokens and dots.
     ListPattern::parse(request.resource())
         .filter(|pattern| !pattern.is_token() && !has_dots(pattern.prefix))

@@ -5,8 +5,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_core::Stream;
-
-use crate::base::secret::SecretBytes;
+use keswick_base::secret::SecretBytes;
 
 /// An HTTP response.
 pub struct Reply {
@@ -73,12 +72,12 @@ impl Reply {
     }
 
     /// Creates a 200 response whose JSON body contains key material. The body is wiped from memory after sending.
-    pub fn secret_json(body: SecretBytes) -> Self {
+    pub(crate) fn secret_json(body: SecretBytes) -> Self {
         Self::with_content_type("application/json", Bytes::from_owner(body))
     }
 
     /// Creates a 200 response with a body of the given content type.
-    pub fn with_content_type(content_type: &'static str, body: Bytes) -> Self {
+    pub(crate) fn with_content_type(content_type: &'static str, body: Bytes) -> Self {
         Self {
             content_type: Some(content_type),
             body: ReplyBody::Bytes(body),

@@ -3,16 +3,16 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use super::path;
-use super::settings::{AwsSettings, TransitSettings};
-use crate::access::Access;
-use crate::base::limits::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
-use crate::crypto::at_rest::BACKUP_HEAD_BYTES;
-use crate::keys;
-use crate::telemetry::metrics::MeasuredRoute;
-use crate::wire::aws_secrets::AWS_SECRETS_PATH;
-use crate::wire::cluster::RESTORE_CHUNK_BYTES_MAX;
-use crate::wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
+use keswick_access::Access;
+use keswick_base::limits::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
+use keswick_crypto::at_rest::BACKUP_HEAD_BYTES;
+use keswick_telemetry::metrics::MeasuredRoute;
+use keswick_wire::aws_secrets::AWS_SECRETS_PATH;
+use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
+use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
+
+use crate::path;
+use crate::settings::{AwsSettings, TransitSettings};
 
 /// Maximum body size of a policy assignment.
 const ASSIGN_BODY_BYTES_MAX: usize = 1 << 10;
@@ -28,7 +28,7 @@ const KEY_SHARE_BYTES_MAX: usize = 256;
 
 /// What a route does. Each operation has one handler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Operation {
+pub(crate) enum Operation {
     Version,
     Live,
     Ready,
@@ -37,7 +37,7 @@ pub(super) enum Operation {
     Diagnose,
     SupportBundle,
     ListRoutes,
-    Key(keys::Operation),
+    Key(keswick_keys::Operation),
     DescribePolicy,
     ReadPolicy,
     ListPolicies,
@@ -75,7 +75,7 @@ pub(super) enum Operation {
 
 impl Operation {
     /// Returns the byte offset of the key name in a request path, or `None` if the path has no key name.
-    pub(super) fn key_at(self, path: &str) -> Option<usize> {
+    pub(crate) fn key_at(self, path: &str) -> Option<usize> {
         match self {
             Self::Key(operation) => operation.key_name_offset(path),
             _ => None,
@@ -84,7 +84,7 @@ impl Operation {
 
     /// Returns whether the operation only reads the node's status. Such operations stay available when the node can't
     /// serve other requests.
-    pub(super) fn is_status_only(self) -> bool {
+    pub(crate) fn is_status_only(self) -> bool {
         matches!(
             self,
             Self::Ready
@@ -101,26 +101,26 @@ impl Operation {
 
 /// One entry of the route table.
 #[derive(Debug)]
-pub(super) struct Route {
-    pub(super) operation: Operation,
-    pub(super) method: &'static str,
+pub(crate) struct Route {
+    pub(crate) operation: Operation,
+    pub(crate) method: &'static str,
     /// Route path. A path that ends in a slash matches as a prefix, and the remainder is the resource name.
-    pub(super) path: &'static str,
-    pub(super) access: Access,
+    pub(crate) path: &'static str,
+    pub(crate) access: Access,
     /// Whether the route exists only on nodes of a cluster.
-    pub(super) clustered: bool,
-    pub(super) body_bytes_max: usize,
+    pub(crate) clustered: bool,
+    pub(crate) body_bytes_max: usize,
     /// Timeout of the handler. Zero means no timeout.
-    pub(super) timeout: Duration,
+    pub(crate) timeout: Duration,
     /// Whether requests to this route count in the request metrics.
-    pub(super) counted: bool,
+    pub(crate) counted: bool,
     /// Whether the configuration may open this route to unauthenticated clients.
-    pub(super) may_skip_auth: bool,
+    pub(crate) may_skip_auth: bool,
 }
 
 impl Route {
     /// Returns whether this route is available. Cluster-only routes require `is_clustered`.
-    pub(super) fn exists(&self, is_clustered: bool) -> bool {
+    pub(crate) fn exists(&self, is_clustered: bool) -> bool {
         is_clustered || !self.clustered
     }
 }
@@ -146,7 +146,7 @@ const fn route(
 
 /// Defines a route for a key operation. Policies are matched against this path, whichever API the client uses.
 const fn key_route(
-    operation: keys::Operation,
+    operation: keswick_keys::Operation,
     method: &'static str,
     body_bytes_max: usize,
 ) -> Route {
@@ -207,26 +207,26 @@ const fn policy_route(
 }
 
 /// All routes. The most frequently called ones come first.
-pub(super) static ROUTES: [Route; 60] = [
-    key_route(keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
-    key_route(keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
-    key_route(keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
-    key_route(keys::Operation::Hmac, "PUT", BODY_BYTES_MAX),
-    key_route(keys::Operation::Describe, "GET", 0),
-    key_route(keys::Operation::Create, "PUT", 0),
-    key_route(keys::Operation::Import, "PUT", BODY_BYTES_MAX),
-    key_route(keys::Operation::List, "GET", 0),
-    key_route(keys::Operation::Delete, "DELETE", 0),
-    key_route(keys::Operation::Rotate, "PUT", 0),
-    key_route(keys::Operation::Rewrap, "POST", BODY_BYTES_MAX),
-    key_route(keys::Operation::Schedule, "PUT", CHANGE_BYTES_MAX),
-    key_route(keys::Operation::Disable, "PUT", CHANGE_BYTES_MAX),
-    key_route(keys::Operation::Enable, "PUT", CHANGE_BYTES_MAX),
-    key_route(keys::Operation::Remove, "PUT", CHANGE_BYTES_MAX),
-    key_route(keys::Operation::Restore, "PUT", CHANGE_BYTES_MAX),
-    key_route(keys::Operation::Purge, "PUT", CHANGE_BYTES_MAX),
-    key_route(keys::Operation::ListDeleted, "GET", 0),
-    key_route(keys::Operation::Edit, "PUT", EDIT_BYTES_MAX),
+pub(crate) static ROUTES: [Route; 60] = [
+    key_route(keswick_keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Hmac, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Describe, "GET", 0),
+    key_route(keswick_keys::Operation::Create, "PUT", 0),
+    key_route(keswick_keys::Operation::Import, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::List, "GET", 0),
+    key_route(keswick_keys::Operation::Delete, "DELETE", 0),
+    key_route(keswick_keys::Operation::Rotate, "PUT", 0),
+    key_route(keswick_keys::Operation::Rewrap, "POST", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Schedule, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Disable, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Enable, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Remove, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Restore, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Purge, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::ListDeleted, "GET", 0),
+    key_route(keswick_keys::Operation::Edit, "PUT", EDIT_BYTES_MAX),
     Route {
         access: Access::Public,
         ..server_route(Operation::Version, "/version", 10, false)
@@ -404,23 +404,23 @@ pub struct RouteSettingsTable {
 
 /// Effective settings of one route.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RouteSettings {
-    pub(super) access: Access,
-    pub(super) timeout: Duration,
+pub(crate) struct RouteSettings {
+    pub(crate) access: Access,
+    pub(crate) timeout: Duration,
     /// Whether the configuration has opened the route to clients without a certificate.
     is_opened: bool,
 }
 
 impl RouteSettings {
     /// Returns whether unauthenticated clients may call the route.
-    pub(super) fn is_open(self) -> bool {
+    pub(crate) fn is_open(self) -> bool {
         self.access == Access::Public || self.is_opened
     }
 }
 
 /// Result of matching a request path against the routes.
 #[derive(Debug)]
-pub(super) enum RouteMatch<'a> {
+pub(crate) enum RouteMatch<'a> {
     Route {
         index: usize,
         path: Cow<'a, str>,
@@ -478,33 +478,33 @@ impl RouteSettingsTable {
     }
 
     /// Returns the settings of the Vault transit API, or `None` if it is disabled.
-    pub(super) fn transit(&self) -> Option<&TransitSettings> {
+    pub(crate) fn transit(&self) -> Option<&TransitSettings> {
         self.transit.as_ref()
     }
 
     /// Returns the settings of the AWS KMS API, or `None` if it is disabled.
-    pub(super) fn aws(&self) -> Option<&AwsSettings> {
+    pub(crate) fn aws(&self) -> Option<&AwsSettings> {
         Some(&self.aws).filter(|aws| aws.is_enabled)
     }
 
     /// Returns the settings of the AWS KMS API, even if a reload has disabled the API during a request.
-    pub(super) fn aws_settings(&self) -> &AwsSettings {
+    pub(crate) fn aws_settings(&self) -> &AwsSettings {
         &self.aws
     }
 
     /// Returns the name of the key from which AWS client secrets are derived, even if the AWS KMS API is disabled.
-    pub(super) fn clients_key(&self) -> &str {
+    pub(crate) fn clients_key(&self) -> &str {
         &self.aws.clients_key
     }
 
     /// Returns whether only the admin may use the named key. This is true for the key used to derive AWS client
     /// secrets, because it allows impersonating any client.
-    pub(super) fn is_admin_only_key(&self, name: &str, ignores_case: bool) -> bool {
+    pub(crate) fn is_admin_only_key(&self, name: &str, ignores_case: bool) -> bool {
         let reserved = &self.aws.clients_key;
         reserved == name || ignores_case && reserved.eq_ignore_ascii_case(name)
     }
 
-    pub(super) fn settings(&self, index: usize) -> RouteSettings {
+    pub(crate) fn settings(&self, index: usize) -> RouteSettings {
         // The fallback is unreachable: `index` refers to `ROUTES`, from which the settings were built.
         self.settings.get(index).copied().unwrap_or(RouteSettings {
             access: Access::Authorized,
@@ -514,18 +514,18 @@ impl RouteSettingsTable {
     }
 
     /// Iterates over all routes with their settings.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&'static Route, RouteSettings)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&'static Route, RouteSettings)> {
         ROUTES.iter().zip(self.settings.iter().copied())
     }
 }
 
 /// Returns the index in [`ROUTES`] of the route for `operation`.
-pub(super) fn index_of(operation: Operation) -> Option<usize> {
+pub(crate) fn index_of(operation: Operation) -> Option<usize> {
     ROUTES.iter().position(|route| route.operation == operation)
 }
 
 /// Finds the route for a percent-encoded path. Cluster-only routes match only if `is_clustered` is true.
-pub(super) fn find(raw: &str, is_clustered: bool) -> RouteMatch<'_> {
+pub(crate) fn find(raw: &str, is_clustered: bool) -> RouteMatch<'_> {
     let cleaned = path::clean(raw);
     let was_clean = matches!(cleaned, Cow::Borrowed(_));
     if was_clean && let Some(found) = match_routes(raw, is_clustered) {
@@ -583,10 +583,10 @@ fn fixed_part_matches(raw: &str, route: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use keswick_wire::cluster::is_cluster_only_path;
     use serde::Deserialize;
 
     use super::*;
-    use crate::wire::cluster::is_cluster_only_path;
 
     #[derive(Deserialize)]
     struct Vector {

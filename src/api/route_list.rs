@@ -1,6 +1,6 @@
 //! A common description of the routes of all APIs, from which tests are generated.
 
-use crate::access::Access;
+use keswick_access::Access;
 
 /// One of the APIs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

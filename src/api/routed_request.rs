@@ -2,27 +2,28 @@
 
 use std::borrow::Cow;
 
-use super::context::Api;
-use super::incoming::RequestHead;
-use super::route::{ROUTES, Route, RouteSettings};
-use super::span;
-use crate::access::{Peer, Request, RequestInfo};
-use crate::base::trace::RequestTrace;
+use keswick_access::{Peer, Request, RequestInfo};
+use keswick_base::trace::RequestTrace;
+
+use crate::context::Api;
+use crate::incoming::RequestHead;
+use crate::route::{ROUTES, Route, RouteSettings};
+use crate::span;
 
 /// A request with its route. A handler gets it only after authorization.
-pub(super) struct RoutedRequest<'a> {
+pub(crate) struct RoutedRequest<'a> {
     /// API-independent request data: the client, the path and the pending audit record.
-    pub(super) common: Request<'a>,
-    pub(super) head: &'a RequestHead<'a>,
-    pub(super) route: &'static Route,
+    pub(crate) common: Request<'a>,
+    pub(crate) head: &'a RequestHead<'a>,
+    pub(crate) route: &'static Route,
     /// Index of `route` in [`ROUTES`].
-    pub(super) route_index: usize,
-    pub(super) settings: RouteSettings,
+    pub(crate) route_index: usize,
+    pub(crate) settings: RouteSettings,
 }
 
 impl<'a> RoutedRequest<'a> {
     /// Creates a request for `ROUTES[index]` and starts its tracing span. `path` is the decoded KES API path.
-    pub(super) fn new(
+    pub(crate) fn new(
         api: &'a Api,
         head: &'a RequestHead<'a>,
         peer: &'a Peer,
@@ -51,7 +52,7 @@ impl<'a> RoutedRequest<'a> {
     }
 
     /// Returns the resource name, which is the part of the path after the route prefix.
-    pub(super) fn resource(&self) -> &str {
+    pub(crate) fn resource(&self) -> &str {
         let resource_at = self.route.path.len();
         self.common.info.path.get(resource_at..).unwrap_or_default()
     }

@@ -41,7 +41,7 @@ impl Default for AwsSettings {
 
 impl AwsSettings {
     /// Returns whether requests may be signed for `host`, the value of a `Host` header.
-    pub(super) fn accepts_host(&self, host: &str) -> bool {
+    pub(crate) fn accepts_host(&self, host: &str) -> bool {
         let without_port = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
             _ => host,

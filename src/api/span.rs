@@ -4,19 +4,19 @@
 //! No attribute contains data from a body or a header. Paths contain names of keys, policies and identities, but no
 //! secrets.
 
+use keswick_access::{Peer, Request};
+use keswick_base::redaction::redact_keys;
+use keswick_base::trace::RequestTrace;
+use keswick_telemetry::traces::{TracingState, entry_span};
 use tracing::Span;
 use tracing::field::Empty;
 
-use super::incoming::RequestHead;
-use super::route::{Operation, Route};
-use crate::access::{Peer, Request};
-use crate::base::redaction::redact_keys;
-use crate::base::trace::RequestTrace;
-use crate::telemetry::traces::{TracingState, entry_span};
+use crate::incoming::RequestHead;
+use crate::route::{Operation, Route};
 
 /// Starts the span of a request for `route` with the decoded `path`. Returns a disabled span if the request is not
 /// traced.
-pub(super) fn begin(
+pub(crate) fn begin(
     traces: &TracingState,
     trace: &RequestTrace,
     head: &RequestHead<'_>,
@@ -58,7 +58,7 @@ pub(super) fn begin(
 }
 
 /// Adds the client's identity to the span, if it is known.
-pub(super) fn identify(request: &Request<'_>) {
+pub(crate) fn identify(request: &Request<'_>) {
     if !request.info.span.is_disabled() && !request.identity().is_unknown() {
         request
             .info
@@ -68,7 +68,7 @@ pub(super) fn identify(request: &Request<'_>) {
 }
 
 /// Adds the response status to the span. The span itself ends when its last handle is dropped.
-pub(super) fn end(request: &Request<'_>, status: u16) {
+pub(crate) fn end(request: &Request<'_>, status: u16) {
     let span = &request.info.span;
     if span.is_disabled() {
         return;

@@ -3,25 +3,25 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use keswick_base::clock::Timestamp;
+use keswick_base::phase::Phase;
+use keswick_base::version::{COMMIT, VERSION};
+use keswick_cluster::ClusterAdmin;
+use keswick_keys::KeyError;
+use keswick_keys::gateway::StoreCall;
+use keswick_keystore::StoreError;
+use keswick_telemetry::metrics::Format;
+use keswick_telemetry::process::{ProcessStats, processors, usable_processors};
+use keswick_wire::go_json::to_go_json;
+use keswick_wire::status::{ApiRoute, NodeStatus, StatusResponse, VersionResponse};
 
-use super::context::Api;
-use super::error::ApiError;
-use super::phase;
-use super::reply::Reply;
-use super::route::Operation;
-use super::routed_request::RoutedRequest;
-use super::store_view::{cache_status, keystore_status, metric_values};
-use crate::base::clock::Timestamp;
-use crate::base::phase::Phase;
-use crate::base::version::{COMMIT, VERSION};
-use crate::cluster::ClusterAdmin;
-use crate::gateway::StoreCall;
-use crate::keys::{self, KeyError};
-use crate::keystore::StoreError;
-use crate::telemetry::metrics::Format;
-use crate::telemetry::process::{ProcessStats, processors, usable_processors};
-use crate::wire::go_json::to_go_json;
-use crate::wire::status::{ApiRoute, NodeStatus, StatusResponse, VersionResponse};
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::phase;
+use crate::reply::Reply;
+use crate::route::Operation;
+use crate::routed_request::RoutedRequest;
+use crate::store_view::{cache_status, keystore_status, metric_values};
 
 /// A thread counts as hung if its last heartbeat is older than this.
 const PULSE_AGE_MAX: Duration = Duration::from_secs(15);
@@ -29,7 +29,7 @@ const PULSE_AGE_MAX: Duration = Duration::from_secs(15);
 /// Query of `/v1/ready` that asks only whether the node can decrypt with the keys that it has.
 const DECRYPT_ONLY: &str = "decrypt";
 
-pub(super) fn version() -> Reply {
+pub(crate) fn version() -> Reply {
     Reply::json(to_go_json(&VersionResponse {
         version: VERSION.to_owned(),
         commit: COMMIT.to_owned(),
@@ -38,7 +38,7 @@ pub(super) fn version() -> Reply {
 
 /// Liveness check for orchestrators: responds with 503 if a monitored thread hangs, and reveals nothing else. The
 /// thread that serves this request proves its own liveness by responding.
-pub(super) fn live(api: &Api) -> Reply {
+pub(crate) fn live(api: &Api) -> Reply {
     let hangs = api.pulses.iter().any(|pulse| pulse.age() > PULSE_AGE_MAX);
     Reply {
         status: if hangs { 503 } else { 200 },
@@ -47,7 +47,7 @@ pub(super) fn live(api: &Api) -> Reply {
 }
 
 /// Readiness check. With the query [`DECRYPT_ONLY`], it also passes on a node that can use its keys but not change them.
-pub(super) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     if let Some(sealed) = api.seal_status() {
         return Err(ApiError::Sealed(sealed));
     }
@@ -85,7 +85,7 @@ fn not_ready(api: &Api, error: StoreError) -> ApiError {
 
 /// Responds with the server status. Unauthorized clients get only the MinIO KES fields, which don't reveal where keys
 /// are stored.
-pub(super) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let figures = ProcessStats::read();
     let mut status = StatusResponse {
         version: VERSION.to_owned(),
@@ -145,7 +145,7 @@ fn cluster_status(cluster: &ClusterAdmin) -> NodeStatus {
     }
 }
 
-pub(super) fn metrics(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
+pub(crate) fn metrics(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let [accept, _] = request.head.headers.values("accept");
     let format = Format::negotiate(accept.and_then(|value| std::str::from_utf8(value).ok()));
     let text = api
@@ -159,7 +159,7 @@ pub(super) fn metrics(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, A
     ))
 }
 
-pub(super) fn routes(api: &Api) -> Reply {
+pub(crate) fn routes(api: &Api) -> Reply {
     let (table, has_cluster) = (api.routes.load(), api.is_clustered());
     let routes: Vec<ApiRoute> = table
         .iter()
@@ -181,15 +181,15 @@ fn is_listed(operation: Operation, has_cluster: bool) -> bool {
     match operation {
         Operation::Live => false,
         Operation::Key(
-            keys::Operation::Rotate
-            | keys::Operation::Rewrap
-            | keys::Operation::Schedule
-            | keys::Operation::Disable
-            | keys::Operation::Enable
-            | keys::Operation::Remove
-            | keys::Operation::Restore
-            | keys::Operation::Purge
-            | keys::Operation::ListDeleted,
+            keswick_keys::Operation::Rotate
+            | keswick_keys::Operation::Rewrap
+            | keswick_keys::Operation::Schedule
+            | keswick_keys::Operation::Disable
+            | keswick_keys::Operation::Enable
+            | keswick_keys::Operation::Remove
+            | keswick_keys::Operation::Restore
+            | keswick_keys::Operation::Purge
+            | keswick_keys::Operation::ListDeleted,
         )
         | Operation::Diagnose
         | Operation::SupportBundle

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
+use keswick_cluster::ClusterAdmin;
+use keswick_keys::cache::KeyCache;
+use keswick_keys::gateway::{KeystoreStatusSnapshot, StoreStatus};
+use keswick_keystore::migration::MigrationView;
+use keswick_telemetry::keystore::{KeystoreCallStats, KeystoreStats, RemoteKeystoreStats};
+use keswick_telemetry::metrics::NodeStats;
+use keswick_wire::diagnosis::ConfigFacts;
+use keswick_wire::status::{CacheStatus, KeystoreMigration, KeystoreStatus};
 use tokio::time::Instant;
 
-use super::context::Api;
-use super::phase;
-use crate::base::clock::Timestamp;
-use crate::cache::KeyCache;
-use crate::cluster::ClusterAdmin;
-use crate::gateway::{KeystoreStatusSnapshot, StoreStatus};
-use crate::migration::MigrationView;
-use crate::telemetry::keystore::{KeystoreCallStats, KeystoreStats, RemoteKeystoreStats};
-use crate::telemetry::metrics::NodeStats;
-use crate::wire::diagnosis::ConfigFacts;
-use crate::wire::status::{CacheStatus, KeystoreMigration, KeystoreStatus};
+use crate::context::Api;
+use crate::phase;
 
 /// Returns the status of the keystore. An open circuit breaker takes precedence over the failure that opened it.
-pub(super) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
+pub(crate) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
     let circuit = view.circuit.as_ref();
     let open_for = view.circuit_open_for();
     let failure = view.health.failure.as_ref();
@@ -60,7 +60,7 @@ fn migration_status(view: &MigrationView) -> KeystoreMigration {
 }
 
 /// Returns the status of the key cache.
-pub(super) fn cache_status(cache: &KeyCache) -> CacheStatus {
+pub(crate) fn cache_status(cache: &KeyCache) -> CacheStatus {
     let offline = cache.offline();
     let until = offline.and_then(|offline| offline.until);
     CacheStatus {
@@ -73,7 +73,7 @@ pub(super) fn cache_status(cache: &KeyCache) -> CacheStatus {
 }
 
 /// Collects the statistics that other components maintain, for a metrics scrape.
-pub(super) fn metric_values(api: &Api) -> NodeStats {
+pub(crate) fn metric_values(api: &Api) -> NodeStats {
     let config = config_facts(api);
     NodeStats {
         phase: phase::last_known(api),
@@ -93,7 +93,7 @@ pub(super) fn metric_values(api: &Api) -> NodeStats {
 }
 
 /// Returns the known problems with the configuration files.
-pub(super) fn config_facts(api: &Api) -> ConfigFacts {
+pub(crate) fn config_facts(api: &Api) -> ConfigFacts {
     api.config_health
         .as_ref()
         .map(|health| health.facts())
@@ -160,10 +160,11 @@ fn timestamp_from_now(seconds: i64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use keswick_keys::gateway::{CallOutcome, Failure, HealthView};
+    use keswick_keystore::StoreDescription;
+    use keswick_keystore::remote::{CircuitPhase, CircuitView};
+
     use super::*;
-    use crate::gateway::{CallOutcome, Failure, HealthView};
-    use crate::keystore::StoreDescription;
-    use crate::keystore::remote::{CircuitPhase, CircuitView};
 
     const MINUTE: Duration = Duration::from_secs(60);
 

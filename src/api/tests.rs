@@ -9,33 +9,33 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use keswick_access::audit::recorder::CapturingAuditSink;
+use keswick_access::authz::Authorizer;
+use keswick_access::authz::policy_set::PolicySet;
+use keswick_access::{AuthenticationError, Peer};
+use keswick_base::base64;
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::published::Published;
+use keswick_base::secret::Key256;
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::signing_secret::message_for;
+use keswick_keys::cache::KeyCache;
+use keswick_keys::gateway::KeystoreHandle;
+use keswick_keystore::KeyStore;
+use keswick_telemetry::console::Console;
+use keswick_telemetry::error_log::ErrorLog;
+use keswick_telemetry::metrics::Metrics;
+use keswick_telemetry::process::Uptime;
+use keswick_telemetry::traces::TracingState;
 use tokio::runtime::Handle;
 
-use super::aws::sign_request;
-use super::{
+use crate::aws::sign_request;
+use crate::{
     Api, AwsSettings, Body, BodyReceiver, Client, Context, DrainSignal, Headers, PortApis, Reply,
     ReplyBody, RequestHead, RouteSettingsTable, TokenIdentityCache, TransitSettings, drain_signal,
     measured_routes,
 };
-use crate::access::{AuthenticationError, Peer};
-use crate::audit::recorder::CapturingAuditSink;
-use crate::authz::Authorizer;
-use crate::authz::policy_set::PolicySet;
-use crate::base::base64;
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::base::published::Published;
-use crate::base::secret::Key256;
-use crate::cache::KeyCache;
-use crate::crypto::api_key::ApiKey;
-use crate::crypto::signing_secret::message_for;
-use crate::gateway::KeystoreHandle;
-use crate::keystore::KeyStore;
-use crate::telemetry::console::Console;
-use crate::telemetry::error_log::ErrorLog;
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::process::Uptime;
-use crate::telemetry::traces::TracingState;
 
 /// Returns the identity of the API key whose seed bytes all equal `number`.
 fn identity(number: u8) -> Identity {

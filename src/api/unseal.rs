@@ -1,16 +1,17 @@
 //! Handler of `/v1/cluster/unseal`, which accepts a root key share from any client.
 
-use super::audited::run_audited_with;
-use super::context::Api;
-use super::error::ApiError;
-use super::incoming::Body;
-use super::reply::Reply;
-use super::routed_request::RoutedRequest;
-use crate::crypto::at_rest::KeyShare;
-use crate::wire::cluster::KeyShareStatus;
-use crate::wire::go_json::to_go_json;
+use keswick_crypto::at_rest::KeyShare;
+use keswick_wire::cluster::KeyShareStatus;
+use keswick_wire::go_json::to_go_json;
 
-pub(super) async fn enter_share(
+use crate::audited::run_audited_with;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::Body;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
+
+pub(crate) async fn enter_share(
     api: &Api,
     request: &RoutedRequest<'_>,
     body: Body,

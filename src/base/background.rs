@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::limits::BACKGROUND_NICENESS;
+use crate::limits::BACKGROUND_NICENESS;
 
 /// Runs `work` on a new thread with low CPU priority.
 ///

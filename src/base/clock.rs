@@ -96,7 +96,7 @@ impl Timestamp {
     }
 
     /// Converts to a `jiff` timestamp. Returns `None` if the time is outside of jiff's range.
-    pub fn to_jiff(self) -> Option<jiff::Timestamp> {
+    pub(crate) fn to_jiff(self) -> Option<jiff::Timestamp> {
         let nanos = i32::try_from(self.nanos).ok()?;
         jiff::Timestamp::new(self.seconds, nanos).ok()
     }
@@ -171,11 +171,11 @@ impl Clock for BootClock {
 }
 
 /// A clock for tests that advances only when `advance` is called.
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 #[derive(Default)]
 pub struct ManualClock(std::sync::Mutex<Duration>);
 
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 impl ManualClock {
     /// Advances the clock by `by`.
     pub fn advance(&self, by: Duration) {
@@ -186,7 +186,7 @@ impl ManualClock {
     }
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 impl Clock for ManualClock {
     fn elapsed(&self) -> Duration {
         *self

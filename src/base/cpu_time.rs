@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Returns the CPU time that this thread has used since it started.
-pub(crate) fn thread_cpu_time() -> Duration {
+pub fn thread_cpu_time() -> Duration {
     let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
     let nanoseconds = statistics.split(' ').next().expect("a number");
     Duration::from_nanos(nanoseconds.parse().expect("a number"))

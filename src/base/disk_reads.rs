@@ -3,7 +3,7 @@
 use tempfile::TempDir;
 
 /// Returns the number of bytes that this thread has read from disks.
-pub(crate) fn disk_reads() -> u64 {
+pub fn disk_reads() -> u64 {
     let counters = std::fs::read_to_string("/proc/thread-self/io").expect("Linux");
     let mut lines = counters.lines();
     let read = lines.find_map(|line| line.strip_prefix("read_bytes: "));
@@ -11,7 +11,7 @@ pub(crate) fn disk_reads() -> u64 {
 }
 
 /// Creates a temporary folder next to the test executable, which is on a real disk. `/tmp` may be in memory.
-pub(crate) fn folder_on_disk() -> TempDir {
+pub fn folder_on_disk() -> TempDir {
     let program = std::env::current_exe().expect("this program");
     tempfile::tempdir_in(program.parent().expect("its folder")).expect("folder")
 }

@@ -276,7 +276,7 @@ pub const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(3);
 pub const LEADER_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The `nice` value of background threads.
-pub const BACKGROUND_NICENESS: i32 = 10;
+pub(crate) const BACKGROUND_NICENESS: i32 = 10;
 
 /// Number of log entries between Raft snapshots. A follower that lags by this many entries receives a snapshot instead.
 /// Debug builds use a tenth of the value, so that tests create many snapshots.

@@ -7,7 +7,7 @@ use std::path::Path;
 use rustls::CertificateError;
 use rustls_pki_types::UnixTime;
 
-use super::clock::Timestamp;
+use crate::clock::Timestamp;
 
 /// Formats an error like `open keys/x: permission denied`: the operation, the path, and the system's message without
 /// the error number.

@@ -6,11 +6,11 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Sleeps for one polling interval.
-pub(crate) async fn pause() {
+pub async fn pause() {
     tokio::time::sleep(PAUSE).await;
 }
 
 /// Blocks the thread for one polling interval.
-pub(crate) fn pause_thread() {
+pub fn pause_thread() {
     std::thread::sleep(PAUSE);
 }

@@ -1,7 +1,8 @@
 //! Reads a command's positional arguments and reports missing or extra ones.
 
+use keswick_base::base64;
+
 use super::failure::Failure;
-use crate::base::base64;
 
 /// The remaining positional arguments of one command.
 pub(super) struct Arguments<'a> {

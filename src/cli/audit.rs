@@ -3,15 +3,15 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+use keswick_access::audit::verify::{
+    Options, Report, VerificationFailure, parse_public_key, public_key_text, verify,
+};
+use keswick_access::audit::{load_key, log_files_in};
 use serde::Serialize;
 
 use super::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
 use super::failure::Failure;
 use super::output::{Output, print_labeled_error};
-use crate::audit::verify::{
-    Options, Report, VerificationFailure, parse_public_key, public_key_text, verify,
-};
-use crate::audit::{load_key, log_files_in};
 
 /// Runs a command under `kes audit`.
 pub(super) fn run(command: &AuditCommand) -> Result<(), Failure> {

@@ -125,5 +125,4 @@ fn create_if_missing(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "completion_tests.rs"]
 pub(super) mod tests;

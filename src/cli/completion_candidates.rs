@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Arg, Command, CommandFactory as _};
+use keswick_base::name::is_valid_key_name;
+use keswick_client::{Client, ClientError};
 
 use super::args::{Cli, InsecureFlag};
 use super::output::EnvLookup;
 use super::{block_on, connect};
-use crate::base::name::is_valid_key_name;
-use crate::client::{Client, ClientError};
 use crate::node::harden;
 
 /// How long the shell may have to wait for the names of keys.

@@ -7,6 +7,13 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
+use keswick_base::user_input;
+use keswick_client::{Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates};
+use keswick_crypto::api_key::{ApiKey, ApiKeyError};
+use keswick_crypto::certificate::{self, CertificateError};
+use keswick_crypto::pem::{self, PemError};
+use keswick_crypto::random::RandomError;
+
 use super::args::InsecureFlag;
 use super::dev_trust;
 use super::failure::Failure;
@@ -14,14 +21,6 @@ use super::files::{self, FileError};
 use super::output::{print_labeled_error, print_stderr};
 use super::password;
 use super::progress::ERASE_LINE;
-use crate::base::user_input;
-use crate::client::{
-    self, Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates,
-};
-use crate::crypto::api_key::{ApiKey, ApiKeyError};
-use crate::crypto::certificate::{self, CertificateError};
-use crate::crypto::pem::{self, PemError};
-use crate::crypto::random::RandomError;
 
 const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
 const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];
@@ -259,7 +258,7 @@ impl Settings {
     /// Returns the endpoints without their scheme. An empty list yields one empty endpoint, which the client rejects.
     fn endpoints(&self) -> Vec<String> {
         let list = self.server.as_deref().unwrap_or(DEFAULT_SERVER);
-        let endpoints = user_input::split_list(list).map(client::without_scheme);
+        let endpoints = user_input::split_list(list).map(keswick_client::without_scheme);
         let endpoints: Vec<_> = endpoints.map(str::to_owned).collect();
         match endpoints.is_empty() {
             true => vec![String::new()],
@@ -332,5 +331,4 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
 }
 
 #[cfg(test)]
-#[path = "connect_tests.rs"]
 mod tests;

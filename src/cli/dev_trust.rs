@@ -10,18 +10,18 @@ use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::pem;
 use rustls_pki_types::CertificateDer;
 
 use super::files;
-use crate::base::secret::SecretBytes;
-use crate::crypto::pem;
 
 /// Stores the certificate of the development server on `port` and returns the path of the file.
 ///
 /// # Errors
 ///
 /// Fails if the directory is not private to this user, or if the file cannot be written.
-pub fn store(port: u16, certificate: &CertificateDer<'_>) -> io::Result<PathBuf> {
+pub(crate) fn store(port: u16, certificate: &CertificateDer<'_>) -> io::Result<PathBuf> {
     let directory = directory();
     match DirBuilder::new().mode(0o700).create(&directory) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -31,7 +31,7 @@ pub fn store(port: u16, certificate: &CertificateDer<'_>) -> io::Result<PathBuf>
 }
 
 /// Removes the stored certificate of the development server on `port`.
-pub fn remove(port: u16) {
+pub(crate) fn remove(port: u16) {
     // Ignore the error: a leftover certificate is harmless, because its private key no longer exists.
     let _ = fs::remove_file(file(&directory(), port));
 }
@@ -48,7 +48,7 @@ pub(super) fn certificate_for(endpoint: &str) -> Option<CertificateDer<'static>>
 }
 
 /// Returns the path where a development server stores its API key: `kes-dev-apikey.txt` in the temporary directory.
-pub fn api_key_path() -> PathBuf {
+pub(crate) fn api_key_path() -> PathBuf {
     std::env::temp_dir().join("kes-dev-apikey.txt")
 }
 

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::printable::escape_for_display;
+use keswick_client::ClientError;
+use keswick_client::diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
 use serde::Serialize;
 
 use super::args::{DiagnoseArgs, When};
@@ -10,10 +14,6 @@ use super::connect::{self, ConnectionFlagOverrides};
 use super::diagnose_bundle;
 use super::failure::Failure;
 use super::output::{Output, Style, json};
-use crate::base::clock::Timestamp;
-use crate::base::printable::escape_for_display;
-use crate::client::ClientError;
-use crate::diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
 
 /// Result of a diagnosis, in the form of the JSON output.
 #[derive(Serialize)]

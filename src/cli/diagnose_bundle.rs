@@ -3,16 +3,16 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::os_error;
+use keswick_base::output_file::{IfExists, OutputFile, PRIVATE, existing_start};
+use keswick_base::printable::escape_lines_for_display;
+use keswick_base::redaction::redact_keys;
+use keswick_client::diagnosis::Observations;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::failure::Failure;
 use super::output::json;
-use crate::base::clock::Timestamp;
-use crate::base::os_error;
-use crate::base::output_file::{IfExists, OutputFile, PRIVATE, existing_start};
-use crate::base::printable::escape_lines_for_display;
-use crate::base::redaction::redact_keys;
-use crate::diagnosis::Observations;
 
 /// Folder in the archive that has all files.
 const FOLDER: &str = "kes-bundle/";

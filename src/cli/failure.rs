@@ -3,13 +3,14 @@
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
+use keswick_client::ClientError;
+
 use super::connect::ConnectError;
 use super::hints::hint_for;
 use super::identity::IdentityError;
 use super::migrate::MigrateError;
 use super::output::{print_labeled_error, print_stderr};
 use super::usage;
-use crate::client::ClientError;
 
 /// Exit code after printing help, whether on request or because arguments are missing.
 const EXIT_HELP: u8 = 2;

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use crate::base::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
-use crate::base::secret::SecretBytes;
+use keswick_base::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
+use keswick_base::secret::SecretBytes;
 
 /// Maximum size of a key or certificate file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -1,9 +1,10 @@
 //! Advice that follows an error message at a terminal. The messages themselves can't change, because scripts match them.
 
+use keswick_client::ClientError;
+use keswick_wire::error::NOT_ALLOWED;
+
 use super::connect::ConnectError;
 use super::failure::Failure;
-use crate::client::ClientError;
-use crate::wire::error::NOT_ALLOWED;
 
 /// Returns what the user can do about `failure`, or `None` if there is nothing to add to its message.
 pub(super) fn hint_for(failure: &Failure) -> Option<&'static str> {

@@ -8,6 +8,14 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keswick_base::identity::Identity;
+use keswick_base::redaction::API_KEY_PREFIX;
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::{text, user_input};
+use keswick_crypto::api_key::{ApiKey, ApiKeyError};
+use keswick_crypto::certificate::{self, CertificateError, CertificateRequest};
+use keswick_crypto::pem::{self, PemError};
+use keswick_crypto::random::RandomError;
 use rustls_pki_types::CertificateDer;
 
 use super::args::{IdentityArgs, IdentityCommand, IdentityNewArgs};
@@ -18,14 +26,6 @@ use super::identity_server;
 use super::output::{Output, Style};
 use super::password;
 use super::policy_change;
-use crate::base::identity::Identity;
-use crate::base::redaction::API_KEY_PREFIX;
-use crate::base::secret::{SecretBytes, SecretString};
-use crate::base::{text, user_input};
-use crate::crypto::api_key::{ApiKey, ApiKeyError};
-use crate::crypto::certificate::{self, CertificateError, CertificateRequest};
-use crate::crypto::pem::{self, PemError};
-use crate::crypto::random::RandomError;
 
 /// Default validity of a certificate: 30 days.
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(720 * 60 * 60);
@@ -409,5 +409,4 @@ fn identity_new_text(output: &Output, key: &ApiKey, files: Option<&KeyPairFiles<
 }
 
 #[cfg(test)]
-#[path = "identity_tests.rs"]
 mod tests;

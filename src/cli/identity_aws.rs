@@ -1,16 +1,17 @@
 //! `kes identity aws`: prints the credentials that an AWS KMS client uses to sign its requests, or replaces the
 //! secrets of all clients.
 
+use keswick_base::identity::Identity;
+use keswick_base::name::KeyName;
+use keswick_crypto::signing_secret::{message_for, secret_of};
+use keswick_wire::aws_secrets::AwsSecretsRequest;
+
 use super::args::IdentityAwsArgs;
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::identity::identity_of;
 use super::output::{Output, print_stderr};
 use super::time;
-use crate::base::identity::Identity;
-use crate::base::name::KeyName;
-use crate::crypto::signing_secret::{message_for, secret_of};
-use crate::wire::aws_secrets::AwsSecretsRequest;
 
 /// Time for which replaced secrets still work by default.
 const KEEP_OLD_SECONDS: u32 = 24 * 3600;

@@ -1,15 +1,16 @@
 //! `kes identity info` and `kes identity ls`: query the identities that a server knows.
 
+use keswick_base::printable::escape_for_display;
+use keswick_base::user_input;
+use keswick_wire::identity::SelfDescription;
+use keswick_wire::policy::Patterns;
+
 use super::args::{DescribeArgs, ListArgs};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::ls;
 use super::output::{Output, Style};
 use super::time;
-use crate::base::printable::escape_for_display;
-use crate::base::user_input;
-use crate::wire::identity::SelfDescription;
-use crate::wire::policy::Patterns;
 
 const IDENTITY: Style = Style::rgb(0x002e_42d1);
 const POLICY: Style = Style::rgb(0x00d1_bd2e);

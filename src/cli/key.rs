@@ -2,6 +2,12 @@
 
 use std::io::{self, IsTerminal as _};
 
+use keswick_base::base64;
+use keswick_base::printable::escape_for_display;
+use keswick_base::secret::SecretBytes;
+use keswick_wire::error::KEY_NOT_FOUND;
+use keswick_wire::key::KeyVersionDescription;
+
 use super::args::{DescribeArgs, KeyCommand, KeyImportArgs, KeyListArgs, KeyUseArgs};
 use super::arguments::Arguments;
 use super::connect;
@@ -11,11 +17,6 @@ use super::key_lifecycle::{self, last_use_text, status_text};
 use super::ls;
 use super::output::{Output, json, quote};
 use super::time;
-use crate::base::base64;
-use crate::base::printable::escape_for_display;
-use crate::base::secret::SecretBytes;
-use crate::wire::error::KEY_NOT_FOUND;
-use crate::wire::key::KeyVersionDescription;
 
 /// Runs `kes key`.
 pub(super) async fn run(command: &KeyCommand) -> Result<(), Failure> {
@@ -222,8 +223,9 @@ fn values_text(terminal: bool, values: &[(&str, &str)]) -> Result<String, Failur
 
 #[cfg(test)]
 mod tests {
+    use keswick_wire::key::KeyLastUse;
+
     use super::*;
-    use crate::wire::key::KeyLastUse;
 
     async fn usage_error_text(command: &str, rest: &[&str]) -> String {
         let line: Vec<_> = ["kes", "key", command]

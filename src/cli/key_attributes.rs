@@ -1,12 +1,13 @@
 //! `kes key edit`, and the lines of `kes key info` that show the attributes of a key.
 
+use keswick_base::printable::escape_for_display;
+use keswick_wire::key::{KeyDescription, KeyEditRequest};
+
 use super::args::KeyEditArgs;
 use super::arguments::Arguments;
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::output::quote;
-use crate::base::printable::escape_for_display;
-use crate::wire::key::{KeyDescription, KeyEditRequest};
 
 /// Runs `kes key edit`.
 pub(super) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {

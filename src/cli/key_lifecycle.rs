@@ -3,6 +3,11 @@
 
 use std::io;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::printable::escape_for_display;
+use keswick_client::Client;
+use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
+use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};
 use tokio::sync::oneshot;
 
 use super::args::{
@@ -15,11 +20,6 @@ use super::failure::{Failure, OrFailure};
 use super::output::{Output, is_interactive_session, print_confirmation, print_stderr, quote};
 use super::progress::with_progress;
 use super::time;
-use crate::base::clock::Timestamp;
-use crate::base::printable::escape_for_display;
-use crate::client::Client;
-use crate::wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
-use crate::wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};
 
 /// Number of days for which a key counts as recently used. Removing such a key interactively requires confirmation.
 const RECENT_DAYS: i64 = 7;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use keswick_client::kubernetes_kms::{Provider, Socket, SocketAccess, serve};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::KubernetesKmsArgs;
@@ -9,7 +10,6 @@ use super::arguments::Arguments;
 use super::connect;
 use super::failure::Failure;
 use super::output::print_stderr;
-use crate::kubernetes_kms::{Provider, Socket, SocketAccess, serve};
 
 /// Runs `kes kubernetes-kms`.
 pub(super) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {

@@ -4,6 +4,11 @@ use std::cell::Cell;
 use std::io::{self, IsTerminal as _};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use keswick_base::printable::{
+    escape_for_display, escape_json_for_display, escape_lines_for_display,
+};
+use keswick_client::Client;
+use keswick_wire::log::AuditEvent;
 
 use super::args::{LogArgs, LogCommand};
 use super::connect::{self, ConnectionFlagOverrides};
@@ -12,11 +17,6 @@ use super::failure::{Failure, OrFailure};
 use super::log_level;
 use super::output::{Output, Style, print_labeled_error, print_stderr};
 use super::time;
-use crate::base::printable::{
-    escape_for_display, escape_json_for_display, escape_lines_for_display,
-};
-use crate::client::Client;
-use crate::wire::log::AuditEvent;
 
 /// Prefix for connection errors. The audit stream uses the same text, because scripts may match it.
 const CONTEXT: &str = "failed to connect to error log: ";

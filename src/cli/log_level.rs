@@ -1,12 +1,13 @@
 //! `kes log level`: shows or temporarily changes the levels of a server's error log.
 
+use keswick_wire::log_level::{LogLevels, ModuleLevel, ModuleLevelOverride};
+
 use super::args::LogLevelArgs;
 use super::connect::{self, ConnectionFlagOverrides};
 use super::duration;
 use super::failure::{Failure, OrFailure};
 use super::output::{Output, quote};
 use crate::config::Level;
-use crate::wire::log_level::{LogLevels, ModuleLevel, ModuleLevelOverride};
 
 const COMMAND: &str = "kes log level";
 

@@ -2,11 +2,12 @@
 
 use std::future::Future;
 
+use keswick_client::ClientError;
+
 use super::args::{ListArgs, LsArgs};
 use super::connect::{self, ConnectionFlagOverrides};
 use super::failure::{Failure, OrFailure};
 use super::output::{Output, Style, name_list};
-use crate::client::ClientError;
 
 /// Runs `kes ls`. Its error messages have no context prefix and no `--help` hint.
 pub(super) async fn run(args: &LsArgs) -> Result<(), Failure> {

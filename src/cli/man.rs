@@ -5,10 +5,10 @@ use std::io;
 use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory as _};
+use keswick_base::version::VERSION;
 
 use super::args::{Cli, ManArgs};
 use super::failure::Failure;
-use crate::base::version::VERSION;
 
 /// Heading of the examples in a help text.
 const EXAMPLES: &str = "Examples:\n";

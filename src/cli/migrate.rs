@@ -25,6 +25,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use keswick_base::name::{KeyName, has_dots};
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::comparison::{KeyComparison, PAGE_NAMES, find_keys, is_written_value};
+use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};
+use keswick_keystore::{KeyStore, StoreError};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::MigrateArgs;
@@ -33,13 +39,7 @@ use super::glob::{BadPattern, Glob};
 use super::migrate_report::{MigrationCounts, add_one, progress, summary};
 use super::migrate_store;
 use super::output::Output;
-use crate::base::name::{KeyName, has_dots};
-use crate::base::secret::SecretBytes;
 use crate::config::{self, ConfigError};
-use crate::crypto::key_version::KeyVersion;
-use crate::keystore::comparison::{KeyComparison, PAGE_NAMES, find_keys, is_written_value};
-use crate::keystore::{KeyStore, StoreError};
-use crate::migration::{check_in_use, mark_complete, mark_incomplete};
 
 /// Time between two progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -508,5 +508,4 @@ fn key_error(name: KeyName<'_>, source: StoreError) -> MigrateError {
 }
 
 #[cfg(test)]
-#[path = "migrate_tests.rs"]
 mod tests;

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use keswick_keystore::KeyStore;
+use keswick_keystore::migration::check_in_use;
+
 use super::migrate::MigrateError;
 use crate::config::{Config, KeystoreConfig};
-use crate::keystore::KeyStore;
-use crate::migration::check_in_use;
 use crate::node::NodeError;
 use crate::node::open_keystore;
 

@@ -14,7 +14,7 @@ mod cluster;
 mod completion;
 mod completion_candidates;
 mod connect;
-pub mod dev_trust;
+pub(crate) mod dev_trust;
 mod diagnose;
 mod diagnose_bundle;
 mod duration;
@@ -58,7 +58,7 @@ use std::ffi::OsString;
 use std::future::Future;
 use std::process::ExitCode;
 
-pub use args::ServerArgs;
+pub(crate) use args::ServerArgs;
 use args::{Cli, Command};
 use failure::Failure;
 use output::Output;

@@ -5,14 +5,14 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use keswick_base::printable::{
+    escape_for_display, escape_json_for_display, escape_lines_for_display,
+};
+use keswick_base::redaction::redact_keys;
 use serde::Serialize;
 
 use super::args::When;
 use super::failure::Failure;
-use crate::base::printable::{
-    escape_for_display, escape_json_for_display, escape_lines_for_display,
-};
-use crate::base::redaction::redact_keys;
 
 /// The range of colors that a terminal supports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

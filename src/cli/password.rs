@@ -5,10 +5,9 @@
 
 use std::io::{self, Write};
 
+use keswick_base::secret::SecretString;
 use rustix::termios::{self, InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 use zeroize::Zeroizing;
-
-use crate::base::secret::SecretString;
 
 /// Maximum password length in bytes. Matches a terminal's line length limit.
 const PASSWORD_BYTES_MAX: usize = 4096;

@@ -2,6 +2,8 @@
 
 use std::io::{self, IsTerminal as _};
 
+use keswick_base::printable::escape_for_display;
+use keswick_wire::policy::Patterns;
 use serde::Serialize;
 
 use super::args::{DescribeArgs, ListArgs, PolicyCommand, PolicyShowArgs};
@@ -11,8 +13,6 @@ use super::ls;
 use super::output::{Output, Style};
 use super::policy_change;
 use super::time;
-use crate::base::printable::escape_for_display;
-use crate::wire::policy::Patterns;
 
 const ALLOW: Style = Style::rgb(0x0000_a700).bold();
 const DENY: Style = Style::rgb(0x00d7_0000).bold();

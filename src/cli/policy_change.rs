@@ -6,6 +6,14 @@
 use std::fmt;
 use std::path::Path;
 
+use keswick_access::authz::policy::Policy;
+use keswick_api::ineffective_rules;
+use keswick_base::secret::SecretBytes;
+use keswick_base::{text, user_input};
+use keswick_client::ClientError;
+use keswick_wire::error::POLICY_IN_USE;
+use keswick_wire::policy::Patterns;
+use keswick_wire::policy_request::{WritePolicyRequest, parse_policy_request};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -16,14 +24,6 @@ use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::files::{self, FileError};
 use super::output::{print_labeled_error, quote};
-use crate::api::ineffective_rules;
-use crate::authz::policy::Policy;
-use crate::base::secret::SecretBytes;
-use crate::base::{text, user_input};
-use crate::client::ClientError;
-use crate::wire::error::POLICY_IN_USE;
-use crate::wire::policy::Patterns;
-use crate::wire::policy_request::{WritePolicyRequest, parse_policy_request};
 
 /// File argument that selects standard input.
 const STDIN: &str = "-";

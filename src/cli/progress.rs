@@ -4,12 +4,12 @@ use std::io::{self, IsTerminal as _};
 use std::pin::pin;
 use std::time::Duration;
 
+use keswick_base::duration::display_seconds;
+use keswick_client::Client;
 use tokio::time::{Instant, timeout};
 
 use super::output::print_stderr;
 use super::units::size;
-use crate::base::duration::display_seconds;
-use crate::client::Client;
 
 /// Escape sequence that erases the current line of a terminal, and returns to its start.
 pub(super) const ERASE_LINE: &str = "\r\x1b[2K";

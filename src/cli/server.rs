@@ -7,6 +7,18 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::mpsc;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::redaction::redact_keys;
+use keswick_base::task;
+use keswick_crypto::api_key::ApiKey;
+use keswick_providers::rejected_credentials;
+use keswick_telemetry::console::Console;
+use keswick_telemetry::error_log::ErrorLog;
+use keswick_telemetry::process::Uptime;
+use keswick_telemetry::slog::Severity;
+use keswick_telemetry::traces::TracingState;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -14,22 +26,10 @@ use super::args::ServerArgs;
 use super::dev_trust;
 use super::output::{ColorSupport, Output, Style, print_labeled_error};
 use super::{server_check, version};
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::base::limits::SHUTDOWN_GRACE;
-use crate::base::redaction::redact_keys;
-use crate::base::task;
-use crate::crypto::api_key::ApiKey;
-use crate::keystore::rejected_credentials;
 use crate::node::{
     AppliedSettings, DEFAULT_ADDRESS, DevCredentials, EnabledProtections, FatalFailure, Node,
     NodeError, PreparedConfig, Telemetry, harden, listen_address, local_addresses, run_system,
 };
-use crate::telemetry::console::Console;
-use crate::telemetry::error_log::ErrorLog;
-use crate::telemetry::process::Uptime;
-use crate::telemetry::slog::Severity;
-use crate::telemetry::traces::TracingState;
 
 /// Lowest acceptable open file limit. Enough for the server's and the cluster's files, plus a few connections.
 const OPEN_FILES_MIN: u64 = 64;
@@ -137,11 +137,11 @@ impl OutputStreams {
 fn apply_test_overrides() {
     let level = std::env::var("KES_TEST_LEVEL").ok();
     if let Some(level) = level.and_then(|level| level.parse().ok()) {
-        crate::machine::level::override_supported(level);
+        keswick_machine::level::override_supported(level);
     }
     let millis = std::env::var("KES_TEST_HOUR_MS").ok();
     if let Some(millis) = millis.and_then(|millis| millis.parse().ok()) {
-        crate::cluster::ClusterHourDuration::override_for_tests(std::time::Duration::from_millis(
+        keswick_cluster::ClusterHourDuration::override_for_tests(std::time::Duration::from_millis(
             millis,
         ));
     }

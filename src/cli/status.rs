@@ -1,5 +1,10 @@
 //! `kes status`: shows whether a server is up and healthy.
 
+use keswick_base::printable::escape_for_display;
+use keswick_client::{Client, ClientError};
+use keswick_wire::status::{
+    ApiRoute, CacheStatus, KeystoreMigration, KeystoreStatus, NodeStatus, StatusResponse,
+};
 use serde::Serialize;
 
 use super::args::{Check, InsecureFlag, StatusArgs};
@@ -10,11 +15,6 @@ use super::output::{Output, Style};
 use super::status_table::{Table, all_phases};
 use super::units::{size, uptime};
 use super::watch::watch;
-use crate::base::printable::escape_for_display;
-use crate::client::{Client, ClientError};
-use crate::wire::status::{
-    ApiRoute, CacheStatus, KeystoreMigration, KeystoreStatus, NodeStatus, StatusResponse,
-};
 
 const DOT: Style = Style::rgb(0x0000_f700).bold();
 const ENDPOINT: Style = Style::rgb(0x0000_afaf).bold();

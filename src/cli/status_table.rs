@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use keswick_base::duration::display_seconds;
+use keswick_base::printable::escape_for_display;
+use keswick_client::{Client, ClientError};
+use keswick_wire::status::StatusResponse;
 use serde::Serialize;
 
 use super::failure::Failure;
 use super::output::{Output, Style, json};
-use crate::base::duration::display_seconds;
-use crate::base::printable::escape_for_display;
-use crate::client::{Client, ClientError};
-use crate::wire::status::StatusResponse;
 
 /// Timeout for a status request. It exceeds the server's own timeout for reaching its cluster.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
@@ -184,9 +184,10 @@ fn phase(status: &StatusResponse) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use keswick_wire::status::NodeStatus;
+
     use super::*;
     use crate::cli::output::ColorSupport;
-    use crate::wire::status::NodeStatus;
 
     fn status(role: &str, phase: &str, applied: u64) -> StatusResponse {
         StatusResponse {

@@ -237,5 +237,4 @@ fn flag_names(arg: &Arg) -> String {
 }
 
 #[cfg(test)]
-#[path = "usage_tests.rs"]
 mod tests;

@@ -1,9 +1,10 @@
 //! `kes --version`, and the version information that the server's banner also shows.
 
+use keswick_base::clock::Timestamp;
+use keswick_base::version::{COMMIT, VERSION};
+
 use super::failure::Failure;
 use super::output::{Output, Style};
-use crate::base::clock::Timestamp;
-use crate::base::version::{COMMIT, VERSION};
 
 /// Returns the operating system and architecture with Go's names, such as `linux/amd64`.
 pub(super) fn platform() -> String {

@@ -6,14 +6,15 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::endpoint::Locality;
-use crate::base::clock::Clock;
+use keswick_base::clock::Clock;
+
+use crate::endpoint::Locality;
 
 /// How long a server is skipped after a failure.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(30);
 
 /// Orders the servers and tracks which ones failed recently.
-pub(super) struct Balancer {
+pub(crate) struct Balancer {
     /// Server indices, nearest server first.
     by_nearness: Vec<usize>,
     prefers_first: bool,
@@ -29,15 +30,15 @@ enum State {
 }
 
 /// Permit to send one request to a server. Dropping it without `finish` records neither success nor failure.
-pub(super) struct ServerPermit<'a> {
+pub(crate) struct ServerPermit<'a> {
     balancer: &'a Balancer,
-    pub(super) index: usize,
+    pub(crate) index: usize,
     is_probe: bool,
 }
 
 impl Balancer {
     /// Creates a balancer. `localities` has one entry per server, in index order.
-    pub(super) fn new(localities: &[Locality], clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(localities: &[Locality], clock: Arc<dyn Clock>) -> Self {
         let mut by_nearness: Vec<usize> = (0..localities.len()).collect();
         by_nearness.sort_by_key(|&index| localities[index]);
         Self {
@@ -51,7 +52,7 @@ impl Balancer {
     /// Returns the server indices in the order to try them, starting at offset `start`.
     ///
     /// A server on this host is also tried first, so it appears twice.
-    pub(super) fn server_order(&self, start: usize) -> Vec<usize> {
+    pub(crate) fn server_order(&self, start: usize) -> Vec<usize> {
         let count = self.by_nearness.len().max(1);
         let around = (0..self.by_nearness.len()).map(|step| (start % count + step) % count);
         let preferred = self.prefers_first.then_some(0);
@@ -63,7 +64,7 @@ impl Balancer {
     }
 
     /// Returns a permit for server `index`, or `None` if the server failed recently or is being probed.
-    pub(super) fn try_acquire(&self, index: usize) -> Option<ServerPermit<'_>> {
+    pub(crate) fn try_acquire(&self, index: usize) -> Option<ServerPermit<'_>> {
         let now = self.clock.elapsed();
         let mut states = self.lock();
         let is_probe = match states[index] {
@@ -82,7 +83,7 @@ impl Balancer {
     }
 
     /// Returns a permit for server `index`, even if the server failed recently.
-    pub(super) fn force_acquire(&self, index: usize) -> ServerPermit<'_> {
+    pub(crate) fn force_acquire(&self, index: usize) -> ServerPermit<'_> {
         ServerPermit {
             balancer: self,
             index,
@@ -97,7 +98,7 @@ impl Balancer {
 
 impl ServerPermit<'_> {
     /// Records the outcome of the request.
-    pub(super) fn finish(mut self, succeeded: bool) {
+    pub(crate) fn finish(mut self, succeeded: bool) {
         let state = match succeeded {
             true => State::Healthy,
             false => State::BenchedUntil(self.balancer.clock.elapsed() + FAILURE_COOLDOWN),
@@ -118,8 +119,9 @@ impl Drop for ServerPermit<'_> {
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::clock::ManualClock;
+
     use super::*;
-    use crate::base::clock::ManualClock;
 
     fn balancer(localities: &[Locality]) -> (Balancer, Arc<ManualClock>) {
         let clock = Arc::new(ManualClock::default());

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
-use super::endpoint::Endpoint;
-use super::error::ClientError;
-use super::transport::Call;
-use super::{Client, NameKind, RESPONSE_BYTES_MAX, path, read};
-use crate::base::secret::SecretString;
-use crate::wire::cluster::{
+use keswick_base::secret::SecretString;
+use keswick_wire::cluster::{
     self, ClusterStatus, JoinRequest, KeyShareStatus, MemberChangeRequest, RotationSummary,
     UpgradeSummary,
 };
+use reqwest::Method;
+
+use crate::endpoint::Endpoint;
+use crate::error::ClientError;
+use crate::transport::Call;
+use crate::{Client, NameKind, RESPONSE_BYTES_MAX, path, read};
 
 const STATUS: &str = "/v1/cluster/status";
 
@@ -21,7 +21,7 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(2 * 60);
 /// Timeout for submitting a key share.
 const UNSEAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for an operation that rewrites all stored data.
-pub(super) const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+pub(crate) const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 impl Client {
     /// `GET /v1/cluster/status`: returns the cluster status as seen by the responding node.

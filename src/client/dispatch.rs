@@ -3,14 +3,14 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use keswick_base::limits::SLOW_RESPONSE_NOTICE_DELAY;
 use tokio::time::timeout;
 
-use super::balance::{Balancer, ServerPermit};
-use super::endpoint::Endpoint;
-use super::error::ClientError;
-use super::transport::{Call, ServerResponse};
-use super::{Client, endpoint, retry};
-use crate::base::limits::SLOW_RESPONSE_NOTICE_DELAY;
+use crate::balance::{Balancer, ServerPermit};
+use crate::endpoint::Endpoint;
+use crate::error::ClientError;
+use crate::transport::{Call, ServerResponse};
+use crate::{Client, endpoint, retry};
 
 /// The failures of the servers that one request has tried so far.
 #[derive(Default)]
@@ -43,7 +43,7 @@ impl Client {
     /// Sends `call` to a server, and to the other servers if that one fails.
     ///
     /// If all servers fail, returns the last response, or the last error if no server responded.
-    pub(super) async fn send(&self, call: &Call) -> Result<ServerResponse, ClientError> {
+    pub(crate) async fn send(&self, call: &Call) -> Result<ServerResponse, ClientError> {
         if let [endpoint] = self.endpoints.as_slice() {
             return self.send_to(endpoint, call).await;
         }
@@ -109,7 +109,7 @@ impl Client {
     }
 
     /// Sends `call` to `endpoint` with retries, and to no other server.
-    pub(super) async fn send_to(
+    pub(crate) async fn send_to(
         &self,
         endpoint: &Endpoint,
         call: &Call,

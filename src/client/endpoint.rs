@@ -5,30 +5,30 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use if_addrs::IfAddr;
+use keswick_base::user_input;
 use reqwest::Url;
 
-use super::error::ClientError;
-use crate::base::user_input;
+use crate::error::ClientError;
 
 /// Timeout for resolving a host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address of a server.
 #[derive(Clone, Debug)]
-pub(super) struct Endpoint {
+pub(crate) struct Endpoint {
     /// The configured address, normalized to `https://host:port` without a trailing slash.
-    pub(super) text: String,
+    pub(crate) text: String,
     /// The host, without brackets.
-    pub(super) host: String,
+    pub(crate) host: String,
     /// The port, 443 if none is configured.
-    pub(super) port: u16,
+    pub(crate) port: u16,
     /// Whether the host is `localhost` or a loopback address.
-    pub(super) is_loopback: bool,
+    pub(crate) is_loopback: bool,
 }
 
 /// Network distance of a server. Nearer servers sort first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Locality {
+pub(crate) enum Locality {
     /// On this host.
     Localhost,
     /// In a subnet of one of this host's interfaces.
@@ -41,7 +41,7 @@ impl Endpoint {
     /// Parses user-supplied addresses. Each entry may be a comma-separated list.
     ///
     /// Adds `https://` if the scheme is missing, replaces `http://` with it, and drops a trailing slash.
-    pub(super) fn parse_all(configured: &[String]) -> Result<Vec<Self>, ClientError> {
+    pub(crate) fn parse_all(configured: &[String]) -> Result<Vec<Self>, ClientError> {
         let endpoints: Vec<Self> = configured
             .iter()
             .flat_map(|list| user_input::split_list(list))
@@ -84,7 +84,7 @@ impl Endpoint {
     }
 
     /// Returns the address to show in connection errors. As in Go, the host is resolved to an IP address if possible.
-    pub(super) async fn resolved_address_text(&self) -> String {
+    pub(crate) async fn resolved_address_text(&self) -> String {
         match self.first_address().await {
             Some(address) => address.to_string(),
             None => format!("{}:{}", self.host, self.port),
@@ -122,7 +122,7 @@ fn invalid(endpoint: &str, reason: &str) -> ClientError {
 
 /// Determines each endpoint's network distance. The DNS lookups run concurrently, so this takes at most
 /// `LOOKUP_TIMEOUT`.
-pub(super) async fn localities(endpoints: &[Endpoint]) -> Vec<Locality> {
+pub(crate) async fn localities(endpoints: &[Endpoint]) -> Vec<Locality> {
     let interfaces: Vec<IfAddr> = if_addrs::get_if_addrs()
         .unwrap_or_default()
         .into_iter()

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::base::os_error;
+use keswick_base::os_error;
 
 /// End of the cause in [`ClientError::Connection`] if no process listens on the server's port.
-pub(super) const CONNECTION_REFUSED: &str = "connection refused";
+pub(crate) const CONNECTION_REFUSED: &str = "connection refused";
 
 /// An error returned by a client call.
 #[derive(Debug, thiserror::Error)]
@@ -16,7 +16,7 @@ pub enum ClientError {
     Api {
         /// HTTP status.
         status: u16,
-        /// Error message of the server. See the constants in [`crate::wire::error`].
+        /// Error message of the server. See the constants in [`keswick_wire::error`].
         message: String,
     },
     /// The server doesn't support this cluster API, because it is standalone or too old.
@@ -150,12 +150,12 @@ impl ClientError {
     }
 
     /// Returns whether the connection failed, in which case a retry may help.
-    pub fn is_connection(&self) -> bool {
+    pub(crate) fn is_connection(&self) -> bool {
         matches!(self, Self::Connection { .. })
     }
 
     /// Returns whether the connection was refused, so that the server hasn't received the request.
-    pub(super) fn is_connection_refused(&self) -> bool {
+    pub(crate) fn is_connection_refused(&self) -> bool {
         matches!(self, Self::Connection { cause, .. } if cause.ends_with(CONNECTION_REFUSED))
     }
 
@@ -165,7 +165,7 @@ impl ClientError {
     }
 
     /// Creates the error for a failed `operation` on the file at `path`.
-    pub(super) fn file(operation: &'static str, path: &Path, source: io::Error) -> Self {
+    pub(crate) fn file(operation: &'static str, path: &Path, source: io::Error) -> Self {
         Self::File {
             operation,
             path: path.to_owned(),
@@ -173,7 +173,7 @@ impl ClientError {
         }
     }
 
-    pub(super) fn from_json(error: &serde_json::Error, body: &[u8]) -> Self {
+    pub(crate) fn from_json(error: &serde_json::Error, body: &[u8]) -> Self {
         match body.trim_ascii().is_empty() {
             true => Self::InvalidResponse("EOF".to_owned()),
             false => Self::InvalidResponse(format!("kes: invalid server response: {error}")),

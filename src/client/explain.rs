@@ -3,17 +3,17 @@
 use std::error::Error as StdError;
 use std::io;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::http_proxy;
+use keswick_crypto::system_roots;
 use reqwest::Method;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
-use super::endpoint::Endpoint;
-use super::error::{CONNECTION_REFUSED, ClientError};
-use crate::base::clock::Timestamp;
-use crate::base::http_proxy;
-use crate::crypto::system_roots;
+use crate::endpoint::Endpoint;
+use crate::error::{CONNECTION_REFUSED, ClientError};
 
 /// Converts a failed HTTP request's error to a `ClientError`.
-pub(super) async fn to_client_error(
+pub(crate) async fn to_client_error(
     method: &Method,
     endpoint: &Endpoint,
     path: &str,
@@ -79,7 +79,7 @@ None => root_cause_text(error),
 }
 
 /// Capitalizes an HTTP method as in Go's error messages, such as `Get`.
-pub(super) fn go_method(method: &Method) -> String {
+pub(crate) fn go_method(method: &Method) -> String {
     let (first, rest) = method.as_str().split_at(1);
     format!("{first}{}", rest.to_ascii_lowercase())
 }

@@ -2,14 +2,14 @@
 
 use std::collections::HashSet;
 
+use keswick_wire::key::{DeletedKeyDescription, DeletedKeyList, KeyList};
+use keswick_wire::{identity, key, policy};
 use reqwest::Method;
 use serde::Deserialize;
 
-use super::error::ClientError;
-use super::transport::Call;
-use super::{Client, NameKind, RESPONSE_BYTES_MAX, path};
-use crate::wire::key::{DeletedKeyDescription, DeletedKeyList, KeyList};
-use crate::wire::{identity, key, policy};
+use crate::error::ClientError;
+use crate::transport::Call;
+use crate::{Client, NameKind, RESPONSE_BYTES_MAX, path};
 
 /// Maximum total number of names in a listing.
 const NAMES_MAX: usize = 2_000_000;

@@ -1,12 +1,12 @@
 //! Client calls that change policies and their assignments. Only cluster nodes and servers older than 2023-10 have
 //! these routes.
 
+use keswick_wire::policy_request::{self, WritePolicyRequest};
 use reqwest::Method;
 
-use super::error::ClientError;
-use super::transport::Call;
-use super::{Client, NameKind, path, reject_secret_as_name};
-use crate::wire::policy_request::{self, WritePolicyRequest};
+use crate::error::ClientError;
+use crate::transport::Call;
+use crate::{Client, NameKind, path, reject_secret_as_name};
 
 impl Client {
     /// `POST /v1/policy/write/`: creates a policy, or replaces the policy with the same name.

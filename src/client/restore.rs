@@ -5,19 +5,19 @@
 use std::io;
 use std::path::Path;
 
+use keswick_base::input_file;
+use keswick_wire::cluster::{self, MergeSummary, RESTORE_CHUNK_BYTES_MAX, RestoreSummary};
 use percent_encoding::utf8_percent_encode;
 use reqwest::Method;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 
-use super::cluster::REWRITE_TIMEOUT;
-use super::endpoint::Endpoint;
-use super::error::ClientError;
-use super::snapshot::SNAPSHOT_BYTES_MAX;
-use super::transport::{Call, ServerResponse};
-use super::{Client, PATH_SEGMENT, RESPONSE_BYTES_MAX, read};
-use crate::base::input_file;
-use crate::wire::cluster::{self, MergeSummary, RESTORE_CHUNK_BYTES_MAX, RestoreSummary};
+use crate::cluster::REWRITE_TIMEOUT;
+use crate::endpoint::Endpoint;
+use crate::error::ClientError;
+use crate::snapshot::SNAPSHOT_BYTES_MAX;
+use crate::transport::{Call, ServerResponse};
+use crate::{Client, PATH_SEGMENT, RESPONSE_BYTES_MAX, read};
 
 /// Size limit for a merge response. Large enough for three lists of [`cluster::MERGED_NAMES_MAX`] key names.
 const MERGE_BYTES_MAX: usize = 4 << 20;

@@ -4,25 +4,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error::ClientError;
-use super::transport::ServerResponse;
-use crate::base::backoff::random_up_to;
-use crate::crypto::random;
+use keswick_base::backoff::random_up_to;
+use keswick_crypto::random;
+
+use crate::error::ClientError;
+use crate::transport::ServerResponse;
 
 /// Maximum number of attempts per request and server, including the first.
-pub(super) const ATTEMPTS_MAX: usize = 3;
+pub(crate) const ATTEMPTS_MAX: usize = 3;
 
 /// Function that sleeps between attempts. Tests replace it.
-pub(super) type RetrySleep =
+pub(crate) type RetrySleep =
     Arc<dyn Fn(Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
 /// Returns a `RetrySleep` that sleeps on the tokio timer.
-pub(super) fn sleep() -> RetrySleep {
+pub(crate) fn sleep() -> RetrySleep {
     Arc::new(|time| Box::pin(tokio::time::sleep(time)))
 }
 
 /// Returns whether to retry on the same server: the network failed, or the server responded with 503.
-pub(super) fn is_retryable(result: &Result<ServerResponse, ClientError>) -> bool {
+pub(crate) fn is_retryable(result: &Result<ServerResponse, ClientError>) -> bool {
     match result {
         Ok(answer) => answer.status() == 503,
         Err(error) => error.is_connection(),
@@ -30,7 +31,7 @@ pub(super) fn is_retryable(result: &Result<ServerResponse, ClientError>) -> bool
 }
 
 /// Returns whether the server has refused the connection.
-pub(super) fn is_refused(result: &Result<ServerResponse, ClientError>) -> bool {
+pub(crate) fn is_refused(result: &Result<ServerResponse, ClientError>) -> bool {
     result
         .as_ref()
         .is_err_and(ClientError::is_connection_refused)
@@ -39,7 +40,7 @@ pub(super) fn is_refused(result: &Result<ServerResponse, ClientError>) -> bool {
 /// Returns whether to try another server: this one was unreachable or responded with a 5xx status.
 ///
 /// 501 is excluded, because the other servers won't implement the call either.
-pub(super) fn needs_failover(result: &Result<ServerResponse, ClientError>) -> bool {
+pub(crate) fn needs_failover(result: &Result<ServerResponse, ClientError>) -> bool {
     match result {
         Ok(answer) => answer.status() >= 500 && answer.status() != 501,
         Err(_) => true,
@@ -47,12 +48,12 @@ pub(super) fn needs_failover(result: &Result<ServerResponse, ClientError>) -> bo
 }
 
 /// Returns the retry delay: 200 ms plus jitter, so that clients don't all retry at once.
-pub(super) fn delay() -> Duration {
+pub(crate) fn delay() -> Duration {
     Duration::from_millis(200) + random_up_to(Duration::from_millis(800))
 }
 
 /// Returns a random number for non-cryptographic use.
-pub(super) fn random_number() -> u32 {
+pub(crate) fn random_number() -> u32 {
     random::array().map(u32::from_le_bytes).unwrap_or(0)
 }
 

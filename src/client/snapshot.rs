@@ -5,23 +5,23 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::output_file::{IfExists, OutputFile, PRIVATE, replaceable_target};
+use keswick_crypto::at_rest::{BACKUP_HEAD_BYTES, BackupHeader};
+use keswick_wire::cluster::{self, SNAPSHOT_CONTENT_TYPE, SnapshotSummary};
 use reqwest::Method;
 
-use super::error::ClientError;
-use super::snapshot_target::{KeptSnapshot, NewSnapshot, existing_snapshot_head};
-use super::transport::{Call, ServerResponse};
-use super::{Client, RESPONSE_BYTES_MAX, read};
-use crate::base::clock::Timestamp;
-use crate::base::output_file::{IfExists, OutputFile, PRIVATE, replaceable_target};
-use crate::crypto::at_rest::{BACKUP_HEAD_BYTES, BackupHeader};
-use crate::wire::cluster::{self, SNAPSHOT_CONTENT_TYPE, SnapshotSummary};
+use crate::error::ClientError;
+use crate::snapshot_target::{KeptSnapshot, NewSnapshot, existing_snapshot_head};
+use crate::transport::{Call, ServerResponse};
+use crate::{Client, RESPONSE_BYTES_MAX, read};
 
 const SNAPSHOT: &str = "/v1/cluster/snapshot";
 const LOCAL_SNAPSHOT: &str = "/v1/cluster/snapshot/alone";
 const INSPECT: &str = "/v1/cluster/snapshot/inspect";
 
 /// Maximum snapshot file size. Several times what a cluster at its key limit needs.
-pub(super) const SNAPSHOT_BYTES_MAX: u64 = 16 << 30;
+pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 16 << 30;
 /// Timeout for the server to start sending the snapshot, including retries.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(2 * 60);
 /// Maximum time without data during the download.
@@ -61,10 +61,10 @@ impl fmt::Display for StaleSnapshot {
 }
 
 /// Header and summary of a snapshot file.
-pub(super) struct SnapshotInfo {
-    pub(super) header: BackupHeader,
+pub(crate) struct SnapshotInfo {
+    pub(crate) header: BackupHeader,
     /// `None` if the server cannot decrypt the snapshot, or is too old to inspect it.
-    pub(super) summary: Option<SnapshotSummary>,
+    pub(crate) summary: Option<SnapshotSummary>,
 }
 
 /// Passes the body of `answer` to `write`. Returns the size of the snapshot and its first bytes.
@@ -97,7 +97,7 @@ impl Client {
     /// The file appears only when it is complete, and only its owner can read it. If the cluster cannot make a
     /// snapshot, a single server makes one from its local data.
     ///
-    /// With `force`, any existing regular file is replaced. Otherwise [`super::snapshot_target`] decides.
+    /// With `force`, any existing regular file is replaced. Otherwise [`crate::snapshot_target`] decides.
     ///
     /// # Errors
     ///
@@ -188,7 +188,7 @@ impl Client {
 
     /// Parses the snapshot file header in `head`, and asks the server to summarize the snapshot. Returns `None` if the
     /// header is invalid.
-    pub(super) async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
+    pub(crate) async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
         let header = BackupHeader::read(&mut head.as_slice()).ok()?;
         let call = Call::new(Method::POST, INSPECT).with_body(head);
         let summary = async {

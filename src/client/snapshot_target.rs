@@ -4,13 +4,16 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::error::ClientError;
-use super::snapshot::{SnapshotInfo, StaleSnapshot};
-use super::{Client, retry};
-use crate::base::os_error;
-use crate::base::output_file::{OutputFile, existing_start, rename_without_replacing, sync_parent};
-use crate::crypto::at_rest::{BACKUP_HEAD_BYTES, BackupError, BackupHeader};
-use crate::wire::cluster::MergeSummary;
+use keswick_base::os_error;
+use keswick_base::output_file::{
+    OutputFile, existing_start, rename_without_replacing, sync_parent,
+};
+use keswick_crypto::at_rest::{BACKUP_HEAD_BYTES, BackupError, BackupHeader};
+use keswick_wire::cluster::MergeSummary;
+
+use crate::error::ClientError;
+use crate::snapshot::{SnapshotInfo, StaleSnapshot};
+use crate::{Client, retry};
 
 /// Maximum number of attempts to compare a file while other jobs use the same server.
 const COMPARISON_ATTEMPTS_MAX: usize = 4;
@@ -36,11 +39,11 @@ enum Verdict {
 }
 
 /// A snapshot that has been downloaded, but has no name yet.
-pub(super) struct NewSnapshot<'a> {
+pub(crate) struct NewSnapshot<'a> {
     /// `None` if this release can't read the header.
-    pub(super) info: Option<&'a SnapshotInfo>,
+    pub(crate) info: Option<&'a SnapshotInfo>,
     /// Set if a single server has made the snapshot from its local data.
-    pub(super) stale: Option<&'a StaleSnapshot>,
+    pub(crate) stale: Option<&'a StaleSnapshot>,
 }
 
 /// Returns the start of the snapshot file at `path`, which is empty if the file is missing or empty.
@@ -48,7 +51,7 @@ pub(super) struct NewSnapshot<'a> {
 /// # Errors
 ///
 /// [`ClientError::NoSnapshot`] if the file is not a snapshot, or can't be read.
-pub(super) fn existing_snapshot_head(path: &Path) -> Result<Vec<u8>, ClientError> {
+pub(crate) fn existing_snapshot_head(path: &Path) -> Result<Vec<u8>, ClientError> {
     let reason = match existing_start(path, BACKUP_HEAD_BYTES) {
         Ok(head) if head.is_empty() => return Ok(head),
         Ok(head) => match BackupHeader::read(&mut head.as_slice()) {
@@ -68,7 +71,7 @@ impl Client {
     /// # Errors
     ///
     /// [`ClientError::NotReplaced`] if the existing file stays. `file` is then saved under another name.
-    pub(super) async fn place_snapshot(
+    pub(crate) async fn place_snapshot(
         &self,
         mut file: OutputFile,
         new: &NewSnapshot<'_>,
@@ -246,10 +249,11 @@ fn reason_not_to_replace(
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::clock::Timestamp;
+    use keswick_crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, RootKey, Sealer};
+    use keswick_wire::cluster::SnapshotSummary;
+
     use super::*;
-    use crate::base::clock::Timestamp;
-    use crate::crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, RootKey, Sealer};
-    use crate::wire::cluster::SnapshotSummary;
 
     /// Builds test snapshot metadata with the given cluster ID and key count. If `keys` is `None`, the summary is
     /// omitted.

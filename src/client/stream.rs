@@ -4,8 +4,8 @@ use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
 
-use super::error::ClientError;
-use super::transport::ServerResponse;
+use crate::error::ClientError;
+use crate::transport::ServerResponse;
 
 /// Maximum size of an event, in bytes.
 const EVENT_BYTES_MAX: usize = 1 << 20;
@@ -19,7 +19,7 @@ pub struct LogStream<T> {
 }
 
 impl<T: DeserializeOwned> LogStream<T> {
-    pub(super) fn new(answer: ServerResponse) -> Self {
+    pub(crate) fn new(answer: ServerResponse) -> Self {
         Self {
             answer: Some(answer),
             buffer: Vec::new(),

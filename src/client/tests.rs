@@ -3,14 +3,14 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use keswick_base::task;
+use keswick_wire::error::{self, error_body};
+
 use super::*;
-use crate::base::task;
-use crate::wire::error::{self, error_body};
-use server::{Server, http_response, json, redirect};
+use crate::test_server::{Server, http_response, json, redirect};
 
 mod cluster;
 mod policies;
-pub(crate) mod server;
 
 /// Returns a `RetrySleep` that returns immediately, and the number of times it was called.
 fn counting_sleep() -> (RetrySleep, Arc<AtomicUsize>) {

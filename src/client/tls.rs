@@ -9,6 +9,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::watched_files::Reloaded;
+use keswick_crypto::certificate::{self, CertificateRequest};
+use keswick_crypto::pem::PemError;
+use keswick_crypto::server_verifier::TrustedServerVerifier;
+use keswick_crypto::system_roots::{system_root_paths, system_roots};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
@@ -16,26 +21,21 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 use self::reloading::{ReloadingCertificate, ReloadingVerifier};
-use super::error::ClientError;
-use super::{Credentials, TrustedServerCertificates};
-use crate::base::watched_files::Reloaded;
-use crate::crypto::certificate::{self, CertificateRequest};
-use crate::crypto::pem::PemError;
-use crate::crypto::server_verifier::TrustedServerVerifier;
-use crate::crypto::system_roots::{system_root_paths, system_roots};
+use crate::error::ClientError;
+use crate::{Credentials, TrustedServerCertificates};
 
 /// Validity of the certificate that is generated for an API key.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// TLS configurations for loopback servers and for all other servers.
-pub(super) struct TlsConfigs {
-    pub(super) loopback: rustls::ClientConfig,
-    pub(super) remote: rustls::ClientConfig,
+pub(crate) struct TlsConfigs {
+    pub(crate) loopback: rustls::ClientConfig,
+    pub(crate) remote: rustls::ClientConfig,
 }
 
 impl TlsConfigs {
     /// Builds both configurations. Reads the system's root certificates if `trust` needs them.
-    pub(super) fn new(
+    pub(crate) fn new(
         credentials: Credentials,
         trust: TrustedServerCertificates,
     ) -> Result<Self, ClientError> {
@@ -76,11 +76,11 @@ impl TlsConfigs {
 
 /// Root certificates for verifying a server.
 #[derive(Clone)]
-pub(crate) struct TrustedRoots {
+pub struct TrustedRoots {
     /// Whether to trust the system's root certificates.
-    pub(crate) system: bool,
+    pub system: bool,
     /// File or directory with additional root certificates.
-    pub(crate) others: Option<PathBuf>,
+    pub others: Option<PathBuf>,
 }
 
 /// Builds the TLS configuration for a third-party service, with `credentials` as the client certificate. The caller
@@ -89,7 +89,7 @@ pub(crate) struct TrustedRoots {
 /// # Errors
 ///
 /// [`ClientError`] if the credentials are invalid, or the private key doesn't match the certificate.
-pub(crate) fn config_for_service(
+pub fn config_for_service(
     roots: TrustedRoots,
     credentials: Credentials,
 ) -> Result<rustls::ClientConfig, ClientError> {

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use keswick_base::clock::Timestamp;
+use keswick_base::http_proxy;
+use keswick_base::secret;
+use keswick_wire::cluster::is_cluster_only_path;
+use keswick_wire::error::{NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
 use reqwest::header::{CONTENT_TYPE, LAST_MODIFIED, LOCATION};
 use reqwest::redirect::Policy;
 use reqwest::{Method, Response, StatusCode, Url};
 use zeroize::Zeroizing;
 
-use super::endpoint::Endpoint;
-use super::error::ClientError;
-use super::explain::{go_method, to_client_error};
-use super::tls::TlsConfigs;
-use crate::base::clock::Timestamp;
-use crate::base::http_proxy;
-use crate::base::secret;
-use crate::wire::cluster::is_cluster_only_path;
-use crate::wire::error::{NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
+use crate::endpoint::Endpoint;
+use crate::error::ClientError;
+use crate::explain::{go_method, to_client_error};
+use crate::tls::TlsConfigs;
 
 /// Timeout for establishing a connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,21 +37,21 @@ const NEWER_KEY_OPERATIONS: [&str; 8] = [
 ];
 
 /// A request that is not yet bound to a server.
-pub(super) struct Call {
-    pub(super) method: Method,
+pub(crate) struct Call {
+    pub(crate) method: Method,
     /// Percent-encoded path.
-    pub(super) path: String,
+    pub(crate) path: String,
     /// Request body, which is sent in full with every attempt. Zeroized when the last clone is dropped.
-    pub(super) body: Option<Bytes>,
+    pub(crate) body: Option<Bytes>,
     /// Whether to send `Content-Type: application/json`.
-    pub(super) announces_json: bool,
+    pub(crate) announces_json: bool,
     /// Timeout for one attempt, from connecting to the last byte of the response. `None` disables it.
-    pub(super) timeout: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
 }
 
 impl Call {
     /// Creates a request without a body.
-    pub(super) fn new(method: Method, path: impl Into<String>) -> Self {
+    pub(crate) fn new(method: Method, path: impl Into<String>) -> Self {
         Self {
             method,
             path: path.into(),
@@ -62,7 +62,7 @@ impl Call {
     }
 
     /// Sets the request body.
-    pub(super) fn with_body(self, body: Vec<u8>) -> Self {
+    pub(crate) fn with_body(self, body: Vec<u8>) -> Self {
         Self {
             body: Some(Bytes::from_owner(Zeroizing::new(body))),
             ..self
@@ -70,7 +70,7 @@ impl Call {
     }
 
     /// Sets the timeout for one attempt.
-    pub(super) fn with_timeout(self, timeout: Duration) -> Self {
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
         Self {
             timeout: Some(timeout),
             ..self
@@ -79,19 +79,19 @@ impl Call {
 }
 
 /// A response, with the request details that error messages need.
-pub(super) struct ServerResponse {
-    pub(super) response: Response,
+pub(crate) struct ServerResponse {
+    pub(crate) response: Response,
     method: Method,
     /// Server that responded.
-    pub(super) endpoint: Endpoint,
+    pub(crate) endpoint: Endpoint,
     /// Whether the server was chosen from several. A denial then names the server, whose configuration may differ.
-    pub(super) is_one_of_several: bool,
+    pub(crate) is_one_of_several: bool,
     path: String,
 }
 
 /// Connection pools, which all clones share.
 #[derive(Clone)]
-pub(super) struct Transport {
+pub(crate) struct Transport {
     loopback: reqwest::Client,
     remote: reqwest::Client,
 }
@@ -99,7 +99,7 @@ pub(super) struct Transport {
 impl Transport {
     /// Creates the connection pools. Proxies from the environment apply to all servers except those at a loopback
     /// address.
-    pub(super) fn new(tls: TlsConfigs) -> Result<Self, ClientError> {
+    pub(crate) fn new(tls: TlsConfigs) -> Result<Self, ClientError> {
         let build = |tls: rustls::ClientConfig, may_use_proxy: bool| {
             let builder = reqwest::Client::builder()
                 .tls_backend_preconfigured(tls)
@@ -124,7 +124,7 @@ impl Transport {
     }
 
     /// Sends `call` to `endpoint` without retries, and waits for the response headers.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         endpoint: &Endpoint,
         call: &Call,
@@ -224,11 +224,11 @@ fn refused_redirect(call: &Call, endpoint: &Endpoint, location: &str) -> ClientE
 }
 
 impl ServerResponse {
-    pub(super) fn status(&self) -> u16 {
+    pub(crate) fn status(&self) -> u16 {
         self.response.status().as_u16()
     }
 
-    pub(super) fn content_type(&self) -> &str {
+    pub(crate) fn content_type(&self) -> &str {
         let value = self.response.headers().get(CONTENT_TYPE);
         value
             .and_then(|value| value.to_str().ok())
@@ -236,13 +236,13 @@ impl ServerResponse {
     }
 
     /// Returns the time in the `Last-Modified` header, if present.
-    pub(super) fn last_modified(&self) -> Option<Timestamp> {
+    pub(crate) fn last_modified(&self) -> Option<Timestamp> {
         let value = self.response.headers().get(LAST_MODIFIED)?;
         Timestamp::parse_http_date(value.to_str().ok()?)
     }
 
     /// Returns the response if its status is 200, and otherwise converts it to an error.
-    pub(super) async fn into_success(mut self) -> Result<Self, ClientError> {
+    pub(crate) async fn into_success(mut self) -> Result<Self, ClientError> {
         let status = self.status();
         if status == 200 {
             return Ok(self);
@@ -266,7 +266,7 @@ impl ServerResponse {
     }
 
     /// Reads the body. Fails if it exceeds `limit` bytes.
-    pub(super) async fn read(&mut self, limit: usize) -> Result<Zeroizing<Vec<u8>>, ClientError> {
+    pub(crate) async fn read(&mut self, limit: usize) -> Result<Zeroizing<Vec<u8>>, ClientError> {
         match self.read_up_to(limit).await? {
             (body, true) => Ok(body),
             (_, false) => Err(ClientError::ResponseTooLarge { limit }),
@@ -274,7 +274,7 @@ impl ServerResponse {
     }
 
     /// Returns the next chunk of the body, or `None` at its end.
-    pub(super) async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
+    pub(crate) async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
         match self.response.chunk().await {
             Ok(chunk) => Ok(chunk),
             Err(error) => {
@@ -284,7 +284,7 @@ impl ServerResponse {
     }
 
     /// Returns the next chunk of the body like [`Self::chunk`], but times out after `limit`.
-    pub(super) async fn chunk_with_timeout(
+    pub(crate) async fn chunk_with_timeout(
         &mut self,
         limit: Duration,
     ) -> Result<Option<Bytes>, ClientError> {

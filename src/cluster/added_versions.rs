@@ -1,16 +1,17 @@
 //! Finds and restores the disabled and removed versions of added keys. An added key is a removed key that has become part
 //! of the current key with the same name.
 
-use super::keystore::RaftKeyStore;
-use super::replica::Replica;
-use crate::keystore::StoreError;
-use crate::machine::level::REMOVED_KEY_RULES_LEVEL;
-use crate::machine::{Op, RequestId, State, VersionStage};
+use keswick_keystore::StoreError;
+use keswick_machine::level::REMOVED_KEY_RULES_LEVEL;
+use keswick_machine::{Op, RequestId, State, VersionStage};
+
+use crate::keystore::RaftKeyStore;
+use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Returns the ID of the added key that a request to restore or purge version `number` of `name` refers to. Returns
     /// `None` if it refers to the current key itself, which has priority unless its own version is usable or missing.
-    pub(super) async fn added_key_with(
+    pub(crate) async fn added_key_with(
         &self,
         name: &str,
         number: u32,
@@ -39,7 +40,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Lets version `number` of the added key `id` decrypt again.
-    pub(super) async fn restore_added_version(
+    pub(crate) async fn restore_added_version(
         &self,
         name: &str,
         id: RequestId,
@@ -56,7 +57,7 @@ impl<R: Replica> RaftKeyStore<R> {
 }
 
 /// Returns the disabled and removed versions of the removed key `id`, each with the hours until it is erased.
-pub(super) fn restorable_versions(
+pub(crate) fn restorable_versions(
     state: &State,
     name: &str,
     id: RequestId,

@@ -2,34 +2,34 @@
 
 use std::sync::Arc;
 
-use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
-
-use super::backup::Backups;
-use super::key_limit::key_limit_warning;
-use super::migration::MigrationProgress;
-use super::restore::RestoreCoordinator;
-use super::root_key_availability::RootKeyAvailability;
-use super::root_rotation::{RootRotationResult, RotationError, rotate};
-use super::seals::RecordSealer;
-use super::shared_keystore::SharedKeyStore;
-use crate::base::clock::Timestamp;
-use crate::base::limits::LAG_ENTRIES_MAX;
-use crate::base::phase::Phase;
-use crate::base::published::Published;
-use crate::base::task;
-use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH, RootKey, RootKeyId};
-use crate::machine::level::Level;
-use crate::machine::{KeyLocation, RecordCounts, State};
-use crate::migration::CopyState;
-use crate::raft::{
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::LAG_ENTRIES_MAX;
+use keswick_base::phase::Phase;
+use keswick_base::published::Published;
+use keswick_base::task;
+use keswick_crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH, RootKey, RootKeyId};
+use keswick_keystore::migration::CopyState;
+use keswick_machine::level::Level;
+use keswick_machine::{KeyLocation, RecordCounts, State};
+use keswick_raft::{
     ClusterError, ClusterView, FeatureLevelStatus, MembershipError, RaftHandle,
     ReportedMemberStatus,
 };
-use crate::storage::NodeId;
-use crate::telemetry::metrics::{BackupStats, ClusterStats};
-use crate::telemetry::request::with_current_request;
-use crate::wire::scheduled_snapshots::ScheduledSnapshots;
+use keswick_storage::NodeId;
+use keswick_telemetry::metrics::{BackupStats, ClusterStats};
+use keswick_telemetry::request::with_current_request;
+use keswick_wire::scheduled_snapshots::ScheduledSnapshots;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use crate::backup::Backups;
+use crate::key_limit::key_limit_warning;
+use crate::migration::MigrationProgress;
+use crate::restore::RestoreCoordinator;
+use crate::root_key_availability::RootKeyAvailability;
+use crate::root_rotation::{RootRotationResult, RotationError, rotate};
+use crate::seals::RecordSealer;
+use crate::shared_keystore::SharedKeyStore;
 
 /// Handle for administering the cluster. Clones share their state.
 #[derive(Clone)]
@@ -137,7 +137,7 @@ impl ClusterAdmin {
         }
     }
 
-    /// Makes the results of the [`BackupScheduler`](super::BackupScheduler) part of the metrics and reports.
+    /// Makes the results of the [`BackupScheduler`](crate::BackupScheduler) part of the metrics and reports.
     pub fn with_scheduled_snapshots(
         self,
         scheduled: Published<Option<ScheduledSnapshots>>,
@@ -146,7 +146,7 @@ impl ClusterAdmin {
     }
 
     /// Returns the state of the scheduled snapshots, or `None` if this node has no schedule.
-    pub(super) fn scheduled_snapshots(&self) -> Option<ScheduledSnapshots> {
+    pub(crate) fn scheduled_snapshots(&self) -> Option<ScheduledSnapshots> {
         Option::clone(&self.scheduled.load())
     }
 
@@ -164,25 +164,25 @@ impl ClusterAdmin {
         }
     }
 
-    pub(super) fn raft(&self) -> &RaftHandle {
+    pub(crate) fn raft(&self) -> &RaftHandle {
         &self.raft
     }
 
     /// Returns the external keystore of this node, if one is configured.
-    pub(super) fn external(&self) -> Option<Arc<SharedKeyStore>> {
+    pub(crate) fn external(&self) -> Option<Arc<SharedKeyStore>> {
         (*self.external.load_full()).clone()
     }
 
     /// Returns this node's key migration progress.
-    pub(super) fn migration_progress(&self) -> &MigrationProgress {
+    pub(crate) fn migration_progress(&self) -> &MigrationProgress {
         &self.migration
     }
 
-    pub(super) fn root_key_availability(&self) -> &RootKeyAvailability {
+    pub(crate) fn root_key_availability(&self) -> &RootKeyAvailability {
         &self.kept
     }
 
-    pub(super) fn seals(&self) -> &RecordSealer {
+    pub(crate) fn seals(&self) -> &RecordSealer {
         &self.seals
     }
 
@@ -406,7 +406,7 @@ impl ClusterAdmin {
 ///
 /// Each member reports the root key epoch up to which it has wiped its disk. `own` is this node's value. Members that
 /// are unreachable or report no epoch are included in the result.
-pub(super) fn members_with_old_records(
+pub(crate) fn members_with_old_records(
     view: &ClusterView,
     reachable: &[ReportedMemberStatus],
     own: Epoch,
@@ -448,9 +448,10 @@ fn is_any_member_lagging(view: &ClusterView) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use keswick_raft::{MemberView, Role};
+    use keswick_storage::Member;
+
     use super::*;
-    use crate::raft::{MemberView, Role};
-    use crate::storage::Member;
 
     #[test]
     fn members_that_do_not_confirm_the_epoch_may_have_old_records() {

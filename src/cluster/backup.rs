@@ -9,20 +9,20 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use keswick_base::clock::Timestamp;
+use keswick_base::published::Published;
+use keswick_base::task;
+use keswick_crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, Keyring, RootKeyId, Sealer};
+use keswick_crypto::random;
+use keswick_machine::State;
+use keswick_machine::image::{self, ImageError};
+use keswick_raft::{ClusterError, RaftHandle};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::opened_backup::{BackupSummary, OpenBackupError};
-use super::root_key_availability::RootKeyAvailability;
-use super::seals::{RecordSealer, SealError};
-use crate::base::clock::Timestamp;
-use crate::base::published::Published;
-use crate::base::task;
-use crate::crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, Keyring, RootKeyId, Sealer};
-use crate::crypto::random;
-use crate::machine::State;
-use crate::machine::image::{self, ImageError};
-use crate::raft::{ClusterError, RaftHandle};
+use crate::opened_backup::{BackupSummary, OpenBackupError};
+use crate::root_key_availability::RootKeyAvailability;
+use crate::seals::{RecordSealer, SealError};
 
 /// Maximum number of concurrent snapshot downloads. Each one holds a point-in-time copy of the cluster state.
 const BACKUPS_MAX: usize = 2;
@@ -107,7 +107,7 @@ pub struct Backups {
 }
 
 impl Backups {
-    pub(super) fn new(
+    pub(crate) fn new(
         raft: RaftHandle,
         seals: Arc<RecordSealer>,
         kept: Arc<RootKeyAvailability>,
@@ -139,7 +139,7 @@ impl Backups {
     }
 
     /// Returns the Unix time at which a client last downloaded a current snapshot, or `None` if none has since this node started.
-    pub(super) fn last_download(&self) -> Option<i64> {
+    pub(crate) fn last_download(&self) -> Option<i64> {
         **self.last_download.load()
     }
 

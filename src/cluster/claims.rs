@@ -9,17 +9,17 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use keswick_base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
+use keswick_keystore::StoreError;
+use keswick_machine::{KeyLocation, Op, Outcome, Rejection, RequestId, Reservation, State};
+use keswick_raft::{ClusterError, ProposeError, request_id};
 use tokio::time::Instant;
 
-use super::error::{cluster_unavailable, propose_error};
-use super::replica::{Replica, check_name_level};
-use crate::base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
-use crate::keystore::StoreError;
-use crate::machine::{KeyLocation, Op, Outcome, Rejection, RequestId, Reservation, State};
-use crate::raft::{ClusterError, ProposeError, request_id};
+use crate::error::{cluster_unavailable, propose_error};
+use crate::replica::{Replica, check_name_level};
 
 /// Exclusive lock on a key name in the external keystore. Only its holder may change the key.
-pub(super) struct KeyNameLock {
+pub(crate) struct KeyNameLock {
     name: String,
     holder: RequestId,
     until: Instant,
@@ -37,12 +37,12 @@ impl KeyNameLock {
     }
 
     /// Returns the request ID that identifies the lock holder.
-    pub(super) fn holder(&self) -> RequestId {
+    pub(crate) fn holder(&self) -> RequestId {
         self.holder
     }
 
     /// Runs a keystore operation, and fails if the lock's lease expires before it completes.
-    pub(super) async fn run_within_lease<T>(
+    pub(crate) async fn run_within_lease<T>(
         &self,
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
@@ -55,7 +55,7 @@ impl KeyNameLock {
     }
 }
 
-pub(super) fn timeout_error() -> StoreError {
+pub(crate) fn timeout_error() -> StoreError {
     cluster_unavailable("key change timed out; another node may have completed it")
 }
 
@@ -66,7 +66,7 @@ struct HolderFirstSeen {
 }
 
 /// Acquires and releases claims (cluster-wide locks on key names) for this node.
-pub(super) struct Claims<R> {
+pub(crate) struct Claims<R> {
     replica: R,
     /// When this node first saw each lock's current holder, by key name. An entry is dropped after its lock is
     /// released.
@@ -74,19 +74,19 @@ pub(super) struct Claims<R> {
 }
 
 impl<R: Replica> Claims<R> {
-    pub(super) fn new(replica: R) -> Self {
+    pub(crate) fn new(replica: R) -> Self {
         Self {
             replica,
             sightings: Mutex::default(),
         }
     }
 
-    pub(super) fn replica(&self) -> &R {
+    pub(crate) fn replica(&self) -> &R {
         &self.replica
     }
 
     /// Returns the claim (lock) on a key name, if this node knows of one.
-    pub(super) fn find(&self, name: &str) -> Option<Reservation> {
+    pub(crate) fn find(&self, name: &str) -> Option<Reservation> {
         self.replica
             .with_state(|state| state.reservation(name).cloned())
     }
@@ -94,7 +94,7 @@ impl<R: Replica> Claims<R> {
     /// Tries to lock a key name. Returns `None` if another request holds the lock.
     ///
     /// Waits indefinitely while a migration is starting or ending, so the caller must apply a timeout.
-    pub(super) async fn try_claim(
+    pub(crate) async fn try_claim(
         &self,
         name: &str,
         reservation: Reservation,
@@ -136,7 +136,7 @@ impl<R: Replica> Claims<R> {
     }
 
     /// Takes over the lock on a key name from `holder`. Returns `None` if `holder` no longer holds the lock.
-    pub(super) async fn take_over(
+    pub(crate) async fn take_over(
         &self,
         name: &str,
         holder: RequestId,
@@ -153,7 +153,7 @@ impl<R: Replica> Claims<R> {
     }
 
     /// Releases a key name lock. Returns `false` if another node has taken it over.
-    pub(super) async fn release(&self, claim: &KeyNameLock) -> Result<bool, StoreError> {
+    pub(crate) async fn release(&self, claim: &KeyNameLock) -> Result<bool, StoreError> {
         let id = request_id().map_err(propose_error)?;
         let (name, holder) = (claim.name.clone(), claim.holder);
         match self.replica.propose(id, Op::Release { name, holder }).await {
@@ -165,14 +165,14 @@ impl<R: Replica> Claims<R> {
 
     /// Re-reads a lock that this node holds, or returns `None` if another node has taken it over. The key value stored
     /// with the lock may have been re-encrypted.
-    pub(super) fn held_reservation(&self, claim: &KeyNameLock) -> Option<Reservation> {
+    pub(crate) fn held_reservation(&self, claim: &KeyNameLock) -> Option<Reservation> {
         let found = self.find(&claim.name);
         found.filter(|found| found.holder == claim.holder)
     }
 
     /// Returns when the lock on a key name may be taken over from `holder`. The first call for each holder starts the
     /// timer.
-    pub(super) fn overdue_at(&self, name: &str, holder: RequestId) -> Instant {
+    pub(crate) fn overdue_at(&self, name: &str, holder: RequestId) -> Instant {
         let mut sightings = self.sightings();
         let since = match sightings.get(name) {
             Some(sighting) if sighting.holder == holder => sighting.since,
@@ -187,7 +187,7 @@ impl<R: Replica> Claims<R> {
     }
 
     /// Returns the key name locks that are old enough to be taken over. Also stops tracking released locks.
-    pub(super) fn overdue(&self) -> Vec<(String, RequestId)> {
+    pub(crate) fn overdue(&self) -> Vec<(String, RequestId)> {
         let state = self.replica.with_state(State::clone);
         self.sightings()
             .retain(|name, _| state.reservation(name).is_some());
@@ -201,7 +201,7 @@ impl<R: Replica> Claims<R> {
     }
 
     /// Waits until this node applies a log entry after `index`, or until the deadline passes.
-    pub(super) async fn wait_for_change(
+    pub(crate) async fn wait_for_change(
         &self,
         index: u64,
         until: Instant,

@@ -1,7 +1,7 @@
 //! Coordinates writes to an external keystore. The keystore holds the keys, and the cluster decides which node may
 //! change each one.
 //!
-//! A node claims (locks) a key name before changing the key, see [`super::claims`]. Two nodes can therefore never write
+//! A node claims (locks) a key name before changing the key, see [`crate::claims`]. Two nodes can therefore never write
 //! different keys under one name, even if the keystore's `create` is not atomic:
 //!
 //! * A creation is acknowledged, or rejected as a duplicate, only once the key is in the keystore. The keystore is thus
@@ -20,44 +20,44 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::{
+    CLAIM_WAIT_MAX, DELETION_POLL_INTERVAL, KEY_COPY_CONCURRENCY, LIVE_COPY_TIMEOUT,
+};
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_base::task;
+use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
+use keswick_keystore::migration::conflict::{Conflict, ReconcileOutcome, is_refusal};
+use keswick_keystore::remote::{CircuitView, WasDeleted};
+use keswick_keystore::versions::DeletedPage;
+use keswick_keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
+use keswick_machine::{KeyLocation, PendingKeyChange, Rejection, Reservation, Sealed, State};
+use keswick_raft::{ClusterError, ProposeError, RaftHandle};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use self::deletions::{Deletions, track_deletions};
-use super::claims::{Claims, KeyNameLock, timeout_error};
-use super::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
-use super::keystore::RaftKeyStore;
-use super::migration::MigrationProgress;
-use super::migration::copier::copy_keys;
-use super::migration::keystore_selector::{ActiveKeyStores, KeyStoreSelector};
-use super::migration::pair::{KeyCreationOutcome, MigrationPair, MigrationSide};
-use super::pending_claims::finish_abandoned_claims;
-use super::replica::Replica;
-use super::seals::RecordSealer;
-use super::shared_keystore::SharedKeyStore;
-use crate::base::clock::Timestamp;
-use crate::base::limits::{
-    CLAIM_WAIT_MAX, DELETION_POLL_INTERVAL, KEY_COPY_CONCURRENCY, LIVE_COPY_TIMEOUT,
-};
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::base::task;
-use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
-use crate::keystore::remote::{CircuitView, WasDeleted};
-use crate::keystore::versions::DeletedPage;
-use crate::keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
-};
-use crate::machine::{KeyLocation, PendingKeyChange, Rejection, Reservation, Sealed, State};
-use crate::migration::conflict::{Conflict, ReconcileOutcome, is_refusal};
-use crate::raft::{ClusterError, ProposeError, RaftHandle};
+use crate::claims::{Claims, KeyNameLock, timeout_error};
+use crate::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
+use crate::keystore::RaftKeyStore;
+use crate::migration::MigrationProgress;
+use crate::migration::copier::copy_keys;
+use crate::migration::keystore_selector::{ActiveKeyStores, KeyStoreSelector};
+use crate::migration::pair::{KeyCreationOutcome, MigrationPair, MigrationSide};
+use crate::pending_claims::finish_abandoned_claims;
+use crate::replica::Replica;
+use crate::seals::RecordSealer;
+use crate::shared_keystore::SharedKeyStore;
 
 /// Timeout for releasing a key name lock after a completed change. After a timeout, another node releases the lock.
 const CLAIM_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Record type label used when encrypting the key value stored in a claim (key name lock).
-pub(super) const CLAIM_KIND: &str = "claim";
+pub(crate) const CLAIM_KIND: &str = "claim";
 
 /// Maximum number of attempts to lock a name for a new key. An attempt fails if the root key is rotated after the key
 /// value was encrypted.
@@ -136,11 +136,11 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
 }
 
 impl<R: Replica> CoordinatedKeyStore<R> {
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    pub(super) fn claims(&self) -> &Claims<R> {
+    pub(crate) fn claims(&self) -> &Claims<R> {
         &self.claims
     }
 
@@ -188,7 +188,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     }
 
     /// Returns the source and target keystores, or `None` if no migration is in progress.
-    pub(super) fn migration_pair(&self) -> Result<Option<MigrationPair<'_, R>>, StoreError> {
+    pub(crate) fn migration_pair(&self) -> Result<Option<MigrationPair<'_, R>>, StoreError> {
         self.active_keystores().map(ActiveKeyStores::pair)
     }
 
@@ -215,7 +215,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Returns the wrapper that verifies that all nodes use the same external keystore. Returns `None` if key migration
     /// is not configured.
-    pub(super) fn shared_keystore(&self) -> Option<&SharedKeyStore> {
+    pub(crate) fn shared_keystore(&self) -> Option<&SharedKeyStore> {
         SharedKeyStore::downcast(self.placed.as_ref()?.external())
     }
 
@@ -331,7 +331,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     }
 
     /// Locks a key name and copies the key from the migration source to the target.
-    pub(super) async fn copy(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
+    pub(crate) async fn copy(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
         self.reconcile(name, PendingKeyChange::Copy).await
     }
 

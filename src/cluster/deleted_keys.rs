@@ -2,28 +2,29 @@
 
 use std::cmp::Reverse;
 
-use super::added_versions::restorable_versions;
-use super::error::{failed, propose_error, unavailable};
-use super::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
-use super::replica::{Replica, check_name_level};
-use super::seals::{RecordSealer, SealError};
-use super::versions::{open_version, seal_version};
-use crate::base::clock::Timestamp;
-use crate::base::limits::KEY_DELETED_MAX;
-use crate::base::secret::SecretBytes;
-use crate::crypto::version_mark::FIRST_VERSION;
-use crate::keystore::command::{PurgePrecondition, RestoreMode};
-use crate::keystore::versions::{DeletedKey, DeletedPage, not_restorable};
-use crate::keystore::{Freshness, StoreError};
-use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use crate::machine::{
-    self, DeletedStage, KEY_PREDECESSORS_MAX, Op, Rejection, RequestId, SealedVersion, State,
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_DELETED_MAX;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::command::{PurgePrecondition, RestoreMode};
+use keswick_keystore::versions::{DeletedKey, DeletedPage, not_restorable};
+use keswick_keystore::{Freshness, StoreError};
+use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_machine::{
+    DeletedStage, KEY_PREDECESSORS_MAX, Op, Rejection, RequestId, SealedVersion, State,
 };
-use crate::raft::{ClusterError, ProposeError, request_id};
+use keswick_raft::{ClusterError, ProposeError, request_id};
+
+use crate::added_versions::restorable_versions;
+use crate::error::{failed, propose_error, unavailable};
+use crate::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
+use crate::replica::{Replica, check_name_level};
+use crate::seals::{RecordSealer, SealError};
+use crate::versions::{open_version, seal_version};
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Soft-deletes a key, and fails if it could not be restored afterwards. Returns the retention period in hours.
-    pub(super) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
+    pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;
         let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_deleted(name)));
         let fits = self.load(fits, |_| true).await?;
@@ -73,7 +74,7 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    pub(super) async fn deleted_page(
+    pub(crate) async fn deleted_page(
         &self,
         prefix: &str,
         start: Option<&str>,
@@ -103,7 +104,7 @@ impl<R: Replica> RaftKeyStore<R> {
         .await
     }
 
-    pub(super) async fn restore_deleted_key(
+    pub(crate) async fn restore_deleted_key(
         &self,
         name: &str,
         id: RequestId,
@@ -138,7 +139,7 @@ impl<R: Replica> RaftKeyStore<R> {
                              include; restore the removed key under another name with --as"
                         )));
                     }
-                    added => added.map_err(super::versions::refusal)?,
+                    added => added.map_err(crate::versions::refusal)?,
                 };
             }
         }
@@ -148,7 +149,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Returns the value of a removed key, to restore it in an external keystore.
-    pub(super) async fn removed_key_value(
+    pub(crate) async fn removed_key_value(
         &self,
         name: &str,
         id: RequestId,
@@ -169,7 +170,7 @@ impl<R: Replica> RaftKeyStore<R> {
         })
     }
 
-    pub(super) async fn purge_key(
+    pub(crate) async fn purge_key(
         &self,
         name: &str,
         id: RequestId,
@@ -213,7 +214,7 @@ impl<R: Replica> RaftKeyStore<R> {
             match self.raft.propose(request_id, op).await {
                 // Retry, because the root key was rotated before the proposal was applied.
                 Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
-                Err(error) => return Err(super::versions::refusal(error)),
+                Err(error) => return Err(crate::versions::refusal(error)),
                 Ok(_) => return Ok(()),
             }
         }
@@ -222,7 +223,7 @@ impl<R: Replica> RaftKeyStore<R> {
 }
 
 /// Returns metadata for the removed keys with the given name, most recently removed first.
-pub(super) fn deleted_keys_newest_first(state: &State, name: &str) -> Vec<DeletedKey> {
+pub(crate) fn deleted_keys_newest_first(state: &State, name: &str) -> Vec<DeletedKey> {
     let deleted = state.deleted_keys_of(name);
     let described =
         deleted.filter_map(|(id, deleted)| describe_deleted_key(state, name, id, deleted));
@@ -236,7 +237,7 @@ fn describe_deleted_key(
     state: &State,
     name: &str,
     id: RequestId,
-    deleted: &machine::DeletedKey,
+    deleted: &keswick_machine::DeletedKey,
 ) -> Option<DeletedKey> {
     let hours = match deleted.stage {
         DeletedStage::Kept { until } => Some(until.saturating_sub(state.hours())),

@@ -2,14 +2,14 @@
 
 use std::error::Error;
 
-use crate::keystore::StoreError;
-pub(super) use crate::keystore::unavailable::{CLUSTER_STORE, cluster_unavailable};
-use crate::keystore::unavailable::{NodeOutdated, NodeStarting};
-use crate::keystore::versions::unsupported;
-use crate::machine::Rejection;
-use crate::raft::{ClusterError, ProposeError};
+use keswick_keystore::StoreError;
+pub(crate) use keswick_keystore::unavailable::{CLUSTER_STORE, cluster_unavailable};
+use keswick_keystore::unavailable::{NodeOutdated, NodeStarting};
+use keswick_keystore::versions::unsupported;
+use keswick_machine::Rejection;
+use keswick_raft::{ClusterError, ProposeError};
 
-pub(super) fn unavailable(error: ClusterError) -> StoreError {
+pub(crate) fn unavailable(error: ClusterError) -> StoreError {
     match error {
         ClusterError::Overloaded => StoreError::Overloaded {
             store: CLUSTER_STORE,
@@ -24,7 +24,7 @@ pub(super) fn unavailable(error: ClusterError) -> StoreError {
     }
 }
 
-pub(super) fn propose_error(error: ProposeError) -> StoreError {
+pub(crate) fn propose_error(error: ProposeError) -> StoreError {
     match error {
         ProposeError::Cluster(error) => unavailable(error),
         ProposeError::Rejected(Rejection::Exists) => StoreError::Exists,
@@ -54,7 +54,7 @@ pub(super) fn propose_error(error: ProposeError) -> StoreError {
     }
 }
 
-pub(super) fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> StoreError {
+pub(crate) fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> StoreError {
     StoreError::Failed {
         store: CLUSTER_STORE,
         source: error.into(),
@@ -89,7 +89,7 @@ pub enum KeyLocationMismatch {
 
 /// Returns whether `error` means that an operation had no effect because the keys are in another keystore or are being
 /// migrated.
-pub(super) fn is_wrong_key_location(error: &StoreError) -> bool {
+pub(crate) fn is_wrong_key_location(error: &StoreError) -> bool {
     match error {
         StoreError::Unavailable { source, .. } => source.is::<KeyLocationMismatch>(),
         _ => false,

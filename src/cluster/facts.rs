@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::admin::ClusterAdmin;
-use super::deleted_keys::deleted_keys_newest_first;
-use crate::base::clock::Timestamp;
-use crate::machine::VersionStage;
-use crate::wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
+use keswick_base::clock::Timestamp;
+use keswick_machine::VersionStage;
+use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
+
+use crate::admin::ClusterAdmin;
+use crate::deleted_keys::deleted_keys_newest_first;
 
 impl ClusterAdmin {
     /// Returns the facts about this node as a member of its cluster.

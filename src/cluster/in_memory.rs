@@ -7,23 +7,24 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::key_maintenance::{ClusterHourDuration, run_key_maintenance};
-use super::keystore::{KeyLifecycleSettings, RaftKeyStore};
-use super::replica::Replica;
-use super::seals::RecordSealer;
-use crate::audit::OwnChangeRecorder;
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::crypto::at_rest::{Keyring, RootKey, RootKeyError};
-use crate::keystore::command::{ChangeOutcome, KeyCommand};
-use crate::keystore::recent_uses::UnreportedKeyUses;
-use crate::keystore::versions::{DeletedPage, StoredKey};
-use crate::keystore::{
+use keswick_access::audit::OwnChangeRecorder;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyError};
+use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::recent_uses::UnreportedKeyUses;
+use keswick_keystore::versions::{DeletedPage, StoredKey};
+use keswick_keystore::{
     Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture,
 };
-use crate::machine::level::supported;
-use crate::machine::{AliasTarget, Command, Op, Outcome, Proposal, RequestId, State};
-use crate::raft::{ClusterError, ProposeError, request_id};
+use keswick_machine::level::supported;
+use keswick_machine::{AliasTarget, Command, Op, Outcome, Proposal, RequestId, State};
+use keswick_raft::{ClusterError, ProposeError, request_id};
+
+use crate::key_maintenance::{ClusterHourDuration, run_key_maintenance};
+use crate::keystore::{KeyLifecycleSettings, RaftKeyStore};
+use crate::replica::Replica;
+use crate::seals::RecordSealer;
 
 /// Fixed latency that this keystore reports in its status.
 const LATENCY: Duration = Duration::from_millis(1);
@@ -43,7 +44,7 @@ pub enum InMemoryError {
     RootKey(#[from] RootKeyError),
     /// The random number generator of the operating system failed.
     #[error(transparent)]
-    Random(#[from] crate::crypto::random::RandomError),
+    Random(#[from] keswick_crypto::random::RandomError),
     /// The state machine rejected the command that initializes the cluster.
     #[error(transparent)]
     Begin(#[from] ProposeError),

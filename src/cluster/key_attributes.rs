@@ -1,18 +1,19 @@
 //! Changes the descriptions, tags, aliases and deletion protection of the keys in the cluster.
 
-use super::error::{cluster_unavailable, propose_error};
-use super::keystore::RaftKeyStore;
-use super::replica::Replica;
-use crate::base::secret::SecretBytes;
-use crate::keystore::StoreError;
-use crate::keystore::command::AliasChange;
-use crate::machine::level::KEY_ATTRIBUTES_LEVEL;
-use crate::machine::{KeyAttributes, KeyEdit, Op, Rejection};
-use crate::raft::{ProposeError, request_id};
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::StoreError;
+use keswick_keystore::command::AliasChange;
+use keswick_machine::level::KEY_ATTRIBUTES_LEVEL;
+use keswick_machine::{KeyAttributes, KeyEdit, Op, Rejection};
+use keswick_raft::{ProposeError, request_id};
+
+use crate::error::{cluster_unavailable, propose_error};
+use crate::keystore::RaftKeyStore;
+use crate::replica::Replica;
 
 impl<R: Replica> RaftKeyStore<R> {
     /// Creates a key and applies `edit` to it, in one log entry.
-    pub(super) async fn create_edited(
+    pub(crate) async fn create_edited(
         &self,
         name: &str,
         value: &SecretBytes,
@@ -29,14 +30,14 @@ impl<R: Replica> RaftKeyStore<R> {
         self.create_sealed(name, value, create, Some(edit)).await
     }
 
-    pub(super) async fn edit(&self, name: &str, edit: &KeyEdit) -> Result<(), StoreError> {
+    pub(crate) async fn edit(&self, name: &str, edit: &KeyEdit) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_ATTRIBUTES_LEVEL).await?;
         let edit = edit.clone();
         self.change_key(name, |name, key| Op::EditKey { name, key, edit })
             .await
     }
 
-    pub(super) async fn change_alias(
+    pub(crate) async fn change_alias(
         &self,
         name: &str,
         alias: &str,

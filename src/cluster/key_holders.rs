@@ -2,9 +2,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use keswick_crypto::at_rest::{KeyShare, RootKey, RootKeyId, ShareSetMetadata, key_share};
 use tokio::sync::watch;
-
-use crate::crypto::at_rest::{KeyShare, RootKey, RootKeyId, ShareSetMetadata, key_share};
 
 /// The key shares that this node has received, and the root keys reconstructed from them. Clones share their state.
 #[derive(Clone)]
@@ -45,7 +44,7 @@ pub struct UnsealProgress {
 
 impl UnsealProgress {
     /// Returns whether the node has the root key.
-    pub fn is_reconstructed(&self) -> bool {
+    pub(crate) fn is_reconstructed(&self) -> bool {
         self.shares >= self.required
     }
 }
@@ -286,8 +285,9 @@ impl SplitKey {
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::task;
+
     use super::*;
-    use crate::base::task;
 
     fn split(threshold: u8, count: u8) -> (RootKey, ShareSetMetadata, Vec<KeyShare>) {
         let key = RootKey::generate().expect("a root key");

@@ -1,16 +1,16 @@
 //! Reports that a cluster is close to its maximum number of keys, or has reached it.
 
-use crate::base::limits::{CLUSTER_KEYS_MAX, MANY_CLUSTER_KEYS};
-use crate::keystore::StoreError;
+use keswick_base::limits::{CLUSTER_KEYS_MAX, MANY_CLUSTER_KEYS};
+use keswick_keystore::StoreError;
 
 /// Returns a warning if a cluster with this number of keys is close to its limit.
-pub(super) fn key_limit_warning(keys: usize) -> Option<String> {
+pub(crate) fn key_limit_warning(keys: usize) -> Option<String> {
     (keys >= MANY_CLUSTER_KEYS)
         .then(|| format!("the cluster has {keys} keys, and can have at most {CLUSTER_KEYS_MAX}"))
 }
 
 /// Returns the error for a key that can't be created because the cluster has the maximum number of keys.
-pub(super) fn key_limit_error() -> StoreError {
+pub(crate) fn key_limit_error() -> StoreError {
     StoreError::LimitReached(format!(
         "the cluster has reached its limit of {CLUSTER_KEYS_MAX} keys; delete keys that are no longer needed"
     ))

@@ -11,18 +11,18 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_access::audit::{OwnChange, OwnChangeRecorder};
+use keswick_base::limits::RESEAL_BATCH;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::StoreError;
+use keswick_keystore::recent_uses::UnreportedKeyUses;
+use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_machine::{DeletedStage, KeyLocation, KeyUse, Op, RequestId, State, VersionStage};
 use tokio::time::Instant;
 
-use super::error::failed;
-use super::keystore::RaftKeyStore;
-use super::replica::Replica;
-use crate::audit::{OwnChange, OwnChangeRecorder};
-use crate::base::limits::RESEAL_BATCH;
-use crate::crypto::key_version::KeyVersion;
-use crate::keystore::StoreError;
-use crate::keystore::recent_uses::UnreportedKeyUses;
-use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use crate::machine::{DeletedStage, KeyLocation, KeyUse, Op, RequestId, State, VersionStage};
+use crate::error::failed;
+use crate::keystore::RaftKeyStore;
+use crate::replica::Replica;
 
 /// Real-time length of one hour on the cluster clock.
 const CLUSTER_HOUR: Duration = Duration::from_secs(60 * 60);
@@ -212,7 +212,7 @@ impl<R: Replica> RaftKeyStore<R> {
         }
     }
 
-    pub(super) async fn run_due_tasks(
+    pub(crate) async fn run_due_tasks(
         &self,
         recorder: &OwnChangeRecorder,
         forget: &(impl Fn(&str) + Sync),

@@ -10,46 +10,46 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use super::claims::timeout_error;
-use super::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
-use super::key_limit::key_limit_error;
-use super::replica::{Replica, check_name_level};
-use super::seals::{RecordSealer, SealError};
-use crate::base::clock::Timestamp;
-use crate::base::limits::KEEP_DELETED_HOURS;
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::crypto::aws_secret_record::{Salts, parse_name};
-use crate::crypto::key_version::KeyVersion;
-use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
-use crate::keystore::versions::{DeletedPage, StoredKey};
-use crate::keystore::{
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEEP_DELETED_HOURS;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::aws_secret_record::{Salts, parse_name};
+use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
+use keswick_keystore::versions::{DeletedPage, StoredKey};
+use keswick_keystore::{
     Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
     listing,
 };
-use crate::machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
-use crate::machine::{
+use keswick_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
+use keswick_machine::{
     AliasTarget, KeyEdit, KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId,
     Sealed, SealedVersion, SettingChange, State, VersionChange,
 };
-use crate::raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
+use keswick_raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
+use tokio::time::Instant;
+
+use crate::claims::timeout_error;
+use crate::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
+use crate::key_limit::key_limit_error;
+use crate::replica::{Replica, check_name_level};
+use crate::seals::{RecordSealer, SealError};
 
 /// Record type label used when encrypting keys.
-pub(super) const KEY_KIND: &str = "key";
+pub(crate) const KEY_KIND: &str = "key";
 
 /// Maximum number of attempts to propose an encrypted record. An attempt fails if the root key is rotated after the
 /// record was encrypted.
-pub(super) const SEAL_ATTEMPTS_MAX: usize = 3;
+pub(crate) const SEAL_ATTEMPTS_MAX: usize = 3;
 
 /// The replicated keystore. Clones share their state.
 #[derive(Clone)]
 pub struct RaftKeyStore<R: Replica = RaftHandle> {
-    pub(super) raft: R,
-    pub(super) seals: Arc<RecordSealer>,
+    pub(crate) raft: R,
+    pub(crate) seals: Arc<RecordSealer>,
     role: Role,
-    pub(super) rules: KeyLifecycleSettings,
+    pub(crate) rules: KeyLifecycleSettings,
 }
 
 /// Settings for the retention and automatic rotation of keys.
@@ -98,7 +98,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Converts the keystore for use as the source or target of a migration.
-    pub(super) fn for_migration(self) -> Self {
+    pub(crate) fn for_migration(self) -> Self {
         Self {
             role: Role::Migrating,
             ..self
@@ -106,7 +106,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Converts the keystore for use with removed keys only.
-    pub(super) fn for_removed_keys(self) -> Self {
+    pub(crate) fn for_removed_keys(self) -> Self {
         Self {
             role: Role::RemovedKeys,
             ..self
@@ -115,7 +115,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Checks that the cluster currently stores its keys where this keystore expects them. Otherwise a key that seems
     /// to be missing may exist in the external keystore.
-    pub(super) fn check_key_location(&self, state: &State) -> Result<(), StoreError> {
+    pub(crate) fn check_key_location(&self, state: &State) -> Result<(), StoreError> {
         match (state.key_location(), self.role) {
             (KeyLocation::InCluster, Role::Only)
             | (KeyLocation::Migrating(_), Role::Migrating)
@@ -200,7 +200,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Creates a key during a migration. `holder` must hold the lock on the key name.
-    pub(super) async fn create_as_holder(
+    pub(crate) async fn create_as_holder(
         &self,
         holder: RequestId,
         name: KeyName<'_>,
@@ -215,7 +215,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Deletes a key during a migration. `holder` must hold the lock on the key name.
-    pub(super) async fn delete_as_holder(
+    pub(crate) async fn delete_as_holder(
         &self,
         holder: RequestId,
         name: KeyName<'_>,
@@ -235,7 +235,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Returns for how many hours a key that is removed during a migration out of the cluster can be restored. Returns 0 if
     /// no such migration is in progress.
-    pub(super) fn retention_hours_during_migration(&self) -> u32 {
+    pub(crate) fn retention_hours_during_migration(&self) -> u32 {
         let keeps_keys = |state: &State| {
             matches!(state.key_location(), KeyLocation::Migrating(migration) if !migration.into_cluster)
                 && state.level() >= KEPT_AFTER_MIGRATION_LEVEL
@@ -247,7 +247,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies `edit` to the new key.
-    pub(super) async fn create_sealed(
+    pub(crate) async fn create_sealed(
         &self,
         name: &str,
         value: &SecretBytes,
@@ -347,7 +347,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Returns the longest `cluster.keep_deleted` of all members, in hours. A wrong setting on one member then loses no
     /// key.
-    pub(super) fn configured_retention(&self) -> u32 {
+    pub(crate) fn configured_retention(&self) -> u32 {
         self.rules
             .deleted_for
             .max(self.raft.longest_retention_hours())
@@ -355,7 +355,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Checks that the cluster has been initialized, catching up with the leader if necessary. Encryption needs the
     /// cluster ID, which is assigned at initialization.
-    pub(super) async fn until_founded(&self) -> Result<(), StoreError> {
+    pub(crate) async fn until_founded(&self) -> Result<(), StoreError> {
         if self.raft.with_state(|state| state.cluster_id().is_some()) {
             return Ok(());
         }
@@ -368,7 +368,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Reads a key from this node's local state, decrypting it with `open`. If the key is missing or `is_enough`
     /// rejects it, catches up with the leader and reads again.
-    pub(super) async fn load<T>(
+    pub(crate) async fn load<T>(
         &self,
         open: impl Fn(&State) -> Result<Option<T>, SealError>,
         is_enough: impl Fn(&T) -> bool,
@@ -390,7 +390,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Reads from the state. Catches up with the leader first if `freshness` demands it, or if this node is stale.
-    pub(super) async fn read_state<T>(
+    pub(crate) async fn read_state<T>(
         &self,
         freshness: Freshness,
         read: impl FnOnce(&State) -> T,
@@ -414,7 +414,7 @@ impl<R: Replica> RaftKeyStore<R> {
         })
     }
 
-    pub(super) fn open_first_version(
+    pub(crate) fn open_first_version(
         &self,
         state: &State,
         name: &str,
@@ -426,7 +426,7 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(Some(opened))
     }
 
-    pub(super) async fn remove(&self, op: Op) -> Result<(), StoreError> {
+    pub(crate) async fn remove(&self, op: Op) -> Result<(), StoreError> {
         self.until_founded().await?;
         self.raft
             .with_state(|state| self.check_key_location(state))?;

@@ -3,18 +3,19 @@
 use std::io::{self, Read};
 use std::iter::Peekable;
 
-use super::seals::{RecordSealer, SealError};
-use crate::base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX};
-use crate::crypto::at_rest::{
+use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX};
+use keswick_crypto::at_rest::{
     BackupError as SealedBackupError, BackupHeader, ClusterId, Epoch, FIRST_EPOCH, Keyring,
     RootKeyId, Sealer,
 };
-use crate::machine::image::{self, ImageError};
-use crate::machine::level::supported;
-use crate::machine::{
+use keswick_machine::image::{self, ImageError};
+use keswick_machine::level::supported;
+use keswick_machine::{
     Command, Digest32, KeySettings, NamedKeys, Op, Outcome, Proposal, RecordCounts, Rejection,
     RemovedKey, RestoreId, RootKeyInfo, State, WholeKey,
 };
+
+use crate::seals::{RecordSealer, SealError};
 
 /// Reason why this node can't restore a snapshot file.
 #[derive(Debug, thiserror::Error)]
@@ -63,12 +64,12 @@ pub struct BackupSummary {
 
 impl BackupSummary {
     /// Reads the summary from the start of a snapshot file. `head` must hold at least
-    /// [`BACKUP_HEAD_BYTES`](crate::crypto::at_rest::BACKUP_HEAD_BYTES) bytes, or the whole file.
+    /// [`BACKUP_HEAD_BYTES`](keswick_crypto::at_rest::BACKUP_HEAD_BYTES) bytes, or the whole file.
     ///
     /// # Errors
     ///
     /// [`OpenBackupError`] if `head` cannot be decrypted or parsed. Corruption after `head` is not detected.
-    pub(super) fn read(mut head: &[u8], seals: &RecordSealer) -> Result<Self, OpenBackupError> {
+    pub(crate) fn read(mut head: &[u8], seals: &RecordSealer) -> Result<Self, OpenBackupError> {
         let header = BackupHeader::read(&mut head)?;
         let sealer = sealer_of(&header, seals)?;
         let mut image = sealer.open_backup(&header, head)?;
@@ -96,7 +97,7 @@ fn sealer_of(header: &BackupHeader, seals: &RecordSealer) -> Result<Sealer, Open
 const DRY_RUN_RESTORE_ID: RestoreId = 0;
 
 /// A decrypted snapshot file that has passed all checks and can be restored.
-pub(super) struct OpenedBackup {
+pub(crate) struct OpenedBackup {
     state: State,
     /// Digest of the content. Cached, because computing it reads every record.
     digest: Digest32,
@@ -108,7 +109,7 @@ impl OpenedBackup {
     /// # Errors
     ///
     /// [`OpenBackupError`] if the file cannot be read, decrypted or restored.
-    pub(super) fn open(
+    pub(crate) fn open(
         mut input: impl Read,
         seals: &RecordSealer,
     ) -> Result<Self, OpenBackupError> {
@@ -135,28 +136,28 @@ impl OpenedBackup {
     }
 
     /// Returns the number of keys, policies and other records in the snapshot.
-    pub(super) fn counts(&self) -> RecordCounts {
+    pub(crate) fn counts(&self) -> RecordCounts {
         self.state.counts()
     }
 
     /// Returns the cluster state in the snapshot.
-    pub(super) fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &State {
         &self.state
     }
 
     /// Returns the ID of the cluster that the snapshot was taken from.
-    pub(super) fn cluster_id(&self) -> Option<ClusterId> {
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         self.state.cluster_id()
     }
 
     /// Returns the operations that restore the snapshot, in batches of one log entry each.
-    pub(super) fn batches(&self, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
+    pub(crate) fn batches(&self, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
         let mut operations = self.operations(restore_id).peekable();
         std::iter::from_fn(move || next_batch(&mut operations))
     }
 
     /// Returns the operations that restore the snapshot. The first one begins the restore.
-    pub(super) fn operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
+    pub(crate) fn operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
         let begin = self.cluster_id().map(|cluster_id| Op::BeginRestore {
             restore_id,
             cluster_id,
@@ -303,7 +304,7 @@ fn apply_ops(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
 }
 
 /// Returns the first rejection among `outcomes` as an error.
-pub(super) fn first_rejection(outcomes: &[Outcome]) -> Result<(), Rejection> {
+pub(crate) fn first_rejection(outcomes: &[Outcome]) -> Result<(), Rejection> {
     let mut rejections = outcomes.iter().filter_map(|outcome| match outcome {
         Outcome::Rejected(rejection) => Some(*rejection),
         _ => None,

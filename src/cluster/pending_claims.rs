@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
+use keswick_base::limits::CLAIMS_INTERVAL;
+use keswick_base::name::KeyName;
+use keswick_keystore::StoreError;
+use keswick_keystore::attempts::RetrySchedule;
 use tokio::time::Instant;
 
-use super::coordinated_keystore::CoordinatedKeyStore;
-use super::replica::Replica;
-use crate::base::limits::CLAIMS_INTERVAL;
-use crate::base::name::KeyName;
-use crate::keystore::StoreError;
-use crate::keystore::attempts::RetrySchedule;
+use crate::coordinated_keystore::CoordinatedKeyStore;
+use crate::replica::Replica;
 
 /// Number of abandoned keystore changes that the leader finishes concurrently.
 const CLAIMS_CONCURRENCY: usize = 8;
@@ -30,7 +30,7 @@ const FOLLOWER_DELAY: Duration = Duration::from_secs(30);
 ///
 /// The leader does this first, and the followers after [`FOLLOWER_DELAY`]. Every node tracks the age of each lock, so that a blocked request knows
 /// when to take the lock over.
-pub(super) async fn finish_abandoned_claims<R: Replica>(store: Weak<CoordinatedKeyStore<R>>) {
+pub(crate) async fn finish_abandoned_claims<R: Replica>(store: Weak<CoordinatedKeyStore<R>>) {
     let mut attempts = RetrySchedule::new(Instant::now(), CLAIMS_BACKOFF_MAX);
     let mut last_without_overdue = Instant::now();
     loop {

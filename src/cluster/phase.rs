@@ -1,9 +1,10 @@
 //! Determines the phase of this node: whether it can serve keys, and if not, why.
 
-use super::admin::ClusterAdmin;
-use crate::base::phase::Phase;
-use crate::machine::KeyLocation;
-use crate::raft::RaftHandle;
+use keswick_base::phase::Phase;
+use keswick_machine::KeyLocation;
+use keswick_raft::RaftHandle;
+
+use crate::admin::ClusterAdmin;
 
 impl ClusterAdmin {
     /// Returns this node's phase (whether it can serve keys), checking for a quorum if necessary.

@@ -7,21 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::watch;
-
-use crate::authz::policy::Policy;
-use crate::authz::policy_set::{AssignedPolicy, Origin, PolicyDefinition};
-use crate::authz::replicated::{
+use keswick_access::authz::policy::Policy;
+use keswick_access::authz::policy_set::{AssignedPolicy, Origin, PolicyDefinition};
+use keswick_access::authz::replicated::{
     Assignment, ReplicatedChange, ReplicatedPolicies, ReplicatedUpdate,
 };
-use crate::authz::{Authorizer, ClusterPolicySource};
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::machine::{
+use keswick_access::authz::{Authorizer, ClusterPolicySource};
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_machine::{
     AssignmentRecord, Op, PolicyChanges, PolicyRecord, RecordId, RecordKind, Rejection, State,
 };
-use crate::raft::{ClusterError, ProposeError, RaftHandle};
-use crate::wire::error::POLICY_IN_USE;
+use keswick_raft::{ClusterError, ProposeError, RaftHandle};
+use keswick_wire::error::POLICY_IN_USE;
+use tokio::sync::watch;
 
 /// Timeout for a committed policy change to take effect on this node.
 const POLICIES_IN_FORCE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use keswick_base::limits::{WIPE_POLL_INTERVAL, WIPE_TIMEOUT};
+use keswick_machine::level::level_of_name;
+use keswick_machine::{Op, Outcome, Proposal, Rejection, RequestId, State};
+use keswick_raft::{ClusterError, MemberObjection, ProposeError, RaftHandle, Withdrawal};
 use tokio::time::Instant;
 
-use super::admin::members_with_old_records;
-use crate::base::limits::{WIPE_POLL_INTERVAL, WIPE_TIMEOUT};
-use crate::machine::level::level_of_name;
-use crate::machine::{Op, Outcome, Proposal, Rejection, RequestId, State};
-use crate::raft::{ClusterError, MemberObjection, ProposeError, RaftHandle, Withdrawal};
+use crate::admin::members_with_old_records;
 
 /// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory substitutes.
 pub trait Replica: Send + Sync + 'static {
@@ -123,7 +123,7 @@ pub trait Replica: Send + Sync + 'static {
 
 /// Checks that the feature level allows a key called `name`. Call this before proposing to store the name, because an
 /// older member can't read the log entry.
-pub(super) async fn check_name_level(
+pub(crate) async fn check_name_level(
     replica: &impl Replica,
     name: &str,
 ) -> Result<(), ProposeError> {

@@ -5,9 +5,9 @@
 //! discards the partial data.
 
 mod aws_secret_records;
-pub(super) mod loss;
+pub(crate) mod loss;
 mod merge;
-pub(super) mod merge_plan;
+pub(crate) mod merge_plan;
 mod unused_clients_key;
 mod upload;
 
@@ -15,6 +15,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use keswick_base::limits::FORWARD_RETRY_PAUSE;
+use keswick_base::task;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
+use keswick_raft::{
+    ClusterError, MemberObjection, ProposeError, RaftHandle, new_proposals, request_id,
+};
+use keswick_storage::DbError;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -24,16 +32,8 @@ pub use self::merge_plan::MergeConflict;
 use self::unused_clients_key::UnusedClientsKey;
 use self::upload::Upload;
 pub use self::upload::UploadError;
-use super::opened_backup::{OpenBackupError, OpenedBackup, first_rejection};
-use super::seals::RecordSealer;
-use crate::base::limits::FORWARD_RETRY_PAUSE;
-use crate::base::task;
-use crate::crypto::at_rest::RootKeyId;
-use crate::machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
-use crate::raft::{
-    ClusterError, MemberObjection, ProposeError, RaftHandle, new_proposals, request_id,
-};
-use crate::storage::DbError;
+use crate::opened_backup::{OpenBackupError, OpenedBackup, first_rejection};
+use crate::seals::RecordSealer;
 
 /// Time without new data after which an upload is discarded.
 const RESTORE_IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -137,7 +137,7 @@ pub struct RestoreCoordinator {
 }
 
 impl RestoreCoordinator {
-    pub(super) fn new(raft: RaftHandle, seals: Arc<RecordSealer>, runtime: Handle) -> Self {
+    pub(crate) fn new(raft: RaftHandle, seals: Arc<RecordSealer>, runtime: Handle) -> Self {
         Self {
             raft,
             seals,

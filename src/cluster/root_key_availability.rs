@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
+use keswick_base::published::Published;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_machine::State;
 use tokio::time::Instant;
-
-use crate::base::published::Published;
-use crate::crypto::at_rest::RootKeyId;
-use crate::machine::State;
 
 /// Interval at which the error about a missing root key is logged again.
 const ROOT_KEY_REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -138,7 +137,7 @@ impl RootKeyAvailability {
         self.service_errors.publish(problems.to_vec());
     }
 
-    pub(super) fn service_errors(&self) -> Vec<String> {
+    pub(crate) fn service_errors(&self) -> Vec<String> {
         self.service_errors.load().to_vec()
     }
 
@@ -147,7 +146,7 @@ impl RootKeyAvailability {
         self.required_by_services.publish(ids);
     }
 
-    pub(super) fn required_by_services(&self) -> Vec<RootKeyId> {
+    pub(crate) fn required_by_services(&self) -> Vec<RootKeyId> {
         (**self.required_by_services.load()).clone()
     }
 
@@ -164,7 +163,7 @@ impl RootKeyAvailability {
         self.join_secret_problem.publish(problem);
     }
 
-    pub(super) fn join_secret_problem(&self) -> Option<String> {
+    pub(crate) fn join_secret_problem(&self) -> Option<String> {
         (**self.join_secret_problem.load()).clone()
     }
 
@@ -186,7 +185,7 @@ impl RootKeyAvailability {
     }
 
     /// Returns an error message if the root key `key_id` is known to be missing from storage.
-    pub(super) fn root_key_problem(&self, key_id: RootKeyId) -> Option<String> {
+    pub(crate) fn root_key_problem(&self, key_id: RootKeyId) -> Option<String> {
         let problem = self.problem.load();
         let is_it = (**problem)
             .as_ref()
@@ -197,12 +196,13 @@ impl RootKeyAvailability {
 
 #[cfg(test)]
 mod tests {
+    use keswick_machine::{Command, Op, Proposal, RootKeyInfo};
+
     use super::*;
-    use crate::machine::{Command, Op, Proposal, RootKeyInfo};
 
     fn founded(id: u8) -> State {
         let op = Op::Found {
-            cluster_id: crate::crypto::at_rest::ClusterId([1; 16]),
+            cluster_id: keswick_crypto::at_rest::ClusterId([1; 16]),
             root: RootKeyInfo {
                 epoch: 1,
                 key_id: [id; 8],

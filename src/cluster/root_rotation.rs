@@ -6,16 +6,17 @@
 
 use std::fmt;
 
-use super::coordinated_keystore::CLAIM_KIND;
-use super::keystore::KEY_KIND;
-use super::seals::{RecordSealer, SealError};
-use super::versions::{open_version, seal_version};
-use crate::base::limits::RESEAL_BATCH;
-use crate::crypto::at_rest::{Epoch, RootKeyId};
-use crate::machine::{
+use keswick_base::limits::RESEAL_BATCH;
+use keswick_crypto::at_rest::{Epoch, RootKeyId};
+use keswick_machine::{
     Op, Outcome, Rejection, Sealed, State, deleted_id, deleted_version_id, version_id,
 };
-use crate::raft::{MemberObjection, MemberRootKeys, ProposeError, RaftHandle};
+use keswick_raft::{MemberObjection, MemberRootKeys, ProposeError, RaftHandle};
+
+use crate::coordinated_keystore::CLAIM_KIND;
+use crate::keystore::KEY_KIND;
+use crate::seals::{RecordSealer, SealError};
+use crate::versions::{open_version, seal_version};
 
 /// Maximum number of passes over all records. Each pass picks up the records created during the previous one.
 const RESEAL_ROUNDS_MAX: usize = 16;
@@ -138,7 +139,7 @@ impl fmt::Display for PreferredRootKeys {
 }
 
 /// Rotates to this node's first configured root key. Rotating back to a previously used key requires `allow_former`.
-pub(super) async fn rotate(
+pub(crate) async fn rotate(
     raft: &RaftHandle,
     seals: &RecordSealer,
     allow_former: bool,
@@ -246,13 +247,13 @@ fn discard_outcome(outcome: Result<Outcome, ProposeError>) -> Result<(), Propose
 }
 
 /// A batch of re-encryption operations, and the name at which the next batch starts.
-pub(super) type Batch = (Vec<Op>, Option<String>);
+pub(crate) type Batch = (Vec<Op>, Option<String>);
 
 /// Builds the next batch that re-encrypts records of one kind, starting at the given name.
 type ResealBatchFn = fn(&State, &RecordSealer, &str) -> Result<Batch, SealError>;
 
 /// One batch function for each kind of encrypted record.
-pub(super) const RESEAL_BATCH_FNS: [ResealBatchFn; 5] = [
+pub(crate) const RESEAL_BATCH_FNS: [ResealBatchFn; 5] = [
     keys_batch,
     versions_batch,
     deleted_batch,
@@ -389,7 +390,7 @@ fn deleted_versions_batch(
 
 /// Builds a batch that re-encrypts pending key values that use an older root key. These values are stored with key name
 /// locks.
-pub(super) fn claims_batch(
+pub(crate) fn claims_batch(
     state: &State,
     seals: &RecordSealer,
     start: &str,
@@ -417,7 +418,7 @@ pub(super) fn claims_batch(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::samples;
+    use crate::samples;
 
     const OLD: RootKeyId = RootKeyId([0xaa; 8]);
     const NEW: RootKeyId = RootKeyId([0xbb; 8]);

@@ -2,33 +2,34 @@
 
 use std::io::Write;
 
-use super::replica::Replica;
-use super::seals::RecordSealer;
-use super::versions::seal_version;
-use crate::base::clock::Timestamp;
-use crate::base::secret::{Key256, SecretBytes};
-use crate::crypto::at_rest::{Keyring, RootKey, Sealer};
-use crate::machine::level::KEY_VERSIONS_LEVEL;
-use crate::machine::level::supported;
-use crate::machine::{
+use keswick_base::clock::Timestamp;
+use keswick_base::secret::{Key256, SecretBytes};
+use keswick_crypto::at_rest::{Keyring, RootKey, Sealer};
+use keswick_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_machine::level::supported;
+use keswick_machine::{
     AssignmentRecord, Command, KeyRecord, Op, Outcome, PolicyRecord, Proposal, Sealed,
     SealedVersion, State, VersionRecord, VersionStage, image,
 };
-use crate::raft::request_id;
+use keswick_raft::request_id;
+
+use crate::replica::Replica;
+use crate::seals::RecordSealer;
+use crate::versions::seal_version;
 
 /// Returns a root key whose bytes all equal `byte`.
-pub(super) fn root_key(byte: u8) -> RootKey {
+pub(crate) fn root_key(byte: u8) -> RootKey {
     RootKey::from_bytes(Key256::new([byte; 32]))
 }
 
 /// Returns a `RecordSealer` with one root key for each byte in `bytes`. The first key is the preferred one.
-pub(super) fn seals(bytes: &[u8]) -> RecordSealer {
+pub(crate) fn seals(bytes: &[u8]) -> RecordSealer {
     let keys = bytes.iter().map(|byte| root_key(*byte)).collect();
     RecordSealer::new(Keyring::new(keys).expect("a keyring"))
 }
 
 /// Applies `op`, which must not be rejected.
-pub(super) fn apply(state: &mut State, request_id: u128, op: Op) {
+pub(crate) fn apply(state: &mut State, request_id: u128, op: Op) {
     let proposals = vec![Proposal { request_id, op }];
     let (outcomes, _) = state.apply(&Command { proposals });
     assert!(
@@ -38,14 +39,14 @@ pub(super) fn apply(state: &mut State, request_id: u128, op: Op) {
 }
 
 /// Returns the state of a newly initialized, empty cluster.
-pub(super) fn founded(seals: &RecordSealer) -> State {
+pub(crate) fn founded(seals: &RecordSealer) -> State {
     let mut state = State::default();
     apply(&mut state, 1, seals.founding_op(false).expect("a proposal"));
     state
 }
 
 /// Returns the state of a cluster with one policy, one identity, and `keys` keys of `bytes` bytes each.
-pub(super) fn cluster(seals: &RecordSealer, keys: u32, bytes: usize) -> State {
+pub(crate) fn cluster(seals: &RecordSealer, keys: u32, bytes: usize) -> State {
     let mut state = founded(seals);
     for number in 0..keys {
         let name = format!("key-{number}");
@@ -92,7 +93,7 @@ pub(super) fn cluster(seals: &RecordSealer, keys: u32, bytes: usize) -> State {
 }
 
 /// Adds a version with `value` to the key `name`.
-pub(super) fn rotate(seals: &RecordSealer, state: &mut State, name: &str, value: &[u8]) {
+pub(crate) fn rotate(seals: &RecordSealer, state: &mut State, name: &str, value: &[u8]) {
     let number = state.latest_version(name).expect("a key") + 1;
     let value = SecretBytes::new(value.to_vec());
     let sealed = seal_version(seals, state, name, number, &value);
@@ -114,21 +115,21 @@ pub(super) fn rotate(seals: &RecordSealer, state: &mut State, name: &str, value:
 }
 
 /// Encrypts `content` as a snapshot file with `sealer`.
-pub(super) fn sealed(sealer: &Sealer, content: &[u8]) -> Vec<u8> {
+pub(crate) fn sealed(sealer: &Sealer, content: &[u8]) -> Vec<u8> {
     let mut writer = sealer.seal_backup(Vec::new(), &[9; 23]).expect("a writer");
     writer.write_all(content).expect("written");
     writer.finish().expect("finished")
 }
 
 /// Returns the contents of a snapshot file for the given cluster state.
-pub(super) fn backup(seals: &RecordSealer, state: &State) -> Vec<u8> {
+pub(crate) fn backup(seals: &RecordSealer, state: &State) -> Vec<u8> {
     let mut content = Vec::new();
     image::write(state, &mut content).expect("an image");
     sealed(&seals.current_sealer(state).expect("a sealer"), &content)
 }
 
 /// Raises the cluster of `node` to the feature level of this release.
-pub(super) async fn raise_level(node: &impl Replica) {
+pub(crate) async fn raise_level(node: &impl Replica) {
     let (id, level) = (request_id().expect("an ID"), supported());
     node.propose(id, Op::RaiseLevel { level })
         .await

@@ -11,18 +11,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::published::Published;
+use keswick_crypto::at_rest::ClusterId;
+use keswick_machine::State;
+use keswick_raft::{BackupStatus, RaftHandle};
+use keswick_storage::NodeId;
+use keswick_wire::scheduled_snapshots::ScheduledSnapshots;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use self::directory::{BackupDirectory, BackupFileError, CLOCK_TOLERANCE_SECONDS};
-use super::seals::RecordSealer;
-use crate::base::clock::Timestamp;
-use crate::base::published::Published;
-use crate::crypto::at_rest::ClusterId;
-use crate::machine::State;
-use crate::raft::{BackupStatus, RaftHandle};
-use crate::storage::NodeId;
-use crate::wire::scheduled_snapshots::ScheduledSnapshots;
+use crate::seals::RecordSealer;
 
 /// Longest time between two checks whether a file is due.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -56,13 +56,13 @@ pub trait BackupNode {
     fn cluster_id(&self) -> Option<ClusterId>;
 
     /// Returns a state with every acknowledged change, or `None` if the node can't get one now.
-    async fn confirmed_state(&self) -> Option<State>;
+    fn confirmed_state(&self) -> impl Future<Output = Option<State>>;
 
     /// Sets what the node reports to the other members.
     fn announce(&self, status: Option<BackupStatus>);
 
     /// Returns the announcements of the other members that respond.
-    async fn others(&self) -> Vec<(NodeId, BackupStatus)>;
+    fn others(&self) -> impl Future<Output = Vec<(NodeId, BackupStatus)>>;
 }
 
 impl BackupNode for RaftHandle {

@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
-use subtle::ConstantTimeEq as _;
-
-use crate::base::published::Published;
-use crate::base::secret::SecretBytes;
-use crate::crypto::at_rest::{
+use keswick_base::published::Published;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::at_rest::{
     ClusterId, Epoch, FIRST_EPOCH, Keyring, OpenError, RootKey, RootKeyId, SEAL_RANDOM_BYTES,
     Sealer, TooLarge, epoch_of,
 };
-use crate::crypto::random::{self, RandomError};
-use crate::machine::{Op, RootKeyInfo, State};
+use keswick_crypto::random::{self, RandomError};
+use keswick_machine::{Op, RootKeyInfo, State};
+use subtle::ConstantTimeEq as _;
 
 /// An error while encrypting or decrypting a record.
 #[derive(Debug, thiserror::Error)]
@@ -105,7 +104,7 @@ impl RecordSealer {
     ///
     /// [`SealError::NotFounded`] if the cluster is not founded, or [`SealError::UnknownRootKey`] if this node no longer
     /// has the key.
-    pub(super) fn next_root_key_op(
+    pub(crate) fn next_root_key_op(
         &self,
         state: &State,
         key_id: RootKeyId,
@@ -189,7 +188,7 @@ impl RecordSealer {
     /// # Errors
     ///
     /// [`SealError`] if the cluster is not founded, or the root key is missing or wrong.
-    pub(super) fn current_sealer(&self, state: &State) -> Result<Arc<Sealer>, SealError> {
+    pub(crate) fn current_sealer(&self, state: &State) -> Result<Arc<Sealer>, SealError> {
         let root = state.current_root().ok_or(SealError::NotFounded)?;
         self.sealer(state, root)
     }

@@ -15,26 +15,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_base::limits::KEYS_COMPARED_MAX;
+use keswick_base::name::KeyName;
+use keswick_base::secret::{Key256, SecretBytes};
+use keswick_base::task;
+use keswick_crypto::hmac::HmacKey;
+use keswick_crypto::random;
+use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
+use keswick_keystore::proof_entry::{ProofEntry, read_entry};
+use keswick_keystore::remote::CircuitView;
+use keswick_keystore::replacement::{LookupResult, sample_names};
+use keswick_keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
+use keswick_raft::{KeystoreProbeResult, RaftHandle, SharedKeystoreChallenge};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
 
-use super::error::cluster_unavailable;
-use crate::base::limits::KEYS_COMPARED_MAX;
-use crate::base::name::KeyName;
-use crate::base::secret::{Key256, SecretBytes};
-use crate::base::task;
-use crate::crypto::hmac::HmacKey;
-use crate::crypto::random;
-use crate::keystore::command::{ChangeOutcome, KeyCommand};
-use crate::keystore::fs::AsyncDirectory;
-use crate::keystore::proof_entry::{ProofEntry, read_entry};
-use crate::keystore::remote::CircuitView;
-use crate::keystore::replacement::{LookupResult, sample_names};
-use crate::keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
-};
-use crate::raft::{KeystoreProbeResult, RaftHandle, SharedKeystoreChallenge};
+use crate::error::cluster_unavailable;
 
 /// Minimum time between two attempts to verify that all nodes see the same keystore.
 const KEYSTORE_VERIFY_INTERVAL: Duration = Duration::from_secs(1);
@@ -143,7 +143,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     }
 
     /// Downcasts `store`. Returns `None` if it is not a `SharedKeyStore`.
-    pub(super) fn downcast(store: &dyn KeyStore) -> Option<&Self> {
+    pub(crate) fn downcast(store: &dyn KeyStore) -> Option<&Self> {
         (store as &dyn Any).downcast_ref()
     }
 
@@ -174,7 +174,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     /// majority, the result also includes members that are unsure or unreachable.
     ///
     /// Returns `None` if this node can't run the probe, for example because its keystore is unreachable.
-    pub async fn members_with_different_keystore(&self) -> Option<Vec<String>> {
+    pub(crate) async fn members_with_different_keystore(&self) -> Option<Vec<String>> {
         self.probe_with_retries(|answers, answer| {
             let same = answers
                 .iter()

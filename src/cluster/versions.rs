@@ -4,27 +4,28 @@
 //! is used for encryption. Only a node that was unreachable can therefore receive a ciphertext with an unknown version,
 //! and that node catches up before decrypting.
 
-use super::error::{CLUSTER_STORE, failed, propose_error, unavailable};
-use super::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
-use super::replica::Replica;
-use super::seals::{RecordSealer, SealError};
-use crate::base::clock::Timestamp;
-use crate::base::limits::KEY_VERSIONS_MAX;
-use crate::base::secret::SecretBytes;
-use crate::crypto::key_version::KeyVersion;
-use crate::crypto::version_mark::FIRST_VERSION;
-use crate::keystore::StoreError;
-use crate::keystore::command::PurgePrecondition;
-use crate::keystore::versions::{
-    self as stored, ScheduledRotation, StoredKey, StoredVersion, VersionState, too_many_versions,
-    unsupported,
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::StoreError;
+use keswick_keystore::command::PurgePrecondition;
+use keswick_keystore::versions as stored;
+use keswick_keystore::versions::{
+    ScheduledRotation, StoredKey, StoredVersion, VersionState, too_many_versions, unsupported,
 };
-use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use crate::machine::{
+use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_machine::{
     KeyRecord, KeySettings, LastUse, Level, MinimumRelease, Op, Outcome, Rejection, RequestId,
     Sealed, State, VersionRecord, VersionStage, WholeKey, version_id,
 };
-use crate::raft::{ClusterError, ProposeError, request_id};
+use keswick_raft::{ClusterError, ProposeError, request_id};
+
+use crate::error::{CLUSTER_STORE, failed, propose_error, unavailable};
+use crate::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
+use crate::replica::Replica;
+use crate::seals::{RecordSealer, SealError};
 
 /// Record type label used when encrypting key versions other than the first. The version ID serves as the record name.
 const VERSION_KIND: &str = "key version";
@@ -38,7 +39,7 @@ fn binding(name: &str, number: u32) -> (&'static str, String) {
 }
 
 /// Encrypts version `number` of the key `name` with the root key.
-pub(super) fn seal_version(
+pub(crate) fn seal_version(
     seals: &RecordSealer,
     state: &State,
     name: &str,
@@ -55,7 +56,7 @@ pub(super) fn seal_version(
 }
 
 /// Decrypts a key version that [`seal_version`] has encrypted.
-pub(super) fn open_version(
+pub(crate) fn open_version(
     seals: &RecordSealer,
     state: &State,
     name: &str,
@@ -96,7 +97,7 @@ fn version_state(state: &State, stage: VersionStage) -> VersionState {
 }
 
 impl<R: Replica> RaftKeyStore<R> {
-    pub(super) fn open_all_versions(
+    pub(crate) fn open_all_versions(
         &self,
         state: &State,
         name: &str,
@@ -162,7 +163,7 @@ impl<R: Replica> RaftKeyStore<R> {
         Ok(opened)
     }
 
-    pub(super) async fn add_and_activate_version(
+    pub(crate) async fn add_and_activate_version(
         &self,
         name: &str,
         value: &SecretBytes,
@@ -224,7 +225,7 @@ impl<R: Replica> RaftKeyStore<R> {
 }
 
 /// Decrypts the first version of the key `name`. Returns `None` if its value is not a valid key.
-pub(super) fn decode_first_version(
+pub(crate) fn decode_first_version(
     seals: &RecordSealer,
     state: &State,
     name: &str,
@@ -260,21 +261,21 @@ impl<R: Replica> RaftKeyStore<R> {
     /// Catches up with the leader, and checks that the cluster has at least the feature level `level`.
     ///
     /// A change that is built from an older state would be rejected, and the client would take that as final.
-    pub(super) async fn catch_up_to_level(&self, level: Level) -> Result<(), StoreError> {
+    pub(crate) async fn catch_up_to_level(&self, level: Level) -> Result<(), StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;
         self.raft.with_state(|state| require_level(state, level))
     }
 
     /// Returns the ID of the current key with the given name. Changes refer to this ID, so that they can't affect a
     /// later key with the same name.
-    pub(super) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
+    pub(crate) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
         self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
         let id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
         self.load(id, |_| true).await
     }
 
     /// Looks up the current key's ID, builds an operation for it with `op`, and proposes that operation.
-    pub(super) async fn change_key(
+    pub(crate) async fn change_key(
         &self,
         name: &str,
         op: impl FnOnce(String, RequestId) -> Op,
@@ -287,7 +288,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Proposes `op` and converts a rejection to a keystore error.
-    pub(super) async fn propose_change(&self, op: Op) -> Result<(), StoreError> {
+    pub(crate) async fn propose_change(&self, op: Op) -> Result<(), StoreError> {
         let request_id = request_id().map_err(propose_error)?;
         self.raft
             .propose(request_id, op)
@@ -302,7 +303,7 @@ impl<R: Replica> RaftKeyStore<R> {
     /// # Errors
     ///
     /// [`StoreError::Refused`] if a member has not confirmed the removal, or objects to the purge.
-    pub(super) async fn check_members(
+    pub(crate) async fn check_members(
         &self,
         name: &str,
         check: PurgePrecondition,
@@ -330,7 +331,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Erases version `number` of the key `name`, or of the removed key `added` that is part of it. Returns the names of
     /// the nodes whose disks may still hold the version.
-    pub(super) async fn erase_version(
+    pub(crate) async fn erase_version(
         &self,
         name: &str,
         added: Option<RequestId>,
@@ -351,7 +352,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Builds the operation that erases a version of `key`, which is the current key named `name` or a part of a key.
-    pub(super) fn erasure_op(
+    pub(crate) fn erasure_op(
         &self,
         name: &str,
         key: RequestId,
@@ -387,7 +388,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
 /// Builds the encrypted placeholder for the erased first version of `record`. The placeholder doesn't contain the
 /// original secret key.
-pub(super) fn erased_first_version(
+pub(crate) fn erased_first_version(
     seals: &RecordSealer,
     state: &State,
     name: &str,
@@ -405,7 +406,7 @@ pub(super) fn erased_first_version(
 
 /// Converts a proposal error to a keystore error. If the key's current state forbids the change, the result is
 /// `Refused` with a reason for the client.
-pub(super) fn refusal(error: ProposeError) -> StoreError {
+pub(crate) fn refusal(error: ProposeError) -> StoreError {
     match error {
         ProposeError::Rejected(
             rejection @ (Rejection::Encrypts

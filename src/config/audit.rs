@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::audit::{FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget};
-use crate::base::duration::GoDuration;
+use keswick_access::audit::{FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget};
+use keswick_base::duration::GoDuration;
+
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;
 use crate::config::section::Section;
@@ -20,7 +21,7 @@ const SYNC_MAX: Duration = Duration::from_secs(60);
 
 /// Settings of the `audit` section.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AuditConfig {
+pub(crate) struct AuditConfig {
     /// What the server does if an audit record cannot be written.
     pub mode: Mode,
     /// Path of the file with the signing key.

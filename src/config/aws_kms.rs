@@ -1,6 +1,7 @@
 //! The `aws_kms` section, which enables the AWS KMS API in addition to the KES API.
 
-use crate::base::name::is_valid_name;
+use keswick_base::name::is_valid_name;
+
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;
 use crate::config::section::Section;
@@ -8,7 +9,7 @@ use crate::config::section::Section;
 const CLIENTS_KEY_DEFAULT: &str = "aws-kms-clients";
 
 /// Settings of the `aws_kms` section.
-pub struct AwsKmsConfig {
+pub(crate) struct AwsKmsConfig {
     /// Whether the AWS KMS API is served.
     pub is_enabled: bool,
     /// Name of the key used to derive clients' secret access keys. All servers that share the keystore derive the same

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::base::duration::GoDuration;
+use keswick_base::duration::GoDuration;
+
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;
 use crate::config::section::Section;
@@ -13,7 +14,7 @@ const EXPIRY_ANY_DEFAULT: Duration = Duration::from_secs(5 * 60);
 const EXPIRY_UNUSED_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Settings of `cache.expiry`.
-pub struct CacheConfig {
+pub(crate) struct CacheConfig {
     /// Interval at which the whole cache is cleared. Never zero.
     pub any: Duration,
     /// Time after which an unused entry is dropped. Never zero.

@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
-use crate::base::duration::GoDuration;
-use crate::base::identity::Identity;
+use keswick_base::duration::GoDuration;
+use keswick_base::identity::Identity;
+use keswick_telemetry::levels::Module;
+
 use crate::config::level::LevelError;
-use crate::telemetry::levels::Module;
 
 /// Reason why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
+pub(crate) enum ConfigError {
     /// The file cannot be read.
     #[error("{verb} {}: {}", path.display(), io_text(source))]
     Read {

@@ -3,10 +3,11 @@
 
 use std::rc::Rc;
 
-use crate::authz::pattern::Pattern;
-use crate::base::duration::GoDuration;
-use crate::base::printable::{escape_for_display, is_deceptive};
-use crate::base::secret::SecretString;
+use keswick_access::authz::pattern::Pattern;
+use keswick_base::duration::GoDuration;
+use keswick_base::printable::{escape_for_display, is_deceptive};
+use keswick_base::secret::SecretString;
+
 use crate::config::audit::RawAuditConfig;
 use crate::config::aws_kms::RawAwsKmsConfig;
 use crate::config::cache::RawCacheConfig;

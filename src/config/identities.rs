@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 
-use crate::base::identity::Identity;
-use crate::base::redaction::API_KEY_PREFIX;
-use crate::base::user_input;
+use keswick_base::identity::Identity;
+use keswick_base::redaction::API_KEY_PREFIX;
+use keswick_base::user_input;
+
 use crate::config::file::File;
 use crate::config::reader::WARNINGS_MAX;
 

@@ -4,24 +4,24 @@ use std::fmt;
 
 /// Severity of a log record. A record is written if its level is at least the configured level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Level(pub i32);
+pub(crate) struct Level(pub i32);
 
 /// Error for a string that is not a log level.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{0}' is not a log level; use debug, info, warn, error, on, off or a number")]
-pub struct LevelError(String);
+pub(crate) struct LevelError(String);
 
 impl Level {
     /// Details for troubleshooting.
-    pub const DEBUG: Self = Self(-4);
+    pub(crate) const DEBUG: Self = Self(-4);
     /// Events of normal operation.
-    pub const INFO: Self = Self(0);
+    pub(crate) const INFO: Self = Self(0);
     /// Conditions that may become a problem.
-    pub const WARN: Self = Self(4);
+    pub(crate) const WARN: Self = Self(4);
     /// Failed operations.
-    pub const ERROR: Self = Self(8);
+    pub(crate) const ERROR: Self = Self(8);
     /// Disables logging. No log record has a level this high.
-    pub const OFF: Self = Self(9);
+    pub(crate) const OFF: Self = Self(9);
 
     /// Parses `on`, `off`, an integer, or one of `debug`, `info`, `warn` and `error` with an optional `+<n>`. Case is
     /// ignored, and an empty string means INFO.
@@ -31,7 +31,7 @@ impl Level {
     /// # Errors
     ///
     /// `LevelError` if `text` has none of these forms.
-    pub fn parse(text: &str) -> Result<Self, LevelError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, LevelError> {
         let text = text.trim();
         Self::read(&text.to_uppercase()).ok_or_else(|| LevelError(text.to_owned()))
     }

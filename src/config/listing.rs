@@ -5,8 +5,8 @@
 
 use std::fmt::Display;
 
-use crate::base::printable::escape_for_display;
-use crate::base::redaction::redact_keys;
+use keswick_base::printable::escape_for_display;
+use keswick_base::redaction::redact_keys;
 
 /// Sections in which no setting is secret.
 const PUBLIC_SECTIONS: [&str; 6] = [

@@ -7,24 +7,24 @@
 //! `keystore.vault.kubernetes` is readable. The root keys of a cluster are read later, through [`KeySource::read`],
 //! when the node starts.
 
-pub mod audit;
+pub(crate) mod audit;
 mod aws_kms;
 mod cache;
-pub mod cluster;
-pub mod env;
-pub mod error;
+pub(crate) mod cluster;
+pub(crate) mod env;
+pub(crate) mod error;
 mod file;
 mod identities;
-pub mod keystore;
+pub(crate) mod keystore;
 mod lenient_yaml;
-pub mod level;
+pub(crate) mod level;
 mod listing;
 mod look_alikes;
 mod node;
 mod reader;
 mod resolve;
 mod section;
-pub mod telemetry;
+pub(crate) mod telemetry;
 #[cfg(test)]
 mod tests;
 mod transit;
@@ -33,36 +33,35 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keswick_base::identity::Identity;
+use keswick_base::secret::SecretString;
+use keswick_base::text;
+use keswick_telemetry::levels::Module;
 use zeroize::Zeroizing;
 
-use crate::base::identity::Identity;
-use crate::base::secret::SecretString;
-use crate::base::text;
-use crate::telemetry::levels::Module;
-
-pub use audit::AuditConfig;
-pub use aws_kms::AwsKmsConfig;
-pub use cache::CacheConfig;
-pub use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
-pub use error::ConfigError;
-pub use keystore::KeystoreConfig;
-pub use level::Level;
-pub use node::YamlSubtreeFingerprint;
-pub use telemetry::{ExportConfig, TelemetryConfig};
-pub use transit::TransitConfig;
+pub(crate) use audit::AuditConfig;
+pub(crate) use aws_kms::AwsKmsConfig;
+pub(crate) use cache::CacheConfig;
+pub(crate) use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
+pub(crate) use error::ConfigError;
+pub(crate) use keystore::KeystoreConfig;
+pub(crate) use level::Level;
+pub(crate) use node::YamlSubtreeFingerprint;
+pub(crate) use telemetry::{ExportConfig, TelemetryConfig};
+pub(crate) use transit::TransitConfig;
 
 /// Maximum size of a configuration file. Enough for tens of thousands of policies.
-pub const FILE_BYTES_MAX: usize = 16 << 20;
+pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// The validated configuration. Doesn't implement `Debug` because it contains secrets.
-pub struct Config {
+pub(crate) struct Config {
     /// Listen address as `IP:PORT`. Validated only at server startup, because the command line can override it.
     pub address: Option<String>,
     /// Identity of the admin, who is allowed to do everything.
     pub admin: Identity,
     /// Server certificate and client authentication settings.
     pub tls: TlsConfig,
-    /// Policies in file order. [`crate::authz::policy_set::PolicySet::new`] validates their names and identities.
+    /// Policies in file order. [`keswick_access::authz::policy_set::PolicySet::new`] validates their names and identities.
     pub policies: Vec<PolicyConfig>,
     /// Expiry settings of the key cache.
     pub cache: CacheConfig,
@@ -98,7 +97,7 @@ pub struct Config {
 }
 
 /// Settings of the `migrate` section.
-pub struct MigrateConfig {
+pub(crate) struct MigrateConfig {
     /// The keystore that keys are migrated from.
     pub from: KeystoreConfig,
     /// Fingerprint of the `migrate.from` section.
@@ -106,7 +105,7 @@ pub struct MigrateConfig {
 }
 
 /// Settings of the `tls` section.
-pub struct TlsConfig {
+pub(crate) struct TlsConfig {
     /// File with the private key.
     pub key: PathBuf,
     /// File with the certificate and its chain.
@@ -127,7 +126,7 @@ pub struct TlsConfig {
 }
 
 /// A policy from the `policy` section.
-pub struct PolicyConfig {
+pub(crate) struct PolicyConfig {
     /// Name of the policy.
     pub name: String,
     /// Allow rules.
@@ -139,7 +138,7 @@ pub struct PolicyConfig {
 }
 
 /// Settings for one route, from the `api` section.
-pub struct RouteConfig {
+pub(crate) struct RouteConfig {
     /// Path of the route. Ends with a slash if the route takes an argument.
     pub path: String,
     /// Whether the route is accessible without authentication. Ignored for routes that could reveal a key.
@@ -149,7 +148,7 @@ pub struct RouteConfig {
 }
 
 /// Settings of the `log` section.
-pub struct LogConfig {
+pub(crate) struct LogConfig {
     /// Minimum level for the error log.
     pub error: Level,
     /// Per-module overrides of the error log level.
@@ -162,7 +161,7 @@ pub struct LogConfig {
 
 /// Console format of log records. MinIO KES only supports text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum LogFormat {
+pub(crate) enum LogFormat {
     /// `time=... level=INFO msg="..."`.
     #[default]
     Text,
@@ -175,7 +174,7 @@ pub enum LogFormat {
 /// # Errors
 ///
 /// Fails if the file can't be read or [`parse`] rejects it.
-pub fn load(path: &Path) -> Result<Config, ConfigError> {
+pub(crate) fn load(path: &Path) -> Result<Config, ConfigError> {
     let failed = |verb| {
         move |source| ConfigError::Read {
             verb,
@@ -198,7 +197,7 @@ pub fn load(path: &Path) -> Result<Config, ConfigError> {
 ///
 /// Returns the first error in this order: YAML syntax, `version`, a missing variable, type errors (reported together),
 /// and invalid sections. Sections are checked in the same order as in MinIO KES.
-pub fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
+pub(crate) fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
     if yaml.len() > FILE_BYTES_MAX {
         return Err(ConfigError::TooLarge {
             limit: FILE_BYTES_MAX,

@@ -28,7 +28,7 @@ const PARSED_BYTES_MAX: usize = 64 << 20;
 
 /// Fingerprint of a YAML subtree. Allows comparing subtrees without keeping their content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct YamlSubtreeFingerprint([u8; 32]);
+pub(crate) struct YamlSubtreeFingerprint([u8; 32]);
 
 /// A value in the document.
 pub(super) struct Node {

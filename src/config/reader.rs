@@ -6,11 +6,11 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
+use keswick_base::duration::GoDuration;
+use keswick_base::secret::SecretString;
+use keswick_base::user_input;
 use zeroize::Zeroizing;
 
-use crate::base::duration::GoDuration;
-use crate::base::secret::SecretString;
-use crate::base::user_input;
 use crate::config::env::{Lookup, reference};
 use crate::config::error::ConfigError;
 use crate::config::listing::SettingsListing;

@@ -5,9 +5,10 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use http::HeaderName;
+use keswick_base::identity::Identity;
+use keswick_base::name::is_valid_name;
+use keswick_telemetry::levels::Module;
 
-use crate::base::identity::Identity;
-use crate::base::name::is_valid_name;
 use crate::config::audit::RawAuditConfig;
 use crate::config::cluster::RawClusterConfig;
 use crate::config::error::ConfigError;
@@ -18,7 +19,6 @@ use crate::config::{
     Config, KeystoreConfig, LogConfig, LogFormat, MigrateConfig, PolicyConfig, RouteConfig,
     TlsConfig,
 };
-use crate::telemetry::levels::Module;
 
 /// Validates `file` and converts it to a `Config`.
 pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {

@@ -13,7 +13,7 @@ const RESERVED_SEGMENTS: [&str; 12] = [
 ];
 
 /// Settings of an enabled transit API.
-pub struct TransitConfig {
+pub(crate) struct TransitConfig {
     /// Mount path below `/v1/`, without leading or trailing slashes.
     pub mount: String,
     /// Separate listen address, or `None` to share the address of the KES API.

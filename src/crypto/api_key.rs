@@ -2,14 +2,14 @@
 //! base64.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use keswick_base::base64::{self, IllegalBase64};
+use keswick_base::identity::Identity;
+use keswick_base::redaction::API_KEY_PREFIX;
+use keswick_base::secret::{Key256, SecretBytes, SecretString};
 use zeroize::Zeroizing;
 
-use super::der;
-use super::random::{self, RandomError};
-use crate::base::base64::{self, IllegalBase64};
-use crate::base::identity::Identity;
-use crate::base::redaction::API_KEY_PREFIX;
-use crate::base::secret::{Key256, SecretBytes, SecretString};
+use crate::der;
+use crate::random::{self, RandomError};
 
 /// Type byte for Ed25519, the only supported API key type.
 const TYPE_ED25519: u8 = 0;
@@ -122,7 +122,7 @@ impl ApiKey {
     /// Parses an Ed25519 key in PKCS#8 version 1 or 2. Returns `None` if `der` is anything else.
     ///
     /// The optional public key of version 2 is not verified.
-    pub(super) fn from_pkcs8_der(der: &[u8]) -> Option<Self> {
+    pub(crate) fn from_pkcs8_der(der: &[u8]) -> Option<Self> {
         let content = der::take_only_element(der::SEQUENCE, der)?;
         let (version, rest) = der::take(der::INTEGER, content)?;
         let (algorithm, rest) = der::take(der::SEQUENCE, rest)?;
@@ -134,13 +134,13 @@ impl ApiKey {
     }
 
     /// Returns the key pair for signing.
-    pub(super) fn key_pair(&self) -> Ed25519KeyPair {
+    pub(crate) fn key_pair(&self) -> Ed25519KeyPair {
         key_pair(&self.seed)
     }
 }
 
 /// Returns the identity of the API key that has the Ed25519 `public_key`.
-pub(super) fn identity_of_public_key(public_key: &[u8; 32]) -> Identity {
+pub(crate) fn identity_of_public_key(public_key: &[u8; 32]) -> Identity {
     Identity::from_spki(&spki_of(public_key))
 }
 
@@ -164,7 +164,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::crypto::vectors::{self, Vector};
+    use crate::vectors::{self, Vector};
 
     #[test]
     fn keys_match_the_vectors() {

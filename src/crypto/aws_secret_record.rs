@@ -8,7 +8,7 @@
 //! A record is an ordinary key, so that every keystore can store it, and snapshots and migrations include it. Only its
 //! creator field has a meaning. Clients can't choose that field. The salts are not secret.
 
-use crate::base::clock::Timestamp;
+use keswick_base::clock::Timestamp;
 
 /// Maximum number of records. A server reads all of them at its first request.
 pub const RECORDS_MAX: u32 = 1000;

@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::signature::Ed25519KeyPair;
+use keswick_base::identity::Identity;
 use rcgen::string::{Ia5String, PrintableString};
 use rcgen::{
     CertificateParams, CustomExtension, DistinguishedName, DnType, DnValue,
@@ -22,9 +23,8 @@ use x509_parser::oid_registry::{
 };
 use x509_parser::prelude::FromDer;
 
-use super::api_key::ApiKey;
-use super::random::{self, RandomError};
-use crate::base::identity::Identity;
+use crate::api_key::ApiKey;
+use crate::random::{self, RandomError};
 
 /// How long before its creation a certificate is valid, so that machines whose clock is behind accept it.
 const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(60 * 60);

@@ -12,7 +12,7 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Version;
 
-use super::der;
+use crate::der;
 
 /// Maximum number of intermediate CAs between a certificate and a root.
 const INTERMEDIATES_MAX: usize = 6;
@@ -157,7 +157,7 @@ fn is_ca_to_webpki(der: &CertificateDer<'_>, now: UnixTime) -> bool {
 /// # Errors
 ///
 /// [`CertificateError`] if the certificate is malformed, or not valid for `purpose` or at `now`.
-pub(super) fn check_trusted(
+pub(crate) fn check_trusted(
     der: &CertificateDer<'_>,
     purpose: Purpose,
     now: UnixTime,

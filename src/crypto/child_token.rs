@@ -8,13 +8,13 @@
 //! API key.
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use keswick_base::base64;
+use keswick_base::identity::Identity;
+use keswick_base::redaction::CHILD_TOKEN_PREFIX;
+use keswick_base::secret::SecretString;
 use zeroize::Zeroizing;
 
-use super::api_key::{ApiKey, identity_of_public_key};
-use crate::base::base64;
-use crate::base::identity::Identity;
-use crate::base::redaction::CHILD_TOKEN_PREFIX;
-use crate::base::secret::SecretString;
+use crate::api_key::{ApiKey, identity_of_public_key};
 
 /// Prefix of the signed message. It separates tokens from the TLS handshakes and certificates that an API key signs.
 const SIGNATURE_CONTEXT: &[u8] = b"keswick child token v1\0";

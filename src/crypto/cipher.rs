@@ -12,11 +12,11 @@ use aes_gcm::Aes256Gcm;
 use aes_gcm::aead::{AeadInOut, KeyInit};
 use chacha20::R20;
 use chacha20poly1305::ChaCha20Poly1305;
+use keswick_base::secret::{Key256, SecretBytes};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::hmac::KeyedState;
-use super::legacy;
-use crate::base::secret::{Key256, SecretBytes};
+use crate::hmac::KeyedState;
+use crate::legacy;
 
 /// Size overhead of a ciphertext: tag, IV and nonce.
 pub const OVERHEAD: usize = TAG_BYTES + RANDOM_BYTES;
@@ -24,8 +24,8 @@ pub const OVERHEAD: usize = TAG_BYTES + RANDOM_BYTES;
 /// Number of random bytes needed for one encryption: the IV, followed by the nonce.
 pub const RANDOM_BYTES: usize = IV_BYTES + NONCE_BYTES;
 
-pub(super) const IV_BYTES: usize = 16;
-pub(super) const NONCE_BYTES: usize = 12;
+pub(crate) const IV_BYTES: usize = 16;
+pub(crate) const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 
 /// Encryption algorithm of a secret key.
@@ -128,13 +128,13 @@ impl SecretKey {
 
     /// Encrypts `plaintext` and appends the ciphertext to `out`. Decryption requires the same `context`.
     ///
-    /// `random` must be fresh from [`super::random`]. Hot path: doesn't allocate if `out` has capacity for the
+    /// `random` must be fresh from [`crate::random`]. Hot path: doesn't allocate if `out` has capacity for the
     /// plaintext plus [`OVERHEAD`].
     ///
     /// # Errors
     ///
     /// [`SealError`] if the plaintext is too large. `out` is unchanged in that case.
-    pub fn seal_into(
+    pub(crate) fn seal_into(
         &self,
         random: &[u8; RANDOM_BYTES],
         plaintext: &[u8],

@@ -1,14 +1,14 @@
 //! Minimal DER (X.690) parser, used to identify the type and encryption of private keys. Certificates are parsed
 //! elsewhere.
 
-pub(super) const INTEGER: u8 = 0x02;
-pub(super) const OCTET_STRING: u8 = 0x04;
-pub(super) const OBJECT_IDENTIFIER: u8 = 0x06;
-pub(super) const SEQUENCE: u8 = 0x30;
+pub(crate) const INTEGER: u8 = 0x02;
+pub(crate) const OCTET_STRING: u8 = 0x04;
+pub(crate) const OBJECT_IDENTIFIER: u8 = 0x06;
+pub(crate) const SEQUENCE: u8 = 0x30;
 
 /// Parses the first element of `der` and returns its content and the remaining bytes. Returns `None` if the element is
 /// malformed or doesn't have `tag`.
-pub(super) fn take(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(crate) fn take(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&found, rest) = der.split_first()?;
     if found != tag {
         return None;
@@ -29,7 +29,7 @@ pub(super) fn take(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Returns the content of `der` if it consists of exactly one element with `tag`.
-pub(super) fn take_only_element(tag: u8, der: &[u8]) -> Option<&[u8]> {
+pub(crate) fn take_only_element(tag: u8, der: &[u8]) -> Option<&[u8]> {
     let (content, rest) = take(tag, der)?;
     rest.is_empty().then_some(content)
 }

@@ -2,10 +2,9 @@
 
 use hmac::digest::FixedOutput;
 use hmac::{Hmac, KeyInit, Mac};
+use keswick_base::secret::Key256;
 use sha2::Sha256;
 use zeroize::{Zeroize, Zeroizing};
-
-use crate::base::secret::Key256;
 
 /// A key for HMAC-SHA-256, ready for use.
 #[derive(Clone)]
@@ -49,10 +48,10 @@ pub fn sum_with(key: &[u8], message: &[u8]) -> Key256 {
 
 /// State of HMAC-SHA-256 after processing the key. Wiped on drop.
 #[derive(Clone)]
-pub(super) struct KeyedState(Hmac<Sha256>);
+pub(crate) struct KeyedState(Hmac<Sha256>);
 
 impl KeyedState {
-    pub(super) fn new(key: &Key256) -> Self {
+    pub(crate) fn new(key: &Key256) -> Self {
         // Zero-pad the key to the 64-byte block size, as HMAC would, in order to use the infallible constructor.
         let mut block = Zeroizing::new([0; 64]);
         for (padded, byte) in block.iter_mut().zip(key.iter()) {
@@ -61,7 +60,7 @@ impl KeyedState {
         Self(Hmac::new((&*block).into()))
     }
 
-    pub(super) fn sum(&self, message: &[u8]) -> Zeroizing<[u8; 32]> {
+    pub(crate) fn sum(&self, message: &[u8]) -> Zeroizing<[u8; 32]> {
         let mut hmac = self.0.clone();
         hmac.update(message);
         let mut output = hmac.finalize_fixed();
@@ -74,7 +73,7 @@ impl KeyedState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crypto::vectors::{self, Vector};
+    use crate::vectors::{self, Vector};
 
     #[test]
     fn sums_match_the_vectors() {

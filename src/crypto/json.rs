@@ -14,10 +14,10 @@ use zeroize::Zeroize;
 
 /// The document is not a JSON object, or a requested member is not a string.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct NotStringMembers;
+pub(crate) struct NotStringMembers;
 
 /// Extracts the string members listed in `names` from a JSON object, and returns them in the same order.
-pub(super) fn string_members<'de, const N: usize>(
+pub(crate) fn string_members<'de, const N: usize>(
     json: &'de [u8],
     names: [&str; N],
 ) -> Result<[Option<Text<'de>>; N], NotStringMembers> {
@@ -30,19 +30,19 @@ pub(super) fn string_members<'de, const N: usize>(
 }
 
 /// Returns whether `text` is exactly one JSON value.
-pub(super) fn is_json(text: &[u8]) -> bool {
+pub(crate) fn is_json(text: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(text).is_ok()
 }
 
 /// A string from the JSON document. Wiped on drop if it had to be copied.
-pub(super) struct Text<'de>(Cow<'de, str>);
+pub(crate) struct Text<'de>(Cow<'de, str>);
 
 impl Text<'_> {
-    pub(super) fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
-    pub(super) fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 }

@@ -3,16 +3,16 @@
 //! The stored form is a base64-encoded protobuf message, as in MinIO KES. Keys from before 2024 are JSON and have no
 //! HMAC key. That legacy form is read but never written.
 
+use keswick_base::base64::{self, IllegalBase64};
+use keswick_base::clock::Timestamp;
+use keswick_base::secret::{Key256, SecretBytes};
 use prost::Message;
 use zeroize::{Zeroize, Zeroizing};
 
-use super::cipher::{Cipher, SecretKey};
-use super::hmac::HmacKey;
-use super::json;
-use super::random::{self, RandomError};
-use crate::base::base64::{self, IllegalBase64};
-use crate::base::clock::Timestamp;
-use crate::base::secret::{Key256, SecretBytes};
+use crate::cipher::{Cipher, SecretKey};
+use crate::hmac::HmacKey;
+use crate::json;
+use crate::random::{self, RandomError};
 
 /// The messages of `proto/kes/stored/v1/key.proto`.
 #[expect(unreachable_pub, reason = "generated code")]
@@ -312,8 +312,8 @@ fn decode_timestamp(message: prost_types::Timestamp) -> Timestamp {
 }
 
 /// Returns the stored form of a fixed test key with the creator `created_by`.
-#[cfg(test)]
-pub(crate) fn encoded_test_key(created_by: &str) -> SecretBytes {
+#[cfg(any(test, feature = "test-util"))]
+pub fn encoded_test_key(created_by: &str) -> SecretBytes {
     let bytes = base64::encode(&[7; 32]);
     let text = format!(r#"{{"bytes":"{bytes}","created_by":"{created_by}"}}"#);
     SecretBytes::new(text.into_bytes())

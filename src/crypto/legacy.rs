@@ -5,21 +5,22 @@
 
 use std::borrow::Cow;
 
-use super::cipher::{Cipher, IV_BYTES, NONCE_BYTES, RANDOM_BYTES};
-use super::json;
-use crate::base::base64;
+use keswick_base::base64;
+
+use crate::cipher::{Cipher, IV_BYTES, NONCE_BYTES, RANDOM_BYTES};
+use crate::json;
 
 /// First byte of a MessagePack array with five elements.
 const ARRAY_OF_FIVE: u8 = 0x95;
 
 /// The parts of a legacy ciphertext.
-pub(super) struct LegacyCiphertext<'a> {
+pub(crate) struct LegacyCiphertext<'a> {
     /// The algorithm that the ciphertext names.
-    pub(super) cipher: Cipher,
+    pub(crate) cipher: Cipher,
     /// The IV, followed by the nonce.
-    pub(super) random: [u8; RANDOM_BYTES],
+    pub(crate) random: [u8; RANDOM_BYTES],
     /// The encrypted plaintext, followed by the tag.
-    pub(super) sealed: Cow<'a, [u8]>,
+    pub(crate) sealed: Cow<'a, [u8]>,
 }
 
 impl<'a> LegacyCiphertext<'a> {
@@ -38,7 +39,7 @@ impl<'a> LegacyCiphertext<'a> {
 }
 
 /// Parses a legacy ciphertext. Returns `None` if the input has no legacy format.
-pub(super) fn parse(ciphertext: &[u8]) -> Option<LegacyCiphertext<'_>> {
+pub(crate) fn parse(ciphertext: &[u8]) -> Option<LegacyCiphertext<'_>> {
     match ciphertext.split_first()? {
         (&ARRAY_OF_FIVE, elements) => parse_message_pack(elements),
         (b'{', _) => parse_json(ciphertext),

@@ -5,18 +5,18 @@
 //!
 //! The code runs in constant time: it has no table lookups or branches that depend on secrets.
 
+use keswick_base::secret::Key256;
 use zeroize::Zeroizing;
 
-use super::random::{self, RandomError};
-use crate::base::secret::Key256;
+use crate::random::{self, RandomError};
 
 /// One share: the values of all polynomials at one x-coordinate.
 #[derive(Clone)]
-pub(super) struct Point {
+pub(crate) struct Point {
     /// The x-coordinate. Never 0, because the value at 0 is the secret.
-    pub(super) at: u8,
+    pub(crate) at: u8,
     /// One value for each byte of the secret.
-    pub(super) values: Key256,
+    pub(crate) values: Key256,
 }
 
 /// Splits `secret` into `count` points, any `threshold` of which recover it.
@@ -24,7 +24,7 @@ pub(super) struct Point {
 /// # Errors
 ///
 /// [`RandomError`] if the system's random number generator fails.
-pub(super) fn split(secret: &Key256, threshold: u8, count: u8) -> Result<Vec<Point>, RandomError> {
+pub(crate) fn split(secret: &Key256, threshold: u8, count: u8) -> Result<Vec<Point>, RandomError> {
     // Allocate only once, because a growing vector would leave unwiped copies in memory.
     let mut coefficients = Vec::with_capacity(threshold.into());
     coefficients.push(secret.clone());
@@ -47,7 +47,7 @@ pub(super) fn split(secret: &Key256, threshold: u8, count: u8) -> Result<Vec<Poi
 }
 
 /// Recovers the secret by interpolating `points` at 0. The x-coordinates must be distinct.
-pub(super) fn combine(points: &[Point]) -> Key256 {
+pub(crate) fn combine(points: &[Point]) -> Key256 {
     let mut secret = Zeroizing::new([0; 32]);
     for point in points {
         let weight = lagrange_coefficient(point.at, points.iter().map(|other| other.at));

@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use super::chain::{FallbackVerifier, Purpose, check_trusted};
+use crate::chain::{FallbackVerifier, Purpose, check_trusted};
 
 /// Accepts a server whose certificate chains to a trusted root, is itself a trusted root, or is pinned.
 #[derive(Debug)]

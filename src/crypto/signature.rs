@@ -1,11 +1,11 @@
 //! Ed25519 signatures (RFC 8032).
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+use keswick_base::secret::SecretString;
 
-use super::api_key::ApiKey;
-use super::pem::{self, PemError};
-use super::random::RandomError;
-use crate::base::secret::SecretString;
+use crate::api_key::ApiKey;
+use crate::pem::{self, PemError};
+use crate::random::RandomError;
 
 /// Length of a signature.
 pub const SIGNATURE_BYTES: usize = 64;

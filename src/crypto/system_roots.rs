@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::{os_error, user_input};
 use rustls_pki_types::CertificateDer;
 use zeroize::Zeroizing;
 
-use super::pem;
-use crate::base::{os_error, user_input};
+use crate::pem;
 
 const FILE: &str = "SSL_CERT_FILE";
 

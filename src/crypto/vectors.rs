@@ -1,17 +1,16 @@
 //! Reads the test vectors in `testdata`, which were computed by MinIO KES.
 
+use keswick_base::base64;
+use keswick_base::secret::Key256;
 use serde_json::Value;
 
-use crate::base::base64;
-use crate::base::secret::Key256;
-
 /// Parses the test vectors of a JSON file.
-pub(super) fn load(json: &str) -> Vec<Value> {
+pub(crate) fn load(json: &str) -> Vec<Value> {
     serde_json::from_str(json).unwrap()
 }
 
 /// Accessors for a test vector, which is a JSON object. Missing strings are empty.
-pub(super) trait Vector {
+pub(crate) trait Vector {
     fn text(&self, member: &str) -> &str;
 
     fn is(&self, member: &str) -> bool;
@@ -40,13 +39,13 @@ impl Vector for Value {
 }
 
 /// Returns `N` consecutive byte values, starting at `first`.
-pub(super) fn counting<const N: usize>(first: u8) -> [u8; N] {
+pub(crate) fn counting<const N: usize>(first: u8) -> [u8; N] {
     let mut bytes = first..;
     std::array::from_fn(|_| bytes.next().unwrap())
 }
 
 /// Decodes hex.
-pub(super) fn hex(text: &str) -> Vec<u8> {
+pub(crate) fn hex(text: &str) -> Vec<u8> {
     (0..text.len())
         .step_by(2)
         .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())

@@ -9,7 +9,7 @@
 //! derived from a random IV. A random nonce looks like a version mark with a probability of 2⁻⁶⁴, so the number is only
 //! a hint.
 
-use super::cipher::{IV_BYTES, NONCE_BYTES, RANDOM_BYTES};
+use crate::cipher::{IV_BYTES, NONCE_BYTES, RANDOM_BYTES};
 
 /// Version number of a newly created key. Ciphertexts from this version don't embed a version number.
 pub const FIRST_VERSION: u32 = 1;
@@ -33,7 +33,7 @@ pub fn version_of(ciphertext: &[u8]) -> u32 {
 }
 
 /// Embeds a key version in `random` by replacing its nonce. `number` must not be the first version.
-pub(super) fn with_version_mark(random: &[u8; RANDOM_BYTES], number: u32) -> [u8; RANDOM_BYTES] {
+pub(crate) fn with_version_mark(random: &[u8; RANDOM_BYTES], number: u32) -> [u8; RANDOM_BYTES] {
     let mut marked = *random;
     let (mark, counter) = marked[IV_BYTES..].split_at_mut(MARK.len());
     mark.copy_from_slice(&MARK);

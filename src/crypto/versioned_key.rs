@@ -1,17 +1,18 @@
 //! A named key with all its versions, ready for use.
 //!
 //! New data is encrypted with the latest version that is in use, and the ciphertext records that version
-//! ([`super::version_mark`]). HMACs and the key's metadata always come from the first version, because object stores
+//! ([`crate::version_mark`]). HMACs and the key's metadata always come from the first version, because object stores
 //! derive credentials from such an HMAC.
 //!
 //! A removed key of the same name can be added to the key, so that its ciphertexts can still be decrypted.
 
-use super::cipher::{NotAuthentic, RANDOM_BYTES, SealError, SecretKey, is_too_short};
-use super::hmac::HmacKey;
-use super::key_version::KeyVersion;
-use super::signing_secret::CLIENTS_KEY_CREATOR;
-use super::version_mark::{FIRST_VERSION, version_of, with_version_mark};
-use crate::base::secret::SecretBytes;
+use keswick_base::secret::SecretBytes;
+
+use crate::cipher::{NotAuthentic, RANDOM_BYTES, SealError, SecretKey, is_too_short};
+use crate::hmac::HmacKey;
+use crate::key_version::KeyVersion;
+use crate::signing_secret::CLIENTS_KEY_CREATOR;
+use crate::version_mark::{FIRST_VERSION, version_of, with_version_mark};
 
 /// All versions of a key.
 #[derive(Clone)]

@@ -4,13 +4,14 @@
 
 use std::borrow::Cow;
 
-use super::error::KeyError;
-use super::handle::Keys;
-use crate::base::name::{KeyName, OwnedKeyName};
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_keystore::kes::KesStore;
+use keswick_keystore::{Freshness, StoreError};
+use keswick_machine::AliasTarget;
+
+use crate::error::KeyError;
 use crate::gateway::StoreCall;
-use crate::keystore::kes::KesStore;
-use crate::keystore::{Freshness, StoreError};
-use crate::machine::AliasTarget;
+use crate::handle::Keys;
 
 impl Keys {
     /// Returns the name of the key that `alias` refers to.

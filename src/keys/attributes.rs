@@ -1,15 +1,16 @@
 //! Requests that change the description, the tags, the aliases or the deletion protection of a key.
 
-use super::changes::ChangeRequest;
-use super::error::KeyError;
-use super::handle::Keys;
-use super::operation::{ChangeAlias, Configure, CreateWith, Edit};
-use super::permission::Permission;
-use crate::base::name::KeyName;
-use crate::crypto::key_version::KeyVersion;
-use crate::keystore::StoreError;
-use crate::keystore::command::{AliasChange, Change, KeyOrigin};
-use crate::machine::KeyEdit;
+use keswick_base::name::KeyName;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::StoreError;
+use keswick_keystore::command::{AliasChange, Change, KeyOrigin};
+use keswick_machine::KeyEdit;
+
+use crate::changes::ChangeRequest;
+use crate::error::KeyError;
+use crate::handle::Keys;
+use crate::operation::{ChangeAlias, Configure, CreateWith, Edit};
+use crate::permission::Permission;
 
 impl Keys {
     /// Changes the description or the tags of a key. If the keystore can't store them, logs a warning and succeeds, so that
@@ -106,7 +107,7 @@ fn validated(edit: KeyEdit) -> Result<KeyEdit, KeyError> {
 }
 
 /// Returns what the audit record says about a change of an alias or of the deletion protection, or `None` for other changes.
-pub(super) fn edit_summary(change: &Change) -> Option<&'static str> {
+pub(crate) fn edit_summary(change: &Change) -> Option<&'static str> {
     Some(match change {
         Change::Alias(_, AliasChange::Create) => "alias created",
         Change::Alias(_, AliasChange::MoveFrom(_)) => "alias moved",
@@ -120,6 +121,6 @@ pub(super) fn edit_summary(change: &Change) -> Option<&'static str> {
 }
 
 /// Warns that a request has succeeded although the keystore can't store its description or tags.
-pub(super) fn log_ignored_attributes(name: KeyName<'_>, reason: &StoreError) {
+pub(crate) fn log_ignored_attributes(name: KeyName<'_>, reason: &StoreError) {
     tracing::warn!(key = %name, %reason, "the key is stored without the description and the tags of the request");
 }

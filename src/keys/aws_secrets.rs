@@ -1,6 +1,6 @@
 //! Replaces the secrets of all AWS KMS clients, and finds out which secrets are valid.
 //!
-//! Each change adds a [record](crate::crypto::aws_secret_record) to the keystore, and the record with the highest number
+//! Each change adds a [record](keswick_crypto::aws_secret_record) to the keystore, and the record with the highest number
 //! counts. Keystores can't report a new record, so a server looks for one if its knowledge is older than
 //! [`KNOWLEDGE_AGE_MAX`].
 
@@ -11,24 +11,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_base::published::Published;
+use keswick_base::task;
+use keswick_crypto::aws_secret_record::{RECORDS_MAX, Salts, name_of};
+use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::random;
+use keswick_crypto::signing_secret::{SecretAge, message_for, old_message_for, salted_message_for};
+use keswick_keystore::StoreError;
+use keswick_keystore::command::{Change, KeyCommand, KeyOrigin};
+use keswick_keystore::unavailable::is_cluster_outage;
 use tokio::time::Instant;
 
 use self::history::{LastRecord, RecordEntry};
-use super::error::KeyError;
-use super::handle::Keys;
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::base::name::{KeyName, OwnedKeyName};
-use crate::base::published::Published;
-use crate::base::task;
-use crate::crypto::aws_secret_record::{RECORDS_MAX, Salts, name_of};
-use crate::crypto::key_version::KeyVersion;
-use crate::crypto::random;
-use crate::crypto::signing_secret::{SecretAge, message_for, old_message_for, salted_message_for};
+use crate::error::KeyError;
 use crate::gateway::StoreCall;
-use crate::keystore::StoreError;
-use crate::keystore::command::{Change, KeyCommand, KeyOrigin};
-use crate::keystore::unavailable::is_cluster_outage;
+use crate::handle::Keys;
 
 /// Time after a change from which every server that can read the keystore knows the change.
 pub const KNOWLEDGE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ pub struct AwsSecretsChange {
 }
 
 /// The result of the last search for records, shared by all requests.
-pub(super) struct KnownAwsSecrets {
+pub(crate) struct KnownAwsSecrets {
     last: Published<Option<(OwnedKeyName, Search)>>,
     is_refreshing: AtomicBool,
     /// Whether this server has warned that the keystore denies access to the records.

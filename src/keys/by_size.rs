@@ -1,11 +1,11 @@
 //! Processes small data inline and large data on the blocking pool, so that it doesn't block a connection's thread.
 
-use crate::audit::Overloaded;
-use crate::base::limits::INLINE_BODY_BYTES_MAX;
-use crate::base::task;
+use keswick_access::audit::Overloaded;
+use keswick_base::limits::INLINE_BODY_BYTES_MAX;
+use keswick_base::task;
 
 /// Returns whether data of this size is processed inline.
-pub(super) fn is_small(bytes: usize) -> bool {
+pub(crate) fn is_small(bytes: usize) -> bool {
     bytes <= INLINE_BODY_BYTES_MAX
 }
 
@@ -25,7 +25,7 @@ pub async fn offload_if_large<T: Send + 'static>(
     }
 }
 
-pub(super) async fn on_blocking_pool<T: Send + 'static>(
+pub(crate) async fn on_blocking_pool<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Overloaded> {
     let done = task::spawn_blocking(work).await;

@@ -1,27 +1,28 @@
 //! The code path for all key changes: checks the permission, sends the command to the keystore, updates the cache and
 //! writes the audit record.
 
-use super::attributes::{edit_summary, log_ignored_attributes};
-use super::error::KeyError;
-use super::handle::Keys;
-use super::operation::{
+use keswick_access::audit::Detail;
+use keswick_base::clock::Timestamp;
+use keswick_base::name::KeyName;
+use keswick_base::secret::Key256;
+use keswick_crypto::cipher::Cipher;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
+use keswick_keystore::StoreError;
+use keswick_keystore::command::{
+    AliasChange, Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin,
+};
+
+use crate::attributes::{edit_summary, log_ignored_attributes};
+use crate::cache::KeyCache;
+use crate::error::KeyError;
+use crate::gateway::StoreCall;
+use crate::handle::Keys;
+use crate::operation::{
     Create, Delete, Disable, Enable, Import, KeyRequest, Operation, Purge, Remove, Restore,
     RestoreHow, Rotate, Schedule,
 };
-use super::permission::Permission;
-use crate::audit::Detail;
-use crate::base::clock::Timestamp;
-use crate::base::name::KeyName;
-use crate::base::secret::Key256;
-use crate::cache::KeyCache;
-use crate::crypto::cipher::Cipher;
-use crate::crypto::key_version::KeyVersion;
-use crate::crypto::signing_secret::CLIENTS_KEY_CREATOR;
-use crate::gateway::StoreCall;
-use crate::keystore::StoreError;
-use crate::keystore::command::{
-    AliasChange, Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin,
-};
+use crate::permission::Permission;
 
 /// A request that changes one key.
 pub trait ChangeRequest: KeyRequest {

@@ -3,18 +3,19 @@
 //! A client that can use such a key can sign requests as any client, so only the admin may use or change it. Servers
 //! recognize the key by its creator, regardless of its name and their configuration.
 
-use super::encryption::UseRequest;
-use super::error::KeyError;
-use super::handle::Keys;
-use super::operation::{Hmac, Mac};
-use crate::base::identity::Identity;
-use crate::base::name::KeyName;
+use keswick_base::identity::Identity;
+use keswick_base::name::KeyName;
+use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
+use keswick_crypto::versioned_key::VersionedKey;
+use keswick_keystore::StoreError;
+use keswick_keystore::kes::KesStore;
+
 use crate::cache::LoadError;
-use crate::crypto::signing_secret::CLIENTS_KEY_CREATOR;
-use crate::crypto::versioned_key::VersionedKey;
+use crate::encryption::UseRequest;
+use crate::error::KeyError;
 use crate::gateway::StoreCall;
-use crate::keystore::StoreError;
-use crate::keystore::kes::KesStore;
+use crate::handle::Keys;
+use crate::operation::{Hmac, Mac};
 
 /// An HMAC request whose result also includes the key's creator.
 pub struct HmacWithCreator(pub Hmac);
@@ -35,7 +36,7 @@ impl Keys {
     /// # Errors
     ///
     /// [`KeyError::ClientsKey`] if only the admin may use the key; [`KeyError::Disabled`] if the key is disabled.
-    pub(super) fn check_use(
+    pub(crate) fn check_use(
         &self,
         key: &VersionedKey,
         client: Option<&Identity>,
@@ -55,7 +56,7 @@ impl Keys {
     ///
     /// [`KeyError::ClientsKey`] if only the admin may change the key; [`KeyError::Store`] if the keystore doesn't
     /// respond. A key that is unreadable for any other reason passes the check, so that it can be deleted.
-    pub(super) async fn check_change(
+    pub(crate) async fn check_change(
         &self,
         client: &Identity,
         name: KeyName<'_>,
@@ -86,7 +87,7 @@ impl Keys {
     /// # Errors
     ///
     /// [`KeyError::ClientsKey`] if the key is restricted to the admin.
-    pub(super) fn check_creator(
+    pub(crate) fn check_creator(
         &self,
         created_by: &str,
         client: &Identity,

@@ -2,21 +2,22 @@
 
 use std::cmp::Ordering;
 
-use super::encryption::{USES, use_bit};
-use super::error::KeyError;
-use super::handle::Keys;
-use super::listing::last_removed;
-use super::operation::{Configure, Describe};
-use super::permission::Permission;
-use crate::base::name::{KeyName, OwnedKeyName};
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_crypto::key_version::{DecodeError, KeyVersion};
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::kes::KesStore;
+use keswick_keystore::versions::{LastUse, StoredKey, StoredVersion, VersionState};
+use keswick_machine::KeyAttributes;
+use keswick_wire::key::{KeyDescription, KeyLastUse, KeyVersionDescription};
+
 use crate::cache::CachedKey;
-use crate::crypto::key_version::{DecodeError, KeyVersion};
-use crate::crypto::version_mark::FIRST_VERSION;
+use crate::encryption::{USES, use_bit};
+use crate::error::KeyError;
 use crate::gateway::StoreCall;
-use crate::keystore::kes::KesStore;
-use crate::keystore::versions::{LastUse, StoredKey, StoredVersion, VersionState};
-use crate::machine::KeyAttributes;
-use crate::wire::key::{KeyDescription, KeyLastUse, KeyVersionDescription};
+use crate::handle::Keys;
+use crate::listing::last_removed;
+use crate::operation::{Configure, Describe};
+use crate::permission::Permission;
 
 impl Keys {
     /// Returns a key's metadata. If `with_versions` is set, it includes the key's state, rotation schedule and
@@ -114,7 +115,7 @@ impl Keys {
     }
 
     /// Fetches a key's metadata from the central KES server that acts as the keystore.
-    pub(super) async fn describe_on_central(
+    pub(crate) async fn describe_on_central(
         &self,
         central: KesStore,
         name: KeyName<'_>,

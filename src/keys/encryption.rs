@@ -7,28 +7,28 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::future::{Either, Ready, ready};
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_base::secret::Key256;
+use keswick_crypto::cipher::{RANDOM_BYTES, is_too_short};
+use keswick_crypto::random;
+use keswick_crypto::version_mark::{FIRST_VERSION, version_of};
+use keswick_crypto::versioned_key::VersionedKey;
+use keswick_keystore::StoreError;
+use keswick_keystore::kes::KesStore;
 use zeroize::Zeroizing;
 
-use super::by_size::{is_small, on_blocking_pool};
-use super::error::KeyError;
-use super::handle::Keys;
-use super::operation::{
+use crate::by_size::{is_small, on_blocking_pool};
+use crate::cache::CachedKey;
+use crate::error::KeyError;
+use crate::gateway::StoreCall;
+use crate::handle::Keys;
+use crate::operation::{
     DataKey, Decrypt, Decrypted, Encrypt, Encrypted, Generate, Hmac, KeyRequest, Mac, Operation,
     Rewrap,
 };
-use super::permission::Permission;
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::base::name::{KeyName, OwnedKeyName};
-use crate::base::secret::Key256;
-use crate::cache::CachedKey;
-use crate::crypto::cipher::{RANDOM_BYTES, is_too_short};
-use crate::crypto::random;
-use crate::crypto::version_mark::{FIRST_VERSION, version_of};
-use crate::crypto::versioned_key::VersionedKey;
-use crate::gateway::StoreCall;
-use crate::keystore::StoreError;
-use crate::keystore::kes::KesStore;
+use crate::permission::Permission;
 
 /// A version number that no key has. Requesting it bypasses the cache and reloads the key from the keystore.
 const NO_VERSION: u32 = u32::MAX;
@@ -37,7 +37,7 @@ const NO_VERSION: u32 = u32::MAX;
 const DATA_KEY_BYTES: usize = 32;
 
 /// Operations that count as using a key. Each operation's index is its bit position in the key's last-use record.
-pub(super) const USES: [Operation; 5] = [
+pub(crate) const USES: [Operation; 5] = [
     Operation::Encrypt,
     Operation::Decrypt,
     Operation::Generate,
@@ -46,7 +46,7 @@ pub(super) const USES: [Operation; 5] = [
 ];
 
 /// Future of an operation that uses a key. It is immediately ready if the key was cached, and boxed otherwise.
-pub type KeyUseFuture<'a, T> = Either<
+pub(crate) type KeyUseFuture<'a, T> = Either<
     Ready<Result<T, KeyError>>,
     Pin<Box<dyn Future<Output = Result<T, KeyError>> + Send + 'a>>,
 >;
@@ -242,7 +242,7 @@ impl Keys {
 }
 
 /// Returns the bit that represents `operation` in a key's last-use record, or 0 if the operation is not in [`USES`].
-pub(super) fn use_bit(operation: Operation) -> u8 {
+pub(crate) fn use_bit(operation: Operation) -> u8 {
     let mut place = 0;
     while place < USES.len() {
         if USES[place] as u8 == operation as u8 {

@@ -3,17 +3,18 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use crate::access::{Failure, Refusal};
-use crate::audit::{AuditLogUnwritable, Overloaded};
-use crate::cache::LoadError;
-use crate::gateway::{KeyIsPending, StoreCall};
-use crate::keystore::StoreError;
-use crate::keystore::unavailable::{CLUSTER_STORE, NodeOutdated, NotConnected};
-use crate::raft::ClusterError;
-use crate::telemetry::metrics::Rejection;
-use crate::wire::error::{
+use keswick_access::audit::{AuditLogUnwritable, Overloaded};
+use keswick_access::{Failure, Refusal};
+use keswick_keystore::StoreError;
+use keswick_keystore::unavailable::{CLUSTER_STORE, NodeOutdated, NotConnected};
+use keswick_raft::ClusterError;
+use keswick_telemetry::metrics::Rejection;
+use keswick_wire::error::{
     DECRYPT_FAILED, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, invalid_name, invalid_pattern,
 };
+
+use crate::cache::LoadError;
+use crate::gateway::{KeyIsPending, StoreCall};
 
 /// HTTP status and error message for a KES API response. Audit records show the status, and clients match on the
 /// message.
@@ -104,7 +105,7 @@ impl KeyError {
 
     /// Creates the error for a key operation that failed at the central KES server. Recognizes the errors that the Vault
     /// and AWS APIs report in their own way.
-    pub(super) fn from_central_use(error: StoreError) -> Self {
+    pub(crate) fn from_central_use(error: StoreError) -> Self {
         match &error {
             StoreError::RejectedByCentral { message, .. } if message == DECRYPT_FAILED => {
                 Self::NotAuthentic
@@ -127,7 +128,7 @@ impl KeyError {
     }
 
     /// Returns whether the keystore or the central server has denied this server access.
-    pub(super) fn is_denied_by_keystore(&self) -> bool {
+    pub(crate) fn is_denied_by_keystore(&self) -> bool {
         matches!(self, Self::Store(_, error) if error.is_access_denied())
     }
 

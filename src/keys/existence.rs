@@ -2,11 +2,12 @@
 //!
 //! These functions take no permission, so the front end must not reveal their results to an unauthorized client.
 
-use super::error::KeyError;
-use super::handle::Keys;
-use crate::base::name::KeyName;
+use keswick_base::name::KeyName;
+use keswick_keystore::versions::DeletedKey;
+
+use crate::error::KeyError;
 use crate::gateway::StoreCall;
-use crate::keystore::versions::DeletedKey;
+use crate::handle::Keys;
 
 impl Keys {
     /// Returns whether a current key is called `name`. A key that can't be decoded counts, so that it can be deleted.
@@ -60,7 +61,7 @@ impl Keys {
 
     /// Returns the first page of the removed keys whose names start with `prefix`, which includes all that are called
     /// `prefix`. The page is empty if the keystore doesn't keep removed keys.
-    pub(super) async fn first_removed_keys(
+    pub(crate) async fn first_removed_keys(
         &self,
         prefix: &str,
     ) -> Result<Vec<DeletedKey>, KeyError> {

@@ -2,22 +2,23 @@
 
 use std::sync::Arc;
 
-use super::aws_secrets::KnownAwsSecrets;
-use super::error::KeyError;
-use crate::access::{Guard, Request};
+use keswick_access::{Guard, Request};
+use keswick_telemetry::metrics::Metrics;
+use keswick_wire::diagnosis::ClientProblemKind;
+
+use crate::aws_secrets::KnownAwsSecrets;
 use crate::cache::KeyCache;
+use crate::error::KeyError;
 use crate::gateway::KeystoreHandle;
-use crate::telemetry::metrics::Metrics;
-use crate::wire::diagnosis::ClientProblemKind;
 
 /// Performs operations on keys. Clones share their state.
 #[derive(Clone)]
 pub struct Keys {
-    pub(super) cache: KeyCache,
+    pub(crate) cache: KeyCache,
     /// Checks permissions and writes the audit records of changes.
-    pub(super) guard: Guard,
-    pub(super) metrics: Arc<Metrics>,
-    pub(super) aws_secrets: Arc<KnownAwsSecrets>,
+    pub(crate) guard: Guard,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) aws_secrets: Arc<KnownAwsSecrets>,
 }
 
 impl Keys {
@@ -31,7 +32,7 @@ impl Keys {
         }
     }
 
-    pub(super) fn gateway(&self) -> &KeystoreHandle {
+    pub(crate) fn gateway(&self) -> &KeystoreHandle {
         self.cache.gateway()
     }
 

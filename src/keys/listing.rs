@@ -1,19 +1,20 @@
 //! Lists keys, and removed keys that can still be restored.
 
-use super::error::KeyError;
-use super::handle::Keys;
-use super::operation::{
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::LIST_RESPONSE_BYTES_MAX;
+use keswick_base::name::{KeyName, ListPattern};
+use keswick_keystore::StoreError;
+use keswick_keystore::versions::DeletedKey;
+use keswick_machine::{AliasTarget, KeyAttributes};
+
+use crate::error::KeyError;
+use crate::gateway::StoreCall;
+use crate::handle::Keys;
+use crate::operation::{
     Deleted, KeyRequest as _, List, ListDeleted, Listing, Operation, RemovedKeyPage, Restore,
     RestoreHow,
 };
-use super::permission::Permission;
-use crate::base::clock::Timestamp;
-use crate::base::limits::LIST_RESPONSE_BYTES_MAX;
-use crate::base::name::{KeyName, ListPattern};
-use crate::gateway::StoreCall;
-use crate::keystore::StoreError;
-use crate::keystore::versions::DeletedKey;
-use crate::machine::{AliasTarget, KeyAttributes};
+use crate::permission::Permission;
 
 /// Number of key names to request per keystore call. It is large enough that most listings need one call, because some
 /// keystores scan all their names for every page.
@@ -102,7 +103,7 @@ impl Keys {
     }
 
     /// Returns the first page of the removed keys whose names start with `prefix`.
-    pub(super) async fn list_deleted_with_prefix(
+    pub(crate) async fn list_deleted_with_prefix(
         &self,
         prefix: &str,
     ) -> Result<Vec<DeletedKey>, KeyError> {
@@ -163,7 +164,7 @@ impl Keys {
 }
 
 /// Returns the most recently removed key called `name`. Skips the removed keys that are part of the current key.
-pub(super) fn last_removed(keys: Vec<DeletedKey>, name: KeyName<'_>) -> Option<DeletedKey> {
+pub(crate) fn last_removed(keys: Vec<DeletedKey>, name: KeyName<'_>) -> Option<DeletedKey> {
     let restorable = keys
         .into_iter()
         .filter(|key| key.name == name.as_str() && key.hours.is_some());

@@ -1,14 +1,15 @@
 //! The key operations with their request and result types.
 
-use super::error::KeyError;
-use crate::base::name::{KeyName, ListPattern};
-use crate::base::secret::{Key256, SecretBytes};
-use crate::crypto::cipher::Cipher;
-pub use crate::keystore::command::{
+use keswick_base::name::{KeyName, ListPattern};
+use keswick_base::secret::{Key256, SecretBytes};
+use keswick_crypto::cipher::Cipher;
+pub use keswick_keystore::command::{
     AliasChange, Deleted, PurgePrecondition, RestoreMode as RestoreHow,
 };
-use crate::keystore::versions::DeletedKey;
-use crate::machine::KeyEdit;
+use keswick_keystore::versions::DeletedKey;
+use keswick_machine::KeyEdit;
+
+use crate::error::KeyError;
 
 /// Kind of key operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

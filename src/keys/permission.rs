@@ -1,18 +1,19 @@
 //! Proof that a client may perform one operation on one key.
 
-use super::error::KeyError;
-use super::operation::{Encrypt, Generate, KeyRequest, Operation};
-use crate::access::{Guard, Refusal, Request};
-use crate::base::identity::Identity;
-use crate::base::name::KeyName;
-use crate::machine::KeyEdit;
+use keswick_access::{Guard, Refusal, Request};
+use keswick_base::identity::Identity;
+use keswick_base::name::KeyName;
+use keswick_machine::KeyEdit;
+
+use crate::error::KeyError;
+use crate::operation::{Encrypt, Generate, KeyRequest, Operation};
 
 /// Permission to perform the operation `R` on the key that a request names.
 ///
 /// It is built from the exact path that the policies allowed, so it can't be used for anything else.
 pub struct Permission<'r, R: KeyRequest> {
-    pub(super) request: &'r Request<'r>,
-    pub(super) target: R::Target<'r>,
+    pub(crate) request: &'r Request<'r>,
+    pub(crate) target: R::Target<'r>,
 }
 
 impl<'r, R: KeyRequest> Permission<'r, R> {
@@ -56,7 +57,7 @@ impl<'r, R: KeyRequest> Permission<'r, R> {
     }
 
     /// Returns the identity of the client that holds the permission.
-    pub(super) fn identity(&self) -> &'r Identity {
+    pub(crate) fn identity(&self) -> &'r Identity {
         self.request.identity()
     }
 }

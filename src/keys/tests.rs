@@ -13,31 +13,33 @@ mod versions;
 use std::sync::Arc;
 use std::time::Instant;
 
+use keswick_access::audit::recorder::CapturingAuditSink;
+use keswick_access::authz::Authorizer;
+use keswick_access::authz::policy_set::PolicySet;
+use keswick_access::{
+    Access, AuthenticationError, Failure as _, Guard, Peer, Request, RequestInfo,
+};
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::name::KeyName;
+use keswick_base::published::Published;
+use keswick_base::secret::SecretBytes;
+use keswick_base::trace::RequestTrace;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::KeyStore;
+use keswick_keystore::fault_store::FaultStore;
+use keswick_telemetry::metrics::{Format, Metrics, NodeStats};
+use keswick_telemetry::process::Uptime;
+use keswick_wire::key::KeyDescription;
 use tokio::runtime::Handle;
 use tracing::Span;
 
-use super::{
+use crate::cache::KeyCache;
+use crate::gateway::KeystoreHandle;
+use crate::{
     Create, Decrypt, Delete, Describe, Encrypt, Generate, Hmac, Import, KeyError, KeyRequest, Keys,
     List, Listing, Permission, Rewrap, Rotate,
 };
-use crate::access::{Access, AuthenticationError, Failure as _, Guard, Peer, Request, RequestInfo};
-use crate::audit::recorder::CapturingAuditSink;
-use crate::authz::Authorizer;
-use crate::authz::policy_set::PolicySet;
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::base::name::KeyName;
-use crate::base::published::Published;
-use crate::base::secret::SecretBytes;
-use crate::base::trace::RequestTrace;
-use crate::cache::KeyCache;
-use crate::crypto::key_version::KeyVersion;
-use crate::gateway::KeystoreHandle;
-use crate::keystore::KeyStore;
-use crate::keystore::fault_store::FaultStore;
-use crate::telemetry::metrics::{Format, Metrics, NodeStats};
-use crate::telemetry::process::Uptime;
-use crate::wire::key::KeyDescription;
 
 /// The status and message that the client receives.
 type ClientResponse = (u16, String);

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use keswick_base::limits::CLAIMS_INTERVAL;
 use tokio::time::Instant;
 
-use crate::base::limits::CLAIMS_INTERVAL;
-
 /// Retry schedule with exponential backoff for one piece of work.
-pub(crate) struct RetrySchedule {
+pub struct RetrySchedule {
     pause: Duration,
     pause_max: Duration,
     next_at: Instant,
@@ -15,7 +14,7 @@ pub(crate) struct RetrySchedule {
 
 impl RetrySchedule {
     /// Creates a schedule whose first attempt is due at `first_at`. The backoff never exceeds `pause_max`.
-    pub(crate) fn new(first_at: Instant, pause_max: Duration) -> Self {
+    pub fn new(first_at: Instant, pause_max: Duration) -> Self {
         Self {
             pause: Duration::ZERO,
             pause_max,
@@ -24,23 +23,23 @@ impl RetrySchedule {
     }
 
     /// Returns whether the next attempt may start.
-    pub(crate) fn is_due(&self) -> bool {
+    pub fn is_due(&self) -> bool {
         Instant::now() >= self.next_at
     }
 
     /// Records a failed attempt and doubles the backoff.
-    pub(crate) fn record_failure(&mut self) {
+    pub fn record_failure(&mut self) {
         self.postpone((self.pause * 2).clamp(CLAIMS_INTERVAL, self.pause_max));
     }
 
     /// Delays the next attempt by `pause`. Used when there is no work to do yet.
-    pub(crate) fn postpone(&mut self, pause: Duration) {
+    pub fn postpone(&mut self, pause: Duration) {
         self.pause = pause;
         self.next_at = Instant::now() + pause;
     }
 
     /// Records that the work is complete and resets the backoff.
-    pub(crate) fn record_success(&mut self) {
+    pub fn record_success(&mut self) {
         self.postpone(Duration::ZERO);
     }
 }

@@ -5,12 +5,12 @@
 //! entries.
 
 use futures_util::TryFutureExt as _;
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_base::secret::SecretBytes;
+use keswick_machine::KeyEdit;
 
-use super::versions::{attributes_unsupported, versions_unsupported};
-use super::{KeyStore, StoreError, StoreFuture};
-use crate::base::name::{KeyName, OwnedKeyName};
-use crate::base::secret::SecretBytes;
-use crate::machine::KeyEdit;
+use crate::versions::{attributes_unsupported, versions_unsupported};
+use crate::{KeyStore, StoreError, StoreFuture};
 
 /// A request to change one key.
 pub struct KeyCommand {

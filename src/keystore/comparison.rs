@@ -5,18 +5,18 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream};
+use keswick_base::limits::{KEY_COPY_CONCURRENCY, STORE_CALL_TIMEOUT};
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
 use tokio::time::timeout;
 
-use super::{KeyStore, StoreError};
-use crate::base::limits::{KEY_COPY_CONCURRENCY, STORE_CALL_TIMEOUT};
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
+use crate::{KeyStore, StoreError};
 
 /// Number of names that are requested per page of a listing.
-pub(crate) const PAGE_NAMES: usize = 250;
+pub const PAGE_NAMES: usize = 250;
 
 /// How the entries with one name compare in an old and a new keystore.
-pub(crate) enum KeyComparison {
+pub enum KeyComparison {
     /// Neither keystore has the key.
     Absent,
     /// Both keystores have the same value.
@@ -37,7 +37,7 @@ impl KeyComparison {
     /// # Errors
     ///
     /// [`StoreError`] if a keystore has failed.
-    pub(crate) fn of(
+    pub fn of(
         old: Result<SecretBytes, StoreError>,
         new: Result<SecretBytes, StoreError>,
     ) -> Result<Self, StoreError> {
@@ -58,7 +58,7 @@ impl KeyComparison {
     /// # Errors
     ///
     /// [`StoreError`] if a keystore fails.
-    pub(crate) async fn read(
+    pub async fn read(
         old: &dyn KeyStore,
         new: &dyn KeyStore,
         name: KeyName<'_>,
@@ -68,7 +68,7 @@ impl KeyComparison {
     }
 
     /// Returns whether clients would notice a switch from one keystore to the other.
-    pub(crate) fn is_difference(&self) -> bool {
+    pub fn is_difference(&self) -> bool {
         !matches!(self, Self::Absent | Self::Same)
     }
 }
@@ -87,7 +87,7 @@ fn value_if_present(
 /// # Errors
 ///
 /// [`StoreError`] if the keystore has failed, or doesn't have the key.
-pub(crate) fn is_written_value(
+pub fn is_written_value(
     read: Result<SecretBytes, StoreError>,
     value: &SecretBytes,
 ) -> Result<bool, StoreError> {
@@ -104,7 +104,7 @@ pub(crate) fn is_written_value(
 /// # Errors
 ///
 /// [`StoreError`] if a keystore fails or times out.
-pub(crate) async fn find_keys(
+pub async fn find_keys(
     old: &dyn KeyStore,
     new: &dyn KeyStore,
     names: Vec<String>,

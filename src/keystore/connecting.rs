@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Change, ChangeOutcome, KeyCommand};
-use super::fs::AsyncDirectory;
-use super::remote::CircuitView;
-use super::unavailable::not_connected;
-use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
-use crate::base::name::KeyName;
-use crate::base::published::Published;
-use crate::base::secret::SecretBytes;
+use keswick_base::name::KeyName;
+use keswick_base::published::Published;
+use keswick_base::secret::SecretBytes;
+
+use crate::command::{Change, ChangeOutcome, KeyCommand};
+use crate::fs::AsyncDirectory;
+use crate::remote::CircuitView;
+use crate::unavailable::not_connected;
+use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
 /// Wraps a keystore that must not be used yet.
 pub struct ConnectingKeyStore {

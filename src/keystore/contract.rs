@@ -1,29 +1,32 @@
 //! The test suite that every keystore must pass.
 
+#![allow(missing_docs, reason = "all of this is test code")]
+
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use super::{KeyStore, StoreError, StoreFuture};
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::base::{polling, task};
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_base::{polling, task};
+
+use crate::{KeyStore, StoreError, StoreFuture};
 
 /// Maximum value size that most keystores must accept. A real key takes about 500 bytes.
-pub(crate) const LARGE: usize = 64 << 10;
+pub const LARGE: usize = 64 << 10;
 
 /// The values that a keystore must accept.
 #[derive(Clone, Copy)]
-pub(crate) struct AcceptedValues {
+pub struct AcceptedValues {
     /// Size of the largest value in bytes.
-    pub(crate) large: usize,
+    pub large: usize,
     /// Whether the keystore only accepts text. Real keys are stored as text.
-    pub(crate) text_only: bool,
+    pub text_only: bool,
 }
 
 /// Runs all contract tests with values of up to `large` bytes. `make` must return an empty keystore on each call.
-pub(crate) async fn check<S: KeyStore>(large: usize, make: impl Fn() -> Arc<S>) {
+pub async fn check<S: KeyStore>(large: usize, make: impl Fn() -> Arc<S>) {
     let values = AcceptedValues {
         large,
         text_only: false,
@@ -33,7 +36,7 @@ pub(crate) async fn check<S: KeyStore>(large: usize, make: impl Fn() -> Arc<S>) 
 
 /// The key names that a keystore must accept.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AcceptedNames {
+pub enum AcceptedNames {
     All,
     /// The keystore rejects names that contain `_`.
     WithoutUnderscore,
@@ -46,15 +49,12 @@ impl AcceptedNames {
 }
 
 /// Runs all contract tests on a keystore that is opened asynchronously.
-pub(crate) async fn check_with<S: KeyStore>(
-    values: AcceptedValues,
-    make: impl AsyncFn() -> Arc<S>,
-) {
+pub async fn check_with<S: KeyStore>(values: AcceptedValues, make: impl AsyncFn() -> Arc<S>) {
     check_names(values, AcceptedNames::All, make).await;
 }
 
 /// Runs all contract tests on a remote keystore. `start` starts a server, and `open` connects to it.
-pub(crate) async fn check_remote<F: 'static, S: KeyStore>(
+pub async fn check_remote<F: 'static, S: KeyStore>(
     values: AcceptedValues,
     names: AcceptedNames,
     start: impl Fn() -> F,
@@ -89,7 +89,7 @@ pub(crate) async fn check_names<S: KeyStore>(
 
 /// Checks that keys survive reopening the keystore. Each call of `open` must open the same keystore, which is initially
 /// empty.
-pub(crate) async fn check_durable<S: KeyStore>(open: impl Fn() -> Arc<S>) {
+pub async fn check_durable<S: KeyStore>(open: impl Fn() -> Arc<S>) {
     let store = open();
     store
         .create(name("kept"), value(b"v"))
@@ -322,7 +322,7 @@ async fn a_cancelled_create_is_atomic(store: &impl KeyStore) {
 }
 
 /// Polls `future` once and returns whether it is ready.
-pub(crate) async fn is_ready<T>(future: &mut StoreFuture<'_, T>) -> bool {
+pub async fn is_ready<T>(future: &mut StoreFuture<'_, T>) -> bool {
     poll_fn(|context| Poll::Ready(future.as_mut().poll(context).is_ready())).await
 }
 

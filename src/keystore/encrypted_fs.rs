@@ -9,16 +9,17 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::command::{ChangeOutcome, KeyCommand};
-pub use super::directory::OpenError;
-use super::directory::{Directory, FileError};
-use super::fs::AsyncDirectory;
-use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
-use crate::base::name::KeyName;
-use crate::base::secret::{Key256, SecretBytes};
-use crate::crypto::cipher::{Cipher, SecretKey};
-use crate::crypto::key_version::KeyVersion;
-use crate::crypto::random;
+use keswick_base::name::KeyName;
+use keswick_base::secret::{Key256, SecretBytes};
+use keswick_crypto::cipher::{Cipher, SecretKey};
+use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::random;
+
+use crate::command::{ChangeOutcome, KeyCommand};
+pub use crate::directory::OpenError;
+use crate::directory::{Directory, FileError};
+use crate::fs::AsyncDirectory;
+use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
 /// Keystore of encrypted files.
 pub struct EncryptedFsStore {

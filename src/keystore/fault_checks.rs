@@ -1,36 +1,35 @@
 //! Shared fault-handling tests for REST-based keystores.
 
+#![allow(missing_docs, reason = "all of this is test code")]
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::remote::CircuitPhase;
-use super::remote::fake::{FakeResponse, FakeServer, Fault};
-use super::remote::pki::TempCertificateDirectory;
-use super::{KeyStore, StoreError};
-use crate::base::name::KeyName;
-use crate::base::polling;
-use crate::base::secret::SecretBytes;
+use keswick_base::name::KeyName;
+use keswick_base::polling;
+use keswick_base::secret::SecretBytes;
+use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 
-pub(crate) fn name(name: &str) -> KeyName<'_> {
+use crate::remote::CircuitPhase;
+use crate::remote::pki::TempCertificateDirectory;
+use crate::{KeyStore, StoreError};
+
+pub fn name(name: &str) -> KeyName<'_> {
     KeyName::parse(name).expect("a name")
 }
 
-pub(crate) async fn create(
-    store: &impl KeyStore,
-    key: &str,
-    value: &str,
-) -> Result<(), StoreError> {
+pub async fn create(store: &impl KeyStore, key: &str, value: &str) -> Result<(), StoreError> {
     let value = SecretBytes::new(value.as_bytes().to_vec());
     store.create(name(key), value).await
 }
 
-pub(crate) async fn get(store: &impl KeyStore, key: &str) -> Result<String, StoreError> {
+pub async fn get(store: &impl KeyStore, key: &str) -> Result<String, StoreError> {
     let value = store.get(name(key)).await?;
     Ok(String::from_utf8(value.expose().to_vec()).expect("a text"))
 }
 
 /// Returns the error text of `result`. Panics on success, `Exists` or `NotFound`.
-pub(crate) fn failure<T>(result: Result<T, StoreError>) -> String {
+pub fn failure<T>(result: Result<T, StoreError>) -> String {
     match result.err().expect("an error") {
         StoreError::Exists | StoreError::NotFound => panic!("an answer of the store"),
         error => error.to_string(),
@@ -41,7 +40,7 @@ pub(crate) fn failure<T>(result: Result<T, StoreError>) -> String {
 /// attempt.
 ///
 /// `open` opens a keystore on `server`, which must be empty. `odd` lists service-specific invalid responses to inject.
-pub(crate) async fn check<S: KeyStore>(
+pub async fn check<S: KeyStore>(
     server: &FakeServer,
     odd: &[FakeResponse],
     open: impl AsyncFn() -> S,
@@ -54,7 +53,7 @@ pub(crate) async fn check<S: KeyStore>(
 
 /// Checks how reads handle faults. Also suitable for keystores whose create takes several requests. `store` must
 /// contain a key named `there`.
-pub(crate) async fn check_reads<S: KeyStore>(
+pub async fn check_reads<S: KeyStore>(
     server: &FakeServer,
     odd: &[FakeResponse],
     store: &S,
@@ -66,7 +65,7 @@ pub(crate) async fn check_reads<S: KeyStore>(
 }
 
 /// Checks that the circuit breaker opens when the service keeps failing, and closes when it recovers.
-pub(crate) async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_name: &str) {
+pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_name: &str) {
     create(store, "circuit", "value").await.expect("created");
     for _ in 0..8 {
         server.inject(&Fault::Reset, 3);
@@ -204,7 +203,7 @@ async fn check_timeouts(server: &FakeServer, store: &impl KeyStore) {
 }
 
 /// Checks that all operations fail as unreachable once the server has stopped, and that the errors name the keystore.
-pub(crate) async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
+pub async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
     let outcomes = [
         store.get(name("key")).await.err(),
         create(store, "key", "value").await.err(),
@@ -221,7 +220,7 @@ pub(crate) async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
 
 /// Checks that the keystore honors `tls.ca` and sends no request to a server with an unknown CA. `open` tries to open
 /// the keystore at the given URL and returns the error text.
-pub(crate) async fn check_ca_verification(open: impl AsyncFn(String, Option<PathBuf>) -> String) {
+pub async fn check_ca_verification(open: impl AsyncFn(String, Option<PathBuf>) -> String) {
     let pki = TempCertificateDirectory::new();
     let server = FakeServer::start_tls(pki.server(false), |_| FakeResponse::empty(418));
     let unknown = open(server.url(), None).await;

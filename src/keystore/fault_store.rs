@@ -1,22 +1,24 @@
 //! Test keystore that counts its calls and can be made to fail or hang.
 
+#![allow(missing_docs, reason = "all of this is test code")]
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::command::{ChangeOutcome, KeyCommand};
-use super::memory::MemoryStore;
-use super::remote::RemoteError;
-use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
+use crate::command::{ChangeOutcome, KeyCommand};
+use crate::memory::MemoryStore;
+use crate::remote::RemoteError;
+use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
 /// Kind of keystore operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Operation {
+pub enum Operation {
     Status,
     Create,
     Get,
@@ -37,7 +39,7 @@ struct ListingFaults {
 }
 
 /// Wraps an in-memory keystore and injects faults. Without faults it behaves like the inner keystore.
-pub(crate) struct FaultStore {
+pub struct FaultStore {
     inner: MemoryStore,
     /// While true, every operation fails as unreachable.
     failing: AtomicBool,
@@ -56,12 +58,12 @@ pub(crate) struct FaultStore {
 
 impl FaultStore {
     /// Creates an empty keystore without faults.
-    pub(crate) fn new() -> Arc<Self> {
+    pub fn new() -> Arc<Self> {
         Self::from_inner(MemoryStore::new())
     }
 
     /// Creates an empty keystore with case-insensitive names.
-    pub(crate) fn ignoring_case() -> Arc<Self> {
+    pub fn ignoring_case() -> Arc<Self> {
         Self::from_inner(MemoryStore::ignoring_case())
     }
 
@@ -80,17 +82,17 @@ impl FaultStore {
     }
 
     /// Sets whether every operation fails as unreachable.
-    pub(crate) fn set_failing(&self, failing: bool) {
+    pub fn set_failing(&self, failing: bool) {
         self.failing.store(failing, Ordering::SeqCst);
     }
 
     /// Sets whether every operation except `status` is refused.
-    pub(crate) fn set_refusing(&self, refusing: bool) {
+    pub fn set_refusing(&self, refusing: bool) {
         self.refusing.store(refusing, Ordering::SeqCst);
     }
 
     /// Makes listings fail with an HTTP status, and also reads of the names that contain the text. `None` ends the fault.
-    pub(crate) fn reject_reads(&self, rule: Option<(&'static str, u16)>) {
+    pub fn reject_reads(&self, rule: Option<(&'static str, u16)>) {
         self.rejected_reads.send_replace(rule);
     }
 
@@ -111,29 +113,29 @@ impl FaultStore {
     }
 
     /// Pauses or resumes operations. A paused operation has not run yet.
-    pub(crate) fn hold(&self, held: bool) {
+    pub fn hold(&self, held: bool) {
         self.held.send_replace(held);
     }
 
     /// Holds back the responses for one kind of operation. The operations themselves still run.
-    pub(crate) fn hold_responses(&self, held: Option<Operation>) {
+    pub fn hold_responses(&self, held: Option<Operation>) {
         self.held_answers.send_replace(held);
     }
 
     /// Hides the key `name` from listings until `lag` has elapsed.
-    pub(crate) fn hide_from_listings(&self, name: &str, lag: Duration) {
+    pub fn hide_from_listings(&self, name: &str, lag: Duration) {
         let mut late = self.listing_faults();
         late.lacks = Some((name.to_owned(), Instant::now() + lag));
         late.lag = late.lag.max(lag);
     }
 
     /// Sets the listing lag that the keystore reports.
-    pub(crate) fn set_lag(&self, lag: Duration) {
+    pub fn set_lag(&self, lag: Duration) {
         self.listing_faults().lag = lag;
     }
 
     /// Adds `name` to listings, whether or not the key exists.
-    pub(crate) fn add_to_listings(&self, name: &str) {
+    pub fn add_to_listings(&self, name: &str) {
         self.listing_faults().has = Some(name.to_owned());
     }
 
@@ -142,12 +144,12 @@ impl FaultStore {
     }
 
     /// Returns the number of calls of `operation`.
-    pub(crate) fn calls(&self, operation: Operation) -> usize {
+    pub fn calls(&self, operation: Operation) -> usize {
         self.calls[operation as usize].load(Ordering::SeqCst)
     }
 
     /// Waits until `count` operations of any kind have been called.
-    pub(crate) async fn until_called(&self, count: usize) {
+    pub async fn until_called(&self, count: usize) {
         let mut started = self.started.subscribe();
         let reached = started.wait_for(|started| *started >= count);
         let reached = tokio::time::timeout(Duration::from_secs(20), reached).await;
@@ -155,7 +157,7 @@ impl FaultStore {
     }
 
     /// Returns the number of calls of all operations.
-    pub(crate) fn total(&self) -> usize {
+    pub fn total(&self) -> usize {
         *self.started.borrow()
     }
 

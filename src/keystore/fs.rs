@@ -6,17 +6,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::limits::FILE_OPERATIONS_WAITING_MAX;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_base::task;
+use keswick_crypto::key_version::KeyVersion;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::command::{ChangeOutcome, KeyCommand};
-use super::directory::Directory;
-pub use super::directory::OpenError;
-use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
-use crate::base::limits::FILE_OPERATIONS_WAITING_MAX;
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::base::task;
-use crate::crypto::key_version::KeyVersion;
+use crate::command::{ChangeOutcome, KeyCommand};
+use crate::directory::Directory;
+pub use crate::directory::OpenError;
+use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
 /// Maximum number of concurrent file operations of each kind: reads, changes, listings and probes. The total stays well
 /// below the 512 threads of the blocking pool.
@@ -153,7 +153,7 @@ impl OperationLimiter {
 }
 
 impl AsyncDirectory {
-    pub(super) fn new(directory: Directory) -> Self {
+    pub(crate) fn new(directory: Directory) -> Self {
         Self {
             directory: Arc::new(directory),
             reads: OperationLimiter::new(),
@@ -163,12 +163,12 @@ impl AsyncDirectory {
         }
     }
 
-    pub(super) fn location(&self) -> String {
+    pub(crate) fn location(&self) -> String {
         self.path().display().to_string()
     }
 
     /// Returns the underlying directory, whose methods block.
-    pub(super) fn directory(&self) -> &Directory {
+    pub(crate) fn directory(&self) -> &Directory {
         &self.directory
     }
 
@@ -177,19 +177,19 @@ impl AsyncDirectory {
         self.directory.path()
     }
 
-    pub(super) fn store(&self) -> &'static str {
+    pub(crate) fn store(&self) -> &'static str {
         self.directory.store()
     }
 
-    pub(super) fn ignores_case(&self) -> bool {
+    pub(crate) fn ignores_case(&self) -> bool {
         self.directory.ignores_case()
     }
 
-    pub(super) async fn status(&self) -> Result<Duration, StoreError> {
+    pub(crate) async fn status(&self) -> Result<Duration, StoreError> {
         self.run(&self.probes, |directory| directory.status()).await
     }
 
-    pub(super) async fn create(
+    pub(crate) async fn create(
         &self,
         name: KeyName<'_>,
         content: SecretBytes,
@@ -201,19 +201,19 @@ impl AsyncDirectory {
         .await
     }
 
-    pub(super) async fn get(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+    pub(crate) async fn get(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         let name = name.as_str().to_owned();
         self.run(&self.reads, move |directory| directory.get(&name))
             .await
     }
 
-    pub(super) async fn delete(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+    pub(crate) async fn delete(&self, name: KeyName<'_>) -> Result<(), StoreError> {
         let name = name.as_str().to_owned();
         self.run(&self.changes, move |directory| directory.delete(&name))
             .await
     }
 
-    pub(super) async fn list(
+    pub(crate) async fn list(
         &self,
         prefix: &str,
         start: Option<&str>,
@@ -289,7 +289,7 @@ impl AsyncDirectory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keystore::contract;
+    use crate::contract;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn keeps_the_contract() {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::Page;
-use crate::base::name::is_metadata_entry;
+use keswick_base::name::is_metadata_entry;
+
+use crate::Page;
 
 /// Returns the first `limit` names, in bytewise order, that start with `prefix` and are not less than `start`.
 /// [`Page::next`] is the first name that did not fit.
@@ -39,7 +40,7 @@ pub fn page(
 
 /// Returns whether `name` matches `prefix` and doesn't sort before `start`. Always false for the keystore's internal
 /// metadata entries (notes).
-pub fn belongs_to_listing(name: &str, prefix: &str, start: Option<&str>) -> bool {
+pub(crate) fn belongs_to_listing(name: &str, prefix: &str, start: Option<&str>) -> bool {
     name.starts_with(prefix) && start.is_none_or(|start| name >= start) && !is_metadata_entry(name)
 }
 
@@ -79,7 +80,7 @@ mod tests {
 
     #[test]
     fn metadata_entries_are_not_listed() {
-        let note = crate::base::name::KeyName::MOVED.as_str();
+        let note = keswick_base::name::KeyName::MOVED.as_str();
         let page = page(owned(&["kes-1", note]), "kes", None, 9);
         assert_eq!(page.names, owned(&["kes-1"]));
     }

@@ -5,16 +5,17 @@ use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::command::{Change, ChangeOutcome, KeyCommand};
-use super::versions::{StoredKey, StoredVersion, VersionState, too_many_versions};
-use super::{
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_base::name::{KeyName, is_metadata_entry};
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::version_mark::FIRST_VERSION;
+
+use crate::command::{Change, ChangeOutcome, KeyCommand};
+use crate::versions::{StoredKey, StoredVersion, VersionState, too_many_versions};
+use crate::{
     KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,
 };
-use crate::base::clock::Timestamp;
-use crate::base::limits::KEY_VERSIONS_MAX;
-use crate::base::name::{KeyName, is_metadata_entry};
-use crate::base::secret::SecretBytes;
-use crate::crypto::version_mark::FIRST_VERSION;
 
 const KIND: &str = "In Memory";
 
@@ -23,20 +24,20 @@ const LATENCY: Duration = Duration::from_millis(1);
 
 /// Keystore that keeps its keys in memory only.
 #[derive(Default)]
-pub(crate) struct MemoryStore {
+pub struct MemoryStore {
     entries: Mutex<BTreeMap<String, StoredKey>>,
     ignores_case: bool,
 }
 
 impl MemoryStore {
     /// Creates an empty keystore.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self::default()
     }
 
     /// Creates an empty keystore with case-insensitive names, like Azure Key Vault. Listings show the spelling that a
     /// key was created with.
-    pub(crate) fn ignoring_case() -> Self {
+    pub fn ignoring_case() -> Self {
         Self {
             ignores_case: true,
             ..Self::default()
@@ -59,7 +60,7 @@ impl MemoryStore {
     }
 
     /// Returns the number of entries, including internal metadata entries (notes).
-    pub(crate) fn entry_count(&self) -> usize {
+    pub fn entry_count(&self) -> usize {
         self.entries().len()
     }
 
@@ -186,7 +187,8 @@ impl KeyStore for MemoryStore {
 }
 
 /// Shorthand for tests of keystores with versions.
-pub(crate) trait Rotate: KeyStore {
+#[expect(async_fn_in_trait, reason = "tests need no `Send` bound")]
+pub trait Rotate: KeyStore {
     /// Adds a version with `value` to the key `name`, and returns the new version number.
     async fn rotate(&self, name: KeyName<'_>, value: SecretBytes) -> Result<u32, StoreError> {
         let command = KeyCommand::new(name, Change::Rotate(value));
@@ -201,7 +203,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::keystore::contract;
+    use crate::contract;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn keeps_the_contract() {

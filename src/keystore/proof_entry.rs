@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_base::task;
+use keswick_crypto::random;
 use tokio::runtime::Handle;
 
-use super::{KeyStore, StoreError};
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::base::task;
-use crate::crypto::random;
+use crate::{KeyStore, StoreError};
 
 /// Time after which a temporary entry is looked up again, in a keystore whose writes can take a moment to show.
 const ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -50,7 +50,7 @@ pub(crate) async fn is_same_keystore(
 }
 
 /// Reads a temporary entry that has just been created.
-pub(crate) async fn read_entry(
+pub async fn read_entry(
     store: &dyn KeyStore,
     name: KeyName<'_>,
 ) -> Result<SecretBytes, StoreError> {
@@ -64,16 +64,18 @@ pub(crate) async fn read_entry(
 }
 
 /// A temporary keystore entry with a random name and value. It is removed when it is dropped.
-pub(crate) struct ProofEntry {
-    pub(crate) name: String,
-    pub(crate) value: SecretBytes,
+pub struct ProofEntry {
+    /// Random name of the entry.
+    pub name: String,
+    /// Value of the entry.
+    pub value: SecretBytes,
     /// The keystore that may have the entry. `None` if the entry is known not to exist.
     store: Option<Arc<dyn KeyStore>>,
 }
 
 impl ProofEntry {
     /// Creates an entry in `store`.
-    pub(crate) async fn create(store: &Arc<dyn KeyStore>) -> Result<Self, StoreError> {
+    pub async fn create(store: &Arc<dyn KeyStore>) -> Result<Self, StoreError> {
         let random = || {
             random::array::<16>()
                 .map(u128::from_be_bytes)
@@ -96,7 +98,7 @@ impl ProofEntry {
     }
 
     /// Removes the entry. A failure is only logged.
-    pub(crate) async fn remove(mut self) {
+    pub async fn remove(mut self) {
         if let Some(store) = &self.store {
             remove_entry(&**store, &self.name).await;
         }

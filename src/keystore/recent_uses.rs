@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use keswick_machine::{KeyUse, LastUse};
 use tokio::sync::Notify;
-
-use crate::machine::{KeyUse, LastUse};
 
 /// Key uses that have not been reported to the cluster yet.
 #[derive(Default)]

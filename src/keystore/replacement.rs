@@ -6,15 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::limits::KEYS_COMPARED_MAX;
+use keswick_base::name::KeyName;
+use keswick_base::redaction::redact_urls;
 use tokio::time::timeout;
 
-use crate::base::limits::KEYS_COMPARED_MAX;
-use crate::base::name::KeyName;
-use crate::base::redaction::redact_urls;
-use crate::keystore::comparison::{KeyComparison, all_names, find_keys};
-use crate::keystore::kes::KesStore;
-use crate::keystore::proof_entry::is_same_keystore;
-use crate::keystore::{KeyStore, StoreError};
+use crate::comparison::{KeyComparison, all_names, find_keys};
+use crate::kes::KesStore;
+use crate::proof_entry::is_same_keystore;
+use crate::{KeyStore, StoreError};
 
 /// Timeout for each request when keystores are compared. After a timeout, the result counts as unknown.
 const STORE_COMPARE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,7 +58,8 @@ enum Problem {
 }
 
 /// Result of a lookup in a keystore.
-pub(crate) enum LookupResult<T> {
+pub enum LookupResult<T> {
+    /// The item exists.
     There(T),
     /// The keystore confirmed that the item doesn't exist.
     Absent,
@@ -67,7 +68,8 @@ pub(crate) enum LookupResult<T> {
 }
 
 impl<T> LookupResult<T> {
-    pub(crate) async fn of(answer: impl Future<Output = Result<T, StoreError>>) -> Self {
+    /// Waits for the lookup `answer`, with a timeout.
+    pub async fn of(answer: impl Future<Output = Result<T, StoreError>>) -> Self {
         match timeout(STORE_COMPARE_TIMEOUT, answer).await {
             Ok(Ok(found)) => Self::There(found),
             Ok(Err(StoreError::NotFound)) => Self::Absent,
@@ -79,7 +81,7 @@ impl<T> LookupResult<T> {
 
 /// Returns whether `store` is known to be empty. First looks up `names`, which are likely to exist, because a listing
 /// can be slow.
-pub(crate) async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
+pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
     for name in names.iter().take(KEYS_COMPARED_MAX) {
         if KesStore::downcast(store).is_none()
             && !matches!(
@@ -94,7 +96,7 @@ pub(crate) async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> boo
 }
 
 /// Lists the first few names in `store`. An empty keystore yields `LookupResult::Absent`.
-pub(crate) async fn sample_names(store: &dyn KeyStore) -> LookupResult<Vec<String>> {
+pub async fn sample_names(store: &dyn KeyStore) -> LookupResult<Vec<String>> {
     match LookupResult::of(store.list("", None, KEYS_COMPARED_MAX)).await {
         LookupResult::There(page) if page.names.is_empty() => LookupResult::Absent,
         LookupResult::There(page) => LookupResult::There(page.names),
@@ -284,10 +286,11 @@ async fn compare(
 mod tests {
     use std::time::Duration;
 
+    use keswick_base::secret::SecretBytes;
+
     use super::*;
-    use crate::base::secret::SecretBytes;
-    use crate::keystore::fault_store::FaultStore;
-    use crate::keystore::memory::MemoryStore;
+    use crate::fault_store::FaultStore;
+    use crate::memory::MemoryStore;
 
     fn name(name: &str) -> KeyName<'_> {
         KeyName::parse(name).expect("a name")

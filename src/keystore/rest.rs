@@ -1,17 +1,17 @@
-//! Helpers for keystores with a plain REST API, on top of [`super::remote`].
+//! Helpers for keystores with a plain REST API, on top of [`crate::remote`].
 
 use std::time::{Duration, Instant};
 
 use http::Method;
+use keswick_base::base64;
+use keswick_base::secret::SecretBytes;
 use reqwest::Url;
 
-use super::StoreError;
-use super::remote::{
+use crate::StoreError;
+use crate::remote::{
     ClientSettings, HttpClient, RemoteError, RemoteResponse, Request, Roots, SecretText,
     TlsOptions, resolve_uncertain_create,
 };
-use crate::base::base64;
-use crate::base::secret::SecretBytes;
 
 /// Parts of the error messages of rustls that indicate wrong TLS settings. The HTTP client reports these errors only as text.
 const TLS_MISMATCHES: [&str; 3] = ["certificate", "corrupt message", "unknownca"];
@@ -28,7 +28,7 @@ pub struct RestOpenError {
 
 impl RestOpenError {
     /// Creates an error for `setting`, whose path is relative to `section`.
-    pub(super) fn new(section: &'static str, setting: &str, problem: impl Into<String>) -> Self {
+    pub fn new(section: &'static str, setting: &str, problem: impl Into<String>) -> Self {
         Self {
             section,
             setting: setting.to_owned(),
@@ -39,7 +39,7 @@ impl RestOpenError {
 
     /// Marks the error as transient if `is_unavailable` is set. A failed TLS handshake is an exception: it means that a
     /// setting is wrong, unless the clock has not been set yet.
-    pub(super) fn transient_if(self, is_unavailable: bool) -> Self {
+    pub fn transient_if(self, is_unavailable: bool) -> Self {
         let problem = self.problem.to_ascii_lowercase();
         let is_tls_mismatch = TLS_MISMATCHES.iter().any(|text| problem.contains(text))
             && !problem.contains("not valid before");
@@ -61,11 +61,7 @@ impl RestOpenError {
 
     /// Creates the error for a failed login. It points to the credentials setting if the login was rejected, and to
     /// `endpoint` otherwise.
-    pub(super) fn login_failed(
-        section: &'static str,
-        credentials: &str,
-        error: &RemoteError,
-    ) -> Self {
+    pub fn login_failed(section: &'static str, credentials: &str, error: &RemoteError) -> Self {
         let setting = match error.is_refusal() {
             true => credentials,
             false => "endpoint",
@@ -76,7 +72,7 @@ impl RestOpenError {
 }
 
 /// Parses the `endpoint` setting of `section` as a server URL.
-pub(super) fn address(section: &'static str, endpoint: &str) -> Result<Url, RestOpenError> {
+pub fn address(section: &'static str, endpoint: &str) -> Result<Url, RestOpenError> {
     let url = Url::parse(endpoint.trim()).ok();
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
     let is_plain =
@@ -95,7 +91,7 @@ pub(super) fn address(section: &'static str, endpoint: &str) -> Result<Url, Rest
 
 /// Checks that a service is reachable with an unauthenticated `GET /`, and returns the latency. Any status counts as
 /// reachable, except for the proxy errors 502 to 504.
-pub(super) async fn check_reachable(
+pub async fn check_reachable(
     store: &'static str,
     client: &HttpClient,
 ) -> Result<Duration, StoreError> {
@@ -117,15 +113,19 @@ fn is_proxy_error(status: u16) -> bool {
 }
 
 /// Outcome of a create request at a service that refuses existing names.
-pub(super) enum CreateOutcome {
+pub enum CreateOutcome {
+    /// The entry was created.
     Yes,
-    /// The name already exists. If `may_be_ours` is true, an earlier attempt of this request may have created it.
+    /// The name already exists.
     Exists {
+        /// Whether an earlier attempt of this request may have created the entry.
         may_be_ours: bool,
     },
-    /// The request failed. `earlier` is true if an earlier attempt may have taken effect.
+    /// The request failed.
     Failed {
+        /// Error of the last attempt.
         error: RemoteError,
+        /// Whether an earlier attempt may have taken effect.
         earlier: bool,
     },
 }
@@ -133,7 +133,7 @@ pub(super) enum CreateOutcome {
 impl CreateOutcome {
     /// Classifies the response to a create. `success` is the status of a successful create, `is_conflict` recognizes an
     /// "already exists" response, and `explain` extracts the message of any other error.
-    pub(super) fn from_response(
+    pub fn from_response(
         answer: Result<RemoteResponse, RemoteError>,
         success: u16,
         is_conflict: impl FnOnce(&RemoteResponse) -> bool,
@@ -157,7 +157,7 @@ impl CreateOutcome {
 
     /// Returns the final result of the create. If the outcome is uncertain, reads the key back through `stored` and
     /// compares it with the written value.
-    pub(super) async fn into_final_result(
+    pub async fn into_final_result(
         self,
         store: &'static str,
         written: &[u8],
@@ -180,7 +180,7 @@ impl CreateOutcome {
 
 /// Creates the HTTP client for a service at `endpoint`. Errors point to the `endpoint` or `tls.ca` setting in the given
 /// config section.
-pub(super) fn client(
+pub fn client(
     store: &'static str,
     section: &'static str,
     endpoint: &str,
@@ -199,7 +199,7 @@ pub(super) fn client(
 }
 
 /// Decodes a value that the service stores in base64.
-pub(super) fn decode_base64_value(
+pub fn decode_base64_value(
     store: &'static str,
     text: &SecretText,
 ) -> Result<SecretBytes, StoreError> {
@@ -212,10 +212,7 @@ pub(super) fn decode_base64_value(
 }
 
 /// Returns `value` as UTF-8, for services that can only store text. Encoded keys are always text.
-pub(super) fn text_of<'a>(
-    store: &'static str,
-    value: &'a SecretBytes,
-) -> Result<&'a str, StoreError> {
+pub fn text_of<'a>(store: &'static str, value: &'a SecretBytes) -> Result<&'a str, StoreError> {
     std::str::from_utf8(value.expose()).map_err(|_| StoreError::Failed {
         store,
         source: "value is not UTF-8 text; this keystore can store text only".into(),

@@ -1,6 +1,6 @@
 //! Errors for a cluster that is temporarily unable to serve a keystore request.
 
-use super::StoreError;
+use crate::StoreError;
 
 /// Short name of the cluster in messages.
 pub const CLUSTER_STORE: &str = "cluster";
@@ -14,7 +14,7 @@ pub struct NodeOutdated(
 );
 
 /// Builds a retryable error for a request that the cluster can't currently confirm or reject.
-pub(crate) fn cluster_unavailable(
+pub fn cluster_unavailable(
     reason: impl Into<Box<dyn std::error::Error + Send + Sync>>,
 ) -> StoreError {
     StoreError::Unavailable {

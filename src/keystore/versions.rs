@@ -1,16 +1,17 @@
 //! Types for keys with several versions.
 //!
 //! Most keystores hold one value per key, as MinIO KES does. Those that support versions report this through
-//! [`KeyStore::has_versions`](super::KeyStore::has_versions).
+//! [`KeyStore::has_versions`](crate::KeyStore::has_versions).
 
-use super::StoreError;
-use crate::base::clock::Timestamp;
-use crate::base::limits::KEY_VERSIONS_MAX;
-use crate::base::secret::SecretBytes;
-use crate::crypto::key_version::{DecodeError, KeyVersion};
-use crate::crypto::version_mark::FIRST_VERSION;
-use crate::crypto::versioned_key::VersionedKey;
-use crate::machine::KeyAttributes;
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::key_version::{DecodeError, KeyVersion};
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_crypto::versioned_key::VersionedKey;
+use keswick_machine::KeyAttributes;
+
+use crate::StoreError;
 
 /// Message for a client whose request needs key versions, which this keystore doesn't support.
 const VERSIONS_UNSUPPORTED_MESSAGE: &str = "this keystore has one version of each key, and deletes keys for good; to rotate, disable or \
@@ -28,7 +29,7 @@ pub fn versions_unsupported(store: &'static str) -> StoreError {
 }
 
 /// Builds the error for a change of attributes that the keystore can't store.
-pub fn attributes_unsupported(store: &'static str) -> StoreError {
+pub(crate) fn attributes_unsupported(store: &'static str) -> StoreError {
     let reason = "this keystore stores no aliases, tags, descriptions, rotation periods or 'deletion_allowed: false'; leave \
                   them out, or move the keys into a cluster with 'kes cluster migrate into-cluster'";
     unsupported(store, reason)
@@ -71,7 +72,7 @@ pub enum VersionState {
 pub struct LastUse {
     /// Time of the last use, rounded down to the hour.
     pub at: Timestamp,
-    /// Bit mask of the operations performed in that hour, as in [`KeyUse`](crate::machine::KeyUse).
+    /// Bit mask of the operations performed in that hour, as in [`KeyUse`](keswick_machine::KeyUse).
     pub operations: u8,
 }
 

@@ -2,14 +2,14 @@
 //! unwrap the secrets.
 
 use http::HeaderName;
+use keswick_base::limits::REQUIRED_ROOT_KEYS_MAX;
+use keswick_base::published::Published;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_wire::cluster::REQUIRED_ROOT_KEYS_HEADER;
 
-use super::StoreFuture;
-use super::remote::{RemoteError, RemoteResponse, Request};
-use crate::base::limits::REQUIRED_ROOT_KEYS_MAX;
-use crate::base::published::Published;
-use crate::base::secret::SecretBytes;
-use crate::crypto::at_rest::RootKeyId;
-use crate::wire::cluster::REQUIRED_ROOT_KEYS_HEADER;
+use crate::StoreFuture;
+use crate::remote::{RemoteError, RemoteResponse, Request};
 
 /// A wrapping key that never leaves its service.
 ///
@@ -35,20 +35,21 @@ pub trait WrappingKey: Send + Sync {
 }
 
 /// The root keys that a service has last reported in [`REQUIRED_ROOT_KEYS_HEADER`].
-pub(super) struct RequiredRootKeys(Published<Vec<RootKeyId>>);
+pub struct RequiredRootKeys(Published<Vec<RootKeyId>>);
 
 impl RequiredRootKeys {
-    pub(super) fn new() -> Self {
+    /// Creates an empty list.
+    pub fn new() -> Self {
         Self(Published::new(Vec::new()))
     }
 
     /// Adds the header that requests the root keys to `request`. Other services than Keswick ignore it.
-    pub(super) fn ask(request: Request) -> Result<Request, RemoteError> {
+    pub fn ask(request: Request) -> Result<Request, RemoteError> {
         request.header(HeaderName::from_static(REQUIRED_ROOT_KEYS_HEADER), "?")
     }
 
     /// Remembers the root keys that `answer` reports.
-    pub(super) fn record(&self, answer: &RemoteResponse) {
+    pub fn record(&self, answer: &RemoteResponse) {
         let header = answer.headers.get(REQUIRED_ROOT_KEYS_HEADER);
         let texts = header
             .and_then(|value| value.to_str().ok())
@@ -59,7 +60,8 @@ impl RequiredRootKeys {
         self.0.publish(ids.take(REQUIRED_ROOT_KEYS_MAX).collect());
     }
 
-    pub(super) fn ids(&self) -> Vec<RootKeyId> {
+    /// Returns the IDs from the last response.
+    pub fn ids(&self) -> Vec<RootKeyId> {
         (**self.0.load()).clone()
     }
 }

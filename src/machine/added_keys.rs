@@ -3,16 +3,17 @@
 //!
 //! Parts don't nest. When a key is added to another one, its own parts become parts of that key, too.
 
-use super::apply::Batch;
-use super::command::RequestId;
-use super::deleted_keys::{
+use keswick_crypto::version_mark::FIRST_VERSION;
+
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::deleted_keys::{
     DeletedKey, DeletedStage, DeletedVersion, deleted_id, deleted_version_id,
 };
-use super::level::REMOVED_KEY_RULES_LEVEL;
-use super::outcome::{Outcome, Rejection};
-use super::record::{Sealed, SealedVersion, VersionRecord, VersionStage};
-use super::state::State;
-use crate::crypto::version_mark::FIRST_VERSION;
+use crate::level::REMOVED_KEY_RULES_LEVEL;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{Sealed, SealedVersion, VersionRecord, VersionStage};
+use crate::state::State;
 
 /// Maximum number of removed keys that can become part of one key. Each one slows down failed decryptions.
 pub const KEY_PREDECESSORS_MAX: usize = 4;
@@ -49,7 +50,7 @@ impl State {
 }
 
 impl Batch<'_> {
-    pub(super) fn add_deleted_key(
+    pub(crate) fn add_deleted_key(
         &mut self,
         name: &str,
         key: RequestId,
@@ -96,7 +97,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn move_deleted_keys(
+    pub(crate) fn move_deleted_keys(
         &mut self,
         request_id: RequestId,
         name: &str,
@@ -131,7 +132,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn restore_added_version(
+    pub(crate) fn restore_added_version(
         &mut self,
         name: &str,
         key: RequestId,
@@ -156,7 +157,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn erase_added_version(
+    pub(crate) fn erase_added_version(
         &mut self,
         name: &str,
         key: RequestId,

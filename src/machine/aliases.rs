@@ -6,11 +6,11 @@
 use std::cmp::Reverse;
 use std::ops::Bound;
 
-use super::apply::Batch;
-use super::command::RequestId;
-use super::deleted_keys::parse_deleted_id;
-use super::outcome::{Outcome, Rejection};
-use super::state::State;
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::deleted_keys::parse_deleted_id;
+use crate::outcome::{Outcome, Rejection};
+use crate::state::State;
 
 /// The key that an alias refers to.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,7 +72,7 @@ impl State {
 }
 
 impl Batch<'_> {
-    pub(super) fn change_alias(
+    pub(crate) fn change_alias(
         &mut self,
         alias: &str,
         from: Option<&str>,

@@ -6,22 +6,23 @@ mod remembered;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::codec;
-use super::command::{Command, Op, Proposal, RequestId, RestoreId};
-use super::deleted_keys::{DeletedKey, DeletedVersion};
-use super::key_attributes::KeyAttributes;
-use super::key_settings::{KeySettings, SettingChange};
-use super::key_uses::LastUse;
-use super::level::Level;
-use super::outcome::{Outcome, Rejection};
-use super::record::{
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::RECORD_BYTES_MAX;
+use keswick_crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
+
+use crate::codec;
+use crate::command::{Command, Op, Proposal, RequestId, RestoreId};
+use crate::deleted_keys::{DeletedKey, DeletedVersion};
+use crate::key_attributes::KeyAttributes;
+use crate::key_settings::{KeySettings, SettingChange};
+use crate::key_uses::LastUse;
+use crate::level::Level;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{
     AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
     RootKeyInfo, Sealed, SealedVersion, StoredRequestOutcome, VersionRecord,
 };
-use super::state::{self, Change, Map, Record, State};
-use crate::base::clock::Timestamp;
-use crate::base::limits::RECORD_BYTES_MAX;
-use crate::crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
+use crate::state::{self, Change, Map, Record, State};
 
 /// Maximum number of root keys that a cluster uses at the same time.
 const CLUSTER_ROOTS_MAX: usize = 8;
@@ -51,8 +52,8 @@ impl State {
 }
 
 /// Holds the state machine and collects its changes while a command is applied.
-pub(super) struct Batch<'a> {
-    pub(super) state: &'a mut State,
+pub(crate) struct Batch<'a> {
+    pub(crate) state: &'a mut State,
     changes: BTreeMap<RecordId, Option<Vec<u8>>>,
 }
 
@@ -261,7 +262,7 @@ impl Batch<'_> {
     }
 
     /// Runs `change`, and discards all of its changes if it fails.
-    pub(super) fn atomically(
+    pub(crate) fn atomically(
         &mut self,
         change: impl FnOnce(&mut Batch<'_>) -> Result<(), Rejection>,
     ) -> Result<(), Rejection> {
@@ -356,7 +357,7 @@ impl Batch<'_> {
         Ok(Outcome::Created)
     }
 
-    pub(super) fn delete_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
+    pub(crate) fn delete_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let created_by = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.check_deletion_allowed(name)?;
         self.remove_predecessors(name, created_by)?;
@@ -365,7 +366,7 @@ impl Batch<'_> {
 
     /// Deletes the key `name` with its versions, settings and usage times. Removed (restorable) keys with the same name
     /// are not affected.
-    pub(super) fn remove_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
+    pub(crate) fn remove_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let created_by = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.remove_uses(name)?;
         self.put_settings(name, KeySettings::default())?;
@@ -446,7 +447,7 @@ impl Batch<'_> {
 
     /// Validates a record's re-encryption. Returns true if the new ciphertext `sealed` must replace `old`, and false if
     /// it already has.
-    pub(super) fn check_resealed(
+    pub(crate) fn check_resealed(
         &self,
         old: &Sealed,
         expected: &Digest32,
@@ -562,13 +563,13 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn current_epoch(&self) -> Option<Epoch> {
+    pub(crate) fn current_epoch(&self) -> Option<Epoch> {
         self.state.current_root().map(|root| root.epoch)
     }
 
     /// Checks that `sealed` is encrypted with a root key that is still in use. Otherwise the record could never be
     /// decrypted.
-    pub(super) fn check_sealed(&self, sealed: &Sealed) -> Result<(), Rejection> {
+    pub(crate) fn check_sealed(&self, sealed: &Sealed) -> Result<(), Rejection> {
         let epoch = sealed.epoch().ok_or(Rejection::InvalidRecord)?;
         match self.state.roots().iter().any(|root| root.epoch == epoch) {
             true => Ok(()),
@@ -576,7 +577,7 @@ impl Batch<'_> {
         }
     }
 
-    pub(super) fn check_versions(&self, versions: &[SealedVersion]) -> Result<(), Rejection> {
+    pub(crate) fn check_versions(&self, versions: &[SealedVersion]) -> Result<(), Rejection> {
         let first_is_one = versions.first().is_some_and(|first| first.version > 0);
         let mut pairs = versions.windows(2);
         if !first_is_one || !pairs.all(|pair| pair[0].version < pair[1].version) {
@@ -588,7 +589,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    pub(super) fn put<T: Record>(&mut self, name: &str, record: T) -> Result<(), Rejection> {
+    pub(crate) fn put<T: Record>(&mut self, name: &str, record: T) -> Result<(), Rejection> {
         if !T::KIND.is_name(name) {
             return Err(Rejection::InvalidName);
         }
@@ -607,7 +608,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    pub(super) fn remove<T: Record>(&mut self, name: &str) -> Result<(), Rejection> {
+    pub(crate) fn remove<T: Record>(&mut self, name: &str) -> Result<(), Rejection> {
         T::index(self.state, name, None);
         if !T::map(self.state).remove_mut(name) {
             return Err(Rejection::NotFound);
@@ -616,7 +617,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    pub(super) fn clear<T: Record>(&mut self) {
+    pub(crate) fn clear<T: Record>(&mut self) {
         for name in T::map(self.state).clone().keys() {
             T::index(self.state, name, None);
             self.changes.insert(RecordId::new(T::KIND, name), None);
@@ -624,20 +625,20 @@ impl Batch<'_> {
         *T::map(self.state) = Map::default();
     }
 
-    pub(super) fn count_deletion(&mut self) {
+    pub(crate) fn count_deletion(&mut self) {
         let mut header = Header::clone(&self.state.header);
         header.delete_epoch = header.delete_epoch.saturating_add(1);
         self.set_header(header);
     }
 
     /// Increments the purge counter, which makes all nodes wipe leftover data of purged keys from their disks.
-    pub(super) fn count_purge(&mut self) {
+    pub(crate) fn count_purge(&mut self) {
         let mut header = Header::clone(&self.state.header);
         header.purges = header.purges.saturating_add(1);
         self.set_header(header);
     }
 
-    pub(super) fn set_header(&mut self, header: Header) {
+    pub(crate) fn set_header(&mut self, header: Header) {
         let id = RecordId::new(RecordKind::Header, "");
         self.changes
             .insert(id, Some(state::expect_encoded(header.encode())));

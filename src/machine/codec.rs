@@ -5,10 +5,9 @@
 //! `testdata` pin the encoding of every persisted type.
 
 use bincode::config;
+use keswick_base::limits::ENCODED_BYTES_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::base::limits::ENCODED_BYTES_MAX;
 
 /// Version byte of the encoding that all releases can read. Types with a newer encoding define their own version.
 pub const VERSION: u8 = 1;
@@ -136,7 +135,7 @@ pub fn version(bytes: &[u8]) -> Result<u8, CodecError> {
 
 /// Decodes the first value in a buffer with the given format version. Also returns the remaining bytes, for
 /// [`decode_rest`].
-pub(super) fn decode_start<T: DeserializeOwned>(
+pub(crate) fn decode_start<T: DeserializeOwned>(
     version: u8,
     bytes: &[u8],
 ) -> Result<(T, &[u8]), CodecError> {
@@ -149,7 +148,7 @@ pub(super) fn decode_start<T: DeserializeOwned>(
 }
 
 /// Decodes the remaining bytes of an encoding, which must be exactly one value.
-pub(super) fn decode_rest<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, CodecError> {
+pub(crate) fn decode_rest<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, CodecError> {
     match decode_part(encoded)? {
         (value, []) => Ok(value),
         (_, left) => Err(CodecError::TrailingBytes(left.len())),
@@ -168,7 +167,7 @@ fn decode_part<T: DeserializeOwned>(encoded: &[u8]) -> Result<(T, &[u8]), CodecE
 /// # Errors
 ///
 /// [`CodecError::TooLarge`] if `bytes` exceeds `limit`.
-pub(super) fn check_length(bytes: usize, limit: usize) -> Result<(), CodecError> {
+pub(crate) fn check_length(bytes: usize, limit: usize) -> Result<(), CodecError> {
     match bytes > limit {
         true => Err(CodecError::TooLarge { bytes, limit }),
         false => Ok(()),

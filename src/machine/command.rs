@@ -1,23 +1,23 @@
 //! Replicated commands. Each command is one Raft log entry and carries a batch of proposals.
 //!
-//! Commands are persisted and sent with [`super::codec`], so add new operations at the end of [`Op`] and never remove
+//! Commands are persisted and sent with [`crate::codec`], so add new operations at the end of [`Op`] and never remove
 //! one.
 
+use keswick_base::clock::Timestamp;
+use keswick_crypto::at_rest::{ClusterId, Epoch};
 use serde::{Deserialize, Serialize};
 
-use super::deleted_keys::DeletedKey;
-use super::key_attributes::{KeyAttributes, KeyEdit};
-use super::key_settings::{KeySettings, SettingChange};
-use super::key_uses::KeyUse;
-use super::level::Level;
-use super::merge::MergedKey;
-use super::record::{
+use crate::deleted_keys::DeletedKey;
+use crate::key_attributes::{KeyAttributes, KeyEdit};
+use crate::key_settings::{KeySettings, SettingChange};
+use crate::key_uses::KeyUse;
+use crate::level::Level;
+use crate::merge::MergedKey;
+use crate::record::{
     AssignmentRecord, Digest32, KeyRecord, PolicyRecord, Reservation, RootKeyInfo, Sealed,
     SealedVersion, StoredTimestamp, VersionRecord,
 };
-use super::versions::VersionChange;
-use crate::base::clock::Timestamp;
-use crate::crypto::at_rest::{ClusterId, Epoch};
+use crate::versions::VersionChange;
 
 /// Random ID of a request. A retry reuses the ID.
 pub type RequestId = u128;
@@ -70,8 +70,8 @@ impl Proposal {
 /// An operation on the replicated state.
 ///
 /// Each variant lists its specific rejections. Any operation can also be rejected for an invalid or oversized name or
-/// record, for exceeding a limit, with [`RestoreInProgress`](super::Rejection::RestoreInProgress) during a restore, or
-/// with [`NotFounded`](super::Rejection::NotFounded) before the cluster is bootstrapped.
+/// record, for exceeding a limit, with [`RestoreInProgress`](crate::Rejection::RestoreInProgress) during a restore, or
+/// with [`NotFounded`](crate::Rejection::NotFounded) before the cluster is bootstrapped.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Op {
     /// Bootstraps the cluster. A retry yields `Founded` again. A bootstrap with different parameters is rejected with
@@ -221,7 +221,7 @@ pub enum Op {
     EndRestore {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
-        /// The [`content_digest`](super::State::content_digest) of the snapshot file.
+        /// The [`content_digest`](crate::State::content_digest) of the snapshot file.
         digest: Digest32,
     },
     /// Takes over a claim (lock on a key name) from its current holder.

@@ -10,21 +10,21 @@
 
 use std::ops::Bound;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::{CLUSTER_DELETED_RESERVE, KEY_DELETED_MAX};
+use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
-use super::apply::Batch;
-use super::command::RequestId;
-use super::id_stem::{Stem, id_prefixes, split_id};
-use super::key_settings::KeySettings;
-use super::level::{KEY_VERSIONS_LEVEL, Level, REMOVED_KEY_RULES_LEVEL};
-use super::outcome::{Outcome, Rejection};
-use super::record::{Digest32, KeyRecord, Sealed, SealedVersion, StoredTimestamp, VersionRecord};
-use super::state::{Record, State};
-use super::versions::parse_number;
-use super::whole_key::{RemovedKey, WholeKey};
-use crate::base::clock::Timestamp;
-use crate::base::limits::{CLUSTER_DELETED_RESERVE, KEY_DELETED_MAX};
-use crate::crypto::version_mark::FIRST_VERSION;
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::id_stem::{Stem, id_prefixes, split_id};
+use crate::key_settings::KeySettings;
+use crate::level::{KEY_VERSIONS_LEVEL, Level, REMOVED_KEY_RULES_LEVEL};
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{Digest32, KeyRecord, Sealed, SealedVersion, StoredTimestamp, VersionRecord};
+use crate::state::{Record, State};
+use crate::versions::parse_number;
+use crate::whole_key::{RemovedKey, WholeKey};
 
 /// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by ID.
 const KEY_DIGITS: usize = 32;
@@ -101,7 +101,7 @@ impl DeletedStage {
 
 /// A [`VersionRecord`] that belongs to a removed key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct DeletedVersion(pub(super) VersionRecord);
+pub(crate) struct DeletedVersion(pub(crate) VersionRecord);
 
 /// Returns the record name for a removed key, built from its name and the request ID that created it.
 pub fn deleted_id(name: &str, key: RequestId) -> String {
@@ -114,7 +114,7 @@ pub fn deleted_version_id(name: &str, key: RequestId, number: u32) -> String {
 }
 
 /// Splits a [`deleted_id`] into key name and request ID. Returns `None` if it is malformed.
-pub(super) fn parse_deleted_id(id: &str) -> Option<(&str, RequestId)> {
+pub(crate) fn parse_deleted_id(id: &str) -> Option<(&str, RequestId)> {
     let (name, digits) = split_id(id)?;
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_canonical = digits.len() == KEY_DIGITS && digits.bytes().all(is_digit);
@@ -123,7 +123,7 @@ pub(super) fn parse_deleted_id(id: &str) -> Option<(&str, RequestId)> {
 }
 
 /// Splits a [`deleted_version_id`] into key name, request ID and version number. Returns `None` if it is malformed.
-pub(super) fn parse_deleted_version_id(id: &str) -> Option<(&str, RequestId, u32)> {
+pub(crate) fn parse_deleted_version_id(id: &str) -> Option<(&str, RequestId, u32)> {
     let (key, digits) = id.rsplit_once('.')?;
     let (name, key) = parse_deleted_id(key)?;
     Some((name, key, parse_number(digits)?))
@@ -238,7 +238,7 @@ impl DeletedKey {
 }
 
 impl Batch<'_> {
-    pub(super) fn retire_key(
+    pub(crate) fn retire_key(
         &mut self,
         name: &str,
         deleted_at: Timestamp,
@@ -253,7 +253,7 @@ impl Batch<'_> {
     }
 
     /// Stores every current key as a removed key. The caller must remove the current keys.
-    pub(super) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
+    pub(crate) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
         for (name, key) in &self.state.keys.clone() {
             // Ignore the error: space is lacking only if the operator has forced the cut-over.
             let _ = self.keep_as_removed(name, now.max(key.created_at), hours);
@@ -281,7 +281,7 @@ impl Batch<'_> {
         self.put_removed(name, removed)
     }
 
-    pub(super) fn retire_key_restorably(
+    pub(crate) fn retire_key_restorably(
         &mut self,
         name: &str,
         deleted_at: Timestamp,
@@ -341,7 +341,7 @@ impl Batch<'_> {
         }
     }
 
-    pub(super) fn revive_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
+    pub(crate) fn revive_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
         let deleted = self.restorable_key(name, key)?;
         if self.state.key(name).is_some() {
             return Err(Rejection::Exists);
@@ -352,7 +352,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn move_deleted_key(
+    pub(crate) fn move_deleted_key(
         &mut self,
         request_id: RequestId,
         name: &str,
@@ -376,7 +376,7 @@ impl Batch<'_> {
     }
 
     /// Returns `key` with its secrets replaced by `sealed`, which must have them all in ascending version order.
-    pub(super) fn with_secrets(
+    pub(crate) fn with_secrets(
         &self,
         mut key: WholeKey,
         sealed: &[SealedVersion],
@@ -390,7 +390,7 @@ impl Batch<'_> {
         Ok(key)
     }
 
-    pub(super) fn purge_key(
+    pub(crate) fn purge_key(
         &mut self,
         name: &str,
         key: RequestId,
@@ -410,7 +410,7 @@ impl Batch<'_> {
         Ok(Outcome::Deleted)
     }
 
-    pub(super) fn reseal_deleted(
+    pub(crate) fn reseal_deleted(
         &mut self,
         name: &str,
         key: RequestId,
@@ -438,7 +438,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn restore_deleted(
+    pub(crate) fn restore_deleted(
         &mut self,
         name: &str,
         deleted: &DeletedKey,
@@ -449,7 +449,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn restore_deleted_version(
+    pub(crate) fn restore_deleted_version(
         &mut self,
         name: &str,
         key: RequestId,
@@ -465,7 +465,7 @@ impl Batch<'_> {
     }
 
     /// Purges the removed keys that are part of the key created by the request `key`.
-    pub(super) fn remove_predecessors(
+    pub(crate) fn remove_predecessors(
         &mut self,
         name: &str,
         key: RequestId,
@@ -478,7 +478,7 @@ impl Batch<'_> {
     }
 
     /// Looks up a removed key in order to restore it. Fails with `Changed` if it has become part of another key.
-    pub(super) fn restorable_key(
+    pub(crate) fn restorable_key(
         &self,
         name: &str,
         key: RequestId,
@@ -493,7 +493,7 @@ impl Batch<'_> {
         }
     }
 
-    pub(super) fn remove_deleted(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
+    pub(crate) fn remove_deleted(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
         self.remove::<DeletedKey>(&deleted_id(name, key))?;
         self.drop_orphaned_attributes(name, key);
         let numbers = self.state.deleted_versions_of(name, key);

@@ -5,12 +5,12 @@
 
 use std::fmt;
 
-use crate::base::name::{has_dots, is_valid_key_name, is_valid_name};
+use keswick_base::name::{has_dots, is_valid_key_name, is_valid_name};
 
 const TILDE: char = '~';
 
 /// Formats a key name as the first part of a record ID.
-pub(super) struct Stem<'a>(pub(super) &'a str);
+pub(crate) struct Stem<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Stem<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -22,7 +22,7 @@ impl fmt::Display for Stem<'_> {
 }
 
 /// Splits a record ID into the key name and the text after the separating dot. Returns `None` if `id` is malformed.
-pub(super) fn split_id(id: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_id(id: &str) -> Option<(&str, &str)> {
     let Some(enclosed) = id.strip_prefix(TILDE) else {
         return id.split_once('.').filter(|(name, _)| is_valid_name(name));
     };
@@ -31,7 +31,7 @@ pub(super) fn split_id(id: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns the prefixes of the record IDs of all keys whose names start with `prefix`, in ascending order.
-pub(super) fn id_prefixes(prefix: &str) -> Vec<String> {
+pub(crate) fn id_prefixes(prefix: &str) -> Vec<String> {
     let enclosed = format!("{TILDE}{prefix}");
     match prefix {
         "" => vec![String::new()],

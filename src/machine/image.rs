@@ -15,16 +15,16 @@
 
 use std::io::{self, Read, Write};
 
-use sha2::{Digest, Sha256};
-
-use super::codec::CodecError;
-use super::key_attributes::KeyAttributes;
-use super::record::{Digest32, RecordId, RecordKind};
-use super::state::{Record as _, RecordCounts, State};
-use crate::base::limits::{
+use keswick_base::limits::{
     CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX, CLUSTER_POLICIES_MAX,
     CLUSTER_RESERVATIONS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
 };
+use sha2::{Digest, Sha256};
+
+use crate::codec::CodecError;
+use crate::key_attributes::KeyAttributes;
+use crate::record::{Digest32, RecordId, RecordKind};
+use crate::state::{Record as _, RecordCounts, State};
 
 const MAGIC: [u8; 8] = *b"kes-imag";
 
@@ -174,7 +174,7 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> 
 
 /// Encodes the prefix of a record in an image: two length fields and the record ID. The state digest uses the same
 /// encoding.
-pub(super) fn prefix(id: &RecordId, value: &[u8]) -> Vec<u8> {
+pub(crate) fn prefix(id: &RecordId, value: &[u8]) -> Vec<u8> {
     let id = id.to_bytes();
     // Neither length can overflow, because a state only accepts valid names and records of at most `RECORD_BYTES_MAX`.
     let id_bytes = u8::try_from(id.len()).unwrap_or(u8::MAX);

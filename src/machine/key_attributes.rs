@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::Batch;
-use super::command::RequestId;
-use super::deleted_keys::{deleted_id, parse_deleted_id};
-use super::key_settings::SettingChange;
-use super::outcome::{Outcome, Rejection};
-use super::record::RecordKind;
-use super::state::{Map, Record, State};
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::deleted_keys::{deleted_id, parse_deleted_id};
+use crate::key_settings::SettingChange;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::RecordKind;
+use crate::state::{Map, Record, State};
 
 /// Maximum number of tags of one key, and of its aliases. AWS KMS has the same limits.
 const ENTRIES_MAX: usize = 50;
@@ -58,7 +58,7 @@ pub struct KeyEdit {
 
 impl KeyAttributes {
     /// Returns the size in bytes that counts toward the limits.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let tags = self
             .tags
             .iter()
@@ -70,7 +70,7 @@ impl KeyAttributes {
     }
 
     /// Returns whether the attributes only describe the key, so that no request behaves differently without them.
-    pub(super) fn are_informational(&self) -> bool {
+    pub(crate) fn are_informational(&self) -> bool {
         let Self {
             description: _,
             tags: _,
@@ -99,7 +99,7 @@ impl KeyAttributes {
 
 impl KeyEdit {
     /// Estimates the encoded size in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let removed = self.removed_tags.iter().map(|name| name.len() + 4);
         KeyAttributes::default().edited(self).bytes() + removed.sum::<usize>()
     }
@@ -160,7 +160,7 @@ impl State {
 }
 
 impl Batch<'_> {
-    pub(super) fn edit_key(
+    pub(crate) fn edit_key(
         &mut self,
         name: &str,
         key: RequestId,
@@ -175,7 +175,7 @@ impl Batch<'_> {
     }
 
     /// Replaces the attributes of a key with the result of `update`, if that differs.
-    pub(super) fn update_attributes(
+    pub(crate) fn update_attributes(
         &mut self,
         name: &str,
         key: RequestId,
@@ -195,7 +195,7 @@ impl Batch<'_> {
     }
 
     /// Stores attributes from a snapshot file, unless the key has had attributes in this cluster.
-    pub(super) fn import_attributes(
+    pub(crate) fn import_attributes(
         &mut self,
         name: &str,
         key: RequestId,
@@ -218,7 +218,7 @@ impl Batch<'_> {
     }
 
     /// Checks that the current key `name` exists and is not protected against deletion.
-    pub(super) fn check_deletion_allowed(&self, name: &str) -> Result<(), Rejection> {
+    pub(crate) fn check_deletion_allowed(&self, name: &str) -> Result<(), Rejection> {
         let key = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         match self.state.attributes(name, key) {
             Some(attributes) if attributes.is_protected => Err(Rejection::Protected),
@@ -227,7 +227,7 @@ impl Batch<'_> {
     }
 
     /// Deletes the attributes of a key that is no longer stored, neither as a current nor as a removed key.
-    pub(super) fn drop_orphaned_attributes(&mut self, name: &str, key: RequestId) {
+    pub(crate) fn drop_orphaned_attributes(&mut self, name: &str, key: RequestId) {
         if !self.has_key(name, key) {
             // Ignore the error: most keys have no attributes.
             let _ = self.remove::<KeyAttributes>(&deleted_id(name, key));
@@ -235,7 +235,7 @@ impl Batch<'_> {
     }
 
     /// Deletes the attributes of all keys that are no longer stored.
-    pub(super) fn drop_all_orphaned_attributes(&mut self) {
+    pub(crate) fn drop_all_orphaned_attributes(&mut self) {
         for (name, key) in self
             .state
             .attributes

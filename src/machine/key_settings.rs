@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::Batch;
-use super::command::RequestId;
-use super::outcome::{Outcome, Rejection};
-use super::state::State;
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::outcome::{Outcome, Rejection};
+use crate::state::State;
 
 /// Per-key settings. Most keys use the defaults and have no settings record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ impl State {
     }
 
     /// Returns the cluster clock value for a deadline that is at least `hours` full hours away.
-    pub(super) fn hour_after(&self, hours: u32) -> u64 {
+    pub(crate) fn hour_after(&self, hours: u32) -> u64 {
         // Add one, because the current hour may be almost over.
         self.hours()
             .saturating_add(u64::from(hours))
@@ -76,7 +76,7 @@ impl State {
 }
 
 impl Batch<'_> {
-    pub(super) fn change_setting(
+    pub(crate) fn change_setting(
         &mut self,
         name: &str,
         key: RequestId,
@@ -98,7 +98,7 @@ impl Batch<'_> {
     }
 
     /// Stores the settings of an existing key. Default settings are stored by removing the record.
-    pub(super) fn put_settings(
+    pub(crate) fn put_settings(
         &mut self,
         name: &str,
         settings: KeySettings,
@@ -113,7 +113,7 @@ impl Batch<'_> {
     }
 
     /// Restarts the rotation schedule of the key `name`. Called after both manual and scheduled rotations.
-    pub(super) fn postpone_rotation(&mut self, name: &str) -> Result<(), Rejection> {
+    pub(crate) fn postpone_rotation(&mut self, name: &str) -> Result<(), Rejection> {
         let settings = self.state.settings(name);
         let Some(Schedule { every, .. }) = settings.schedule else {
             return Ok(());
@@ -130,9 +130,9 @@ impl Batch<'_> {
     }
 
     /// Advances the cluster clock, but only if its current value is `hour`. This makes duplicate proposals harmless.
-    pub(super) fn advance_cluster_clock(&mut self, hour: u64) -> Outcome {
+    pub(crate) fn advance_cluster_clock(&mut self, hour: u64) -> Outcome {
         if self.state.hours() == hour {
-            let mut header = super::record::Header::clone(&self.state.header);
+            let mut header = crate::record::Header::clone(&self.state.header);
             header.hours = hour.saturating_add(1);
             self.set_header(header);
         }

@@ -2,13 +2,13 @@
 
 use std::ops::Bound;
 
+use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
-use super::apply::Batch;
-use super::outcome::{Outcome, Rejection};
-use super::state::State;
-use super::versions::{parse_version_id, version_id};
-use crate::crypto::version_mark::FIRST_VERSION;
+use crate::apply::Batch;
+use crate::outcome::{Outcome, Rejection};
+use crate::state::State;
+use crate::versions::{parse_version_id, version_id};
 
 /// The last use of a key version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ impl State {
     }
 
     /// Iterates over the last use of each version of a key, in ascending version order.
-    pub(super) fn uses_of(&self, name: &str) -> impl Iterator<Item = (u32, LastUse)> + use<'_> {
+    pub(crate) fn uses_of(&self, name: &str) -> impl Iterator<Item = (u32, LastUse)> + use<'_> {
         let first = Bound::Included(version_id(name, FIRST_VERSION));
         let last = Bound::Included(version_id(name, u32::MAX));
         let found = self.uses.range::<String, _>((first, last));
@@ -60,7 +60,7 @@ impl State {
 }
 
 impl Batch<'_> {
-    pub(super) fn record_uses(&mut self, uses: &[KeyUse]) -> Result<Outcome, Rejection> {
+    pub(crate) fn record_uses(&mut self, uses: &[KeyUse]) -> Result<Outcome, Rejection> {
         for used in uses {
             let is_known = match used.number {
                 FIRST_VERSION => self.state.key(&used.name).is_some(),
@@ -77,7 +77,7 @@ impl Batch<'_> {
     }
 
     /// Deletes the last-use records of the key `name`.
-    pub(super) fn remove_uses(&mut self, name: &str) -> Result<(), Rejection> {
+    pub(crate) fn remove_uses(&mut self, name: &str) -> Result<(), Rejection> {
         let ids = self
             .state
             .uses_of(name)

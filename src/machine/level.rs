@@ -1,15 +1,14 @@
 //! Feature levels, which decide the formats that the nodes of a cluster may write.
 //!
-//! A release that adds formats has a new level. Until the cluster is raised to that level ([`super::Op::RaiseLevel`]),
+//! A release that adds formats has a new level. Until the cluster is raised to that level ([`crate::Op::RaiseLevel`]),
 //! its nodes only write formats that older releases can read, so they can still be downgraded.
 
 use std::fmt;
 #[cfg(debug_assertions)]
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use keswick_base::name::has_dots;
 use serde::{Deserialize, Serialize};
-
-use crate::base::name::has_dots;
 
 /// A feature level. Level 0 has the formats of the first release.
 pub type Level = u32;
@@ -116,8 +115,9 @@ impl fmt::Display for MinimumRelease {
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::version::VERSION;
+
     use super::*;
-    use crate::base::version::VERSION;
 
     #[test]
     fn the_program_version_satisfies_its_feature_level() {

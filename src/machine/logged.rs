@@ -8,13 +8,13 @@
 //! With this layout, every release from feature level 1 on can report which release a newer command requires, and can
 //! store and forward a command that it can't apply.
 
+use keswick_crypto::at_rest::Epoch;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::codec::{self, CodecError};
-use super::command::{Command, Op, Proposal, RequestId};
-use super::level::{Level, MinimumRelease, supported};
-use super::record::Sealed;
-use crate::crypto::at_rest::Epoch;
+use crate::codec::{self, CodecError};
+use crate::command::{Command, Op, Proposal, RequestId};
+use crate::level::{Level, MinimumRelease, supported};
+use crate::record::Sealed;
 
 /// Encoding version for commands at feature level 1 or above. Later releases keep this version, even if they encode the
 /// operations differently.

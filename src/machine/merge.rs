@@ -1,21 +1,21 @@
 //! Applies the operations that add keys and versions from a snapshot file to a running cluster. They require feature
 //! level 3.
 
+use keswick_base::limits::{KEY_DELETED_MAX, KEY_VERSIONS_MAX};
+use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
-use super::added_keys::KEY_PREDECESSORS_MAX;
-use super::apply::Batch;
-use super::command::RequestId;
-use super::deleted_keys::{DeletedKey, DeletedStage, DeletedVersion, deleted_version_id};
-use super::key_settings::KeySettings;
-use super::outcome::{Outcome, Rejection};
-use super::record::{KeyRecord, Sealed, VersionRecord};
-use super::versions::version_id;
-use super::whole_key::{RemovedKey, WholeKey};
-use crate::base::limits::{KEY_DELETED_MAX, KEY_VERSIONS_MAX};
-use crate::crypto::version_mark::FIRST_VERSION;
+use crate::added_keys::KEY_PREDECESSORS_MAX;
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::deleted_keys::{DeletedKey, DeletedStage, DeletedVersion, deleted_version_id};
+use crate::key_settings::KeySettings;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{KeyRecord, Sealed, VersionRecord};
+use crate::versions::version_id;
+use crate::whole_key::{RemovedKey, WholeKey};
 
-/// A key in [`Op::MergeKeys`](super::Op::MergeKeys).
+/// A key in [`Op::MergeKeys`](crate::Op::MergeKeys).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MergedKey {
     /// The key, with the ID that it has in the snapshot file.
@@ -42,14 +42,14 @@ impl MergedKey {
     }
 
     /// Returns the encrypted secrets. The value of an erased version is empty.
-    pub(super) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
+    pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let first = self.key().versions.iter().map(|version| &version.sealed);
         first.chain(self.versions.iter().map(|(_, version)| &version.sealed))
     }
 }
 
 impl Batch<'_> {
-    pub(super) fn merge_keys(
+    pub(crate) fn merge_keys(
         &mut self,
         name: &str,
         keys: &[MergedKey],
@@ -114,7 +114,7 @@ impl Batch<'_> {
         }
     }
 
-    pub(super) fn merge_version(
+    pub(crate) fn merge_version(
         &mut self,
         name: &str,
         key: RequestId,
@@ -145,7 +145,7 @@ impl Batch<'_> {
     }
 
     /// Returns whether the key `id` is stored under `name`, as the current key or as a removed key.
-    pub(super) fn has_key(&self, name: &str, id: RequestId) -> bool {
+    pub(crate) fn has_key(&self, name: &str, id: RequestId) -> bool {
         self.check_key(name, id).is_ok() || self.state.deleted_key(name, id).is_some()
     }
 }

@@ -4,16 +4,17 @@
 //! A migration starts and ends only when no claim (lock on a key name) is held, so no change to a key spans the switch.
 //! While the migration waits for that, new claims are rejected.
 
-use super::apply::Batch;
-use super::command::{Op, RequestId};
-use super::key_settings::KeySettings;
-use super::key_uses::LastUse;
-use super::level::KEPT_AFTER_MIGRATION_LEVEL;
-use super::outcome::{Outcome, Rejection};
-use super::record::{Header, KeyLocation, KeyRecord, Migration, MigrationStep};
-use super::state::State;
-use crate::base::clock::Timestamp;
-use crate::base::limits::CLUSTER_DELETED_MAX;
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::CLUSTER_DELETED_MAX;
+
+use crate::apply::Batch;
+use crate::command::{Op, RequestId};
+use crate::key_settings::KeySettings;
+use crate::key_uses::LastUse;
+use crate::level::KEPT_AFTER_MIGRATION_LEVEL;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{Header, KeyLocation, KeyRecord, Migration, MigrationStep};
+use crate::state::State;
 
 /// Number of hours for which a key can be restored after it has been migrated out of the cluster. All members must use
 /// the same value, so a change needs a new feature level.
@@ -32,7 +33,7 @@ impl State {
 impl Batch<'_> {
     /// Checks that the current key location (cluster or external keystore) allows `op`. The keys may have been migrated
     /// since the operation was proposed.
-    pub(super) fn check_key_location(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
+    pub(crate) fn check_key_location(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let place = self.state.key_location();
         let is_admitted = match op {
             // This is a retry of a creation that succeeded before the migration started.
@@ -110,14 +111,14 @@ impl Batch<'_> {
     }
 
     /// Returns whether new claims (locks on key names) are rejected because a migration is starting or ending.
-    pub(super) fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         match self.state.key_location() {
             KeyLocation::Migrating(migration) => migration.step.is_draining(),
             KeyLocation::InCluster | KeyLocation::Elsewhere => false,
         }
     }
 
-    pub(super) fn begin_migration(
+    pub(crate) fn begin_migration(
         &mut self,
         id: RequestId,
         into_cluster: bool,
@@ -142,7 +143,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn complete_migration(&mut self, id: RequestId) -> Result<Outcome, Rejection> {
+    pub(crate) fn complete_migration(&mut self, id: RequestId) -> Result<Outcome, Rejection> {
         let known = self.migration(id)?;
         match known.step {
             MigrationStep::Copying => self.set_step(known, MigrationStep::Complete),
@@ -152,14 +153,14 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn cut_over(&mut self, id: RequestId, at: Timestamp) -> Result<Outcome, Rejection> {
+    pub(crate) fn cut_over(&mut self, id: RequestId, at: Timestamp) -> Result<Outcome, Rejection> {
         match self.migration(id)?.into_cluster || self.state.can_keep_keys_after_migration() {
             true => self.end_migration(id, true, at),
             false => Err(Rejection::TooMany),
         }
     }
 
-    pub(super) fn end_migration(
+    pub(crate) fn end_migration(
         &mut self,
         id: RequestId,
         cut_over: bool,
@@ -180,7 +181,7 @@ impl Batch<'_> {
 
     /// Advances a waiting migration once all claims (locks on key names) have been released. `now` is recorded as the
     /// time of removal of the keys that leave the cluster.
-    pub(super) fn advance_migration_if_no_claims(&mut self, now: Timestamp) {
+    pub(crate) fn advance_migration_if_no_claims(&mut self, now: Timestamp) {
         let KeyLocation::Migrating(migration) = self.state.key_location() else {
             return;
         };

@@ -2,15 +2,15 @@
 //!
 //! The matches have no wildcards, so a new operation doesn't compile until it is listed here.
 
-use super::command::{Op, RequestId};
+use crate::command::{Op, RequestId};
 #[cfg(debug_assertions)]
-use super::level::TEST_ONLY_LEVEL;
-use super::level::{
+use crate::level::TEST_ONLY_LEVEL;
+use crate::level::{
     KEPT_AFTER_MIGRATION_LEVEL, KEY_ATTRIBUTES_LEVEL, KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level,
     REMOVED_KEY_RULES_LEVEL, level_of_name,
 };
-use super::merge::MergedKey;
-use super::record::{Sealed, SealedVersion};
+use crate::merge::MergedKey;
+use crate::record::{Sealed, SealedVersion};
 
 impl Op {
     /// Returns the feature level that a node must support to apply this operation.
@@ -79,7 +79,7 @@ impl Op {
     }
 
     /// Returns all ciphertexts in this operation that are encrypted with a root key.
-    pub(super) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
+    pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let mut merged: &[MergedKey] = &[];
         let mut moved: &[(RequestId, Vec<SealedVersion>)] = &[];
         let (versions, single): (&[SealedVersion], Option<&Sealed>) = match self {

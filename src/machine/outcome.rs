@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Reply(pub Vec<Outcome>);
 
-/// Outcome of one proposal. Sent between nodes with [`super::codec`], so new variants go at the end.
+/// Outcome of one proposal. Sent between nodes with [`crate::codec`], so new variants go at the end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
     /// The cluster is bootstrapped with the proposal's cluster ID and root key.

@@ -5,8 +5,8 @@ use std::marker::PhantomData;
 
 use rpds::RedBlackTreeMapSync;
 
-use super::record::{RecordId, RecordKind};
-use super::state::Change;
+use crate::record::{RecordId, RecordKind};
+use crate::state::Change;
 
 /// Maximum number of changed records that a node remembers. Policies and key versions are counted separately. A
 /// consumer that falls further behind must reload all policies or all keys.

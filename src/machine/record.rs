@@ -1,35 +1,35 @@
 //! Records of the replicated state. Each is identified by a kind and a name.
 //!
-//! All records are persisted with [`super::codec`]. Never move, remove or retype a field. A new field needs a new codec
+//! All records are persisted with [`crate::codec`]. Never move, remove or retype a field. A new field needs a new codec
 //! version.
 
 use std::fmt;
 use std::ops::Deref;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::name::{is_valid_key_name, is_valid_name};
+use keswick_crypto::at_rest::{self, ClusterId, Epoch};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
-use super::codec::{self, CodecError};
-use super::command::{RequestId, RestoreId};
-use super::deleted_keys::{parse_deleted_id, parse_deleted_version_id};
-use super::id_stem::split_id;
-use super::level::Level;
-use super::outcome::Outcome;
-use super::versions::parse_version_id;
-use crate::base::clock::Timestamp;
-use crate::base::name::{is_valid_key_name, is_valid_name};
-use crate::crypto::at_rest::{self, ClusterId, Epoch};
+use crate::codec::{self, CodecError};
+use crate::command::{RequestId, RestoreId};
+use crate::deleted_keys::{parse_deleted_id, parse_deleted_version_id};
+use crate::id_stem::split_id;
+use crate::level::Level;
+use crate::outcome::Outcome;
+use crate::versions::parse_version_id;
 
 /// A SHA-256 digest.
 pub type Digest32 = [u8; 32];
 
-/// Data encrypted with a root key by [`crate::crypto::at_rest`]. It is not secret, but doesn't belong in logs, so
+/// Data encrypted with a root key by [`keswick_crypto::at_rest`]. It is not secret, but doesn't belong in logs, so
 /// `Debug` shows only the length.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Sealed(Vec<u8>);
 
 impl Sealed {
-    /// Returns the SHA-256 digest of the ciphertext. [`super::Op::Reseal`] uses it to identify the value to replace.
+    /// Returns the SHA-256 digest of the ciphertext. [`crate::Op::Reseal`] uses it to identify the value to replace.
     pub fn digest(&self) -> Digest32 {
         Sha256::digest(&self.0).into()
     }
@@ -94,7 +94,7 @@ impl serde::de::Visitor<'_> for BytesVisitor {
 /// Serde representation of [`Timestamp`], which doesn't implement the serde traits itself.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Timestamp")]
-pub(super) struct StoredTimestamp {
+pub(crate) struct StoredTimestamp {
     seconds: i64,
     nanos: u32,
 }
@@ -132,7 +132,7 @@ impl KeyRecord {
 pub struct SealedVersion {
     /// Version number, starting at 1.
     pub version: u32,
-    /// The key as encoded by [`crate::crypto::key_version`], encrypted with a root key.
+    /// The key as encoded by [`keswick_crypto::key_version`], encrypted with a root key.
     pub sealed: Sealed,
 }
 
@@ -143,7 +143,7 @@ pub struct VersionRecord {
     pub request_id: RequestId,
     /// Lifecycle stage of this version.
     pub stage: VersionStage,
-    /// The key as encoded by [`crate::crypto::key_version`], encrypted with a root key and bound to this record's name.
+    /// The key as encoded by [`keswick_crypto::key_version`], encrypted with a root key and bound to this record's name.
     pub sealed: Sealed,
     /// Creation time, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
@@ -210,9 +210,9 @@ pub struct AssignmentRecord {
 pub struct RootKeyInfo {
     /// Sequence number of the root key, starting at 1.
     pub epoch: Epoch,
-    /// ID of the root key. See [`crate::crypto::at_rest::RootKeyId`].
+    /// ID of the root key. See [`keswick_crypto::at_rest::RootKeyId`].
     pub key_id: [u8; 8],
-    /// Check value that only a holder of the root key can compute. See [`crate::crypto::at_rest::Sealer::check_value`].
+    /// Check value that only a holder of the root key can compute. See [`keswick_crypto::at_rest::Sealer::check_value`].
     pub check: [u8; 32],
 }
 
@@ -303,37 +303,37 @@ impl MigrationStep {
 
 /// Singleton record with the cluster-wide metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Header {
-    pub(super) cluster_id: Option<ClusterId>,
+pub(crate) struct Header {
+    pub(crate) cluster_id: Option<ClusterId>,
     /// Root keys in use, with consecutive ascending epochs. The last one is current.
-    pub(super) roots: Vec<RootKeyInfo>,
+    pub(crate) roots: Vec<RootKeyInfo>,
     /// Counts the events that invalidate cached keys: deletions (including those in an external keystore), restores and
     /// migration steps.
-    pub(super) delete_epoch: u64,
+    pub(crate) delete_epoch: u64,
     /// Number of request outcomes stored so far for detecting duplicate requests, including those since dropped.
-    pub(super) answers: u64,
+    pub(crate) answers: u64,
     /// ID of the restore in progress.
-    pub(super) restoring: Option<RestoreId>,
+    pub(crate) restoring: Option<RestoreId>,
     /// ID of the last successful restore.
-    pub(super) restored: Option<RestoreId>,
+    pub(crate) restored: Option<RestoreId>,
     /// Location of the keys.
-    pub(super) place: KeyLocation,
+    pub(crate) place: KeyLocation,
     /// The feature level of the cluster.
     #[serde(skip)]
-    pub(super) level: Level,
+    pub(crate) level: Level,
     /// IDs of the nodes that are permanently excluded from the cluster.
     #[serde(skip)]
-    pub(super) excluded: Vec<u64>,
+    pub(crate) excluded: Vec<u64>,
     /// The cluster clock: hours that the cluster has been running.
     #[serde(skip)]
-    pub(super) hours: u64,
+    pub(crate) hours: u64,
     /// Number of purges that asked all nodes to wipe a key or version from their disks.
     #[serde(skip)]
-    pub(super) purges: u64,
-    /// Text stored by [`Op::Note`](super::Op::Note).
+    pub(crate) purges: u64,
+    /// Text stored by [`Op::Note`](crate::Op::Note).
     #[cfg(debug_assertions)]
     #[serde(skip)]
-    pub(super) note: String,
+    pub(crate) note: String,
 }
 
 /// Header encoding version that appends the feature level and the excluded nodes.
@@ -351,7 +351,7 @@ type HeaderExtension = (Level, Vec<u64>, u64, u64);
 
 impl Header {
     /// Encodes the header in the oldest format that can represent it.
-    pub(super) fn encode(&self) -> Result<Vec<u8>, CodecError> {
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let later = || (self.level, &self.excluded, self.hours, self.purges);
         #[cfg(debug_assertions)]
         if !self.note.is_empty() {
@@ -365,7 +365,7 @@ impl Header {
     }
 
     /// Decodes the output of [`Self::encode`].
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         match codec::version(bytes)? {
             LEVEL_VERSION => {
                 let (header, level, excluded): (Self, _, _) =
@@ -403,19 +403,19 @@ impl Header {
 
 /// The stored outcome of a request. It keeps a late duplicate from being applied again.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct StoredRequestOutcome {
+pub(crate) struct StoredRequestOutcome {
     /// Sequence number. Outcomes with lower numbers are dropped first.
-    pub(super) sequence: u64,
-    pub(super) outcome: Outcome,
+    pub(crate) sequence: u64,
+    pub(crate) outcome: Outcome,
 }
 
 impl StoredRequestOutcome {
-    pub(super) fn is_rejection(&self) -> bool {
+    pub(crate) fn is_rejection(&self) -> bool {
         matches!(self.outcome, Outcome::Rejected(_))
     }
 
     /// Returns the record name under which a request's outcome is stored.
-    pub(super) fn name(request_id: RequestId) -> String {
+    pub(crate) fn name(request_id: RequestId) -> String {
         format!("{request_id:032x}")
     }
 }
@@ -435,17 +435,17 @@ pub enum RecordKind {
     Reservation,
     /// The outcome of a past request, stored by hex-encoded request ID.
     Answer,
-    /// A [`VersionRecord`], stored by [`version_id`](super::version_id).
+    /// A [`VersionRecord`], stored by [`version_id`](crate::version_id).
     Version,
-    /// [`KeySettings`](super::KeySettings), stored by key name.
+    /// [`KeySettings`](crate::KeySettings), stored by key name.
     Settings,
-    /// The [`LastUse`](super::LastUse) of a key version, stored by [`version_id`](super::version_id).
+    /// The [`LastUse`](crate::LastUse) of a key version, stored by [`version_id`](crate::version_id).
     Use,
-    /// A [`DeletedKey`](super::DeletedKey), stored by [`deleted_id`](super::deleted_id).
+    /// A [`DeletedKey`](crate::DeletedKey), stored by [`deleted_id`](crate::deleted_id).
     Deleted,
     /// A version of a removed key, stored by `deleted_id` and version number.
     DeletedVersion,
-    /// [`KeyAttributes`](super::KeyAttributes) of a current or removed key, stored by `deleted_id`.
+    /// [`KeyAttributes`](crate::KeyAttributes) of a current or removed key, stored by `deleted_id`.
     Attributes,
 }
 
@@ -467,7 +467,7 @@ impl RecordKind {
     ];
 
     /// Returns whether `name` is valid for a record of this kind.
-    pub(super) fn is_name(self, name: &str) -> bool {
+    pub(crate) fn is_name(self, name: &str) -> bool {
         match self {
             Self::Header => name.is_empty(),
             Self::Policy | Self::Identity | Self::Answer => is_valid_name(name),
@@ -516,7 +516,7 @@ impl RecordId {
     }
 
     /// Returns the name of the key that the record belongs to, or `None` if it belongs to no key.
-    pub(super) fn key_name(&self) -> Option<&str> {
+    pub(crate) fn key_name(&self) -> Option<&str> {
         match self.kind {
             RecordKind::Header | RecordKind::Policy | RecordKind::Identity | RecordKind::Answer => {
                 None
@@ -555,8 +555,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::machine::deleted_keys::{deleted_id, deleted_version_id};
-    use crate::machine::versions::version_id;
+    use crate::deleted_keys::{deleted_id, deleted_version_id};
+    use crate::versions::version_id;
 
     #[test]
     fn ids_are_a_kind_and_a_name() {

@@ -1,13 +1,13 @@
 //! Applies the operations on claims. A claim is an exclusive lock on a key name in an external keystore: only its
 //! holder may change the key.
 
-use super::apply::Batch;
-use super::command::RequestId;
-use super::outcome::{Outcome, Rejection};
-use super::record::{Digest32, PendingKeyChange, Reservation, Sealed};
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{Digest32, PendingKeyChange, Reservation, Sealed};
 
 impl Batch<'_> {
-    pub(super) fn reserve(
+    pub(crate) fn reserve(
         &mut self,
         request_id: RequestId,
         name: &str,
@@ -33,7 +33,7 @@ impl Batch<'_> {
         Ok(Outcome::Reserved { own: true })
     }
 
-    pub(super) fn release(&mut self, name: &str, holder: RequestId) -> Result<Outcome, Rejection> {
+    pub(crate) fn release(&mut self, name: &str, holder: RequestId) -> Result<Outcome, Rejection> {
         let known = self.reservation(name)?;
         if known.holder != holder {
             return Err(Rejection::Changed);
@@ -49,7 +49,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn take_over(
+    pub(crate) fn take_over(
         &mut self,
         request_id: RequestId,
         name: &str,
@@ -65,7 +65,7 @@ impl Batch<'_> {
         Ok(Outcome::Reserved { own: true })
     }
 
-    pub(super) fn reseal_reservation(
+    pub(crate) fn reseal_reservation(
         &mut self,
         name: &str,
         expected: &Digest32,

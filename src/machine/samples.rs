@@ -1,40 +1,40 @@
 //! Sample records and proposals for the state machine's tests. The value ranges are small, so that generated operations
 //! often collide.
 
+use keswick_base::clock::Timestamp;
+use keswick_crypto::at_rest::{ClusterId, Epoch};
 use proptest::prelude::*;
 
-use super::codec;
-use super::command::{Command, Op, Proposal, RequestId};
-use super::level::KEY_VERSIONS_LEVEL;
-use super::record::{
+use crate::codec;
+use crate::command::{Command, Op, Proposal, RequestId};
+use crate::level::KEY_VERSIONS_LEVEL;
+use crate::record::{
     AssignmentRecord, KeyRecord, PendingKeyChange, PolicyRecord, RecordId, RecordKind, Reservation,
     RootKeyInfo, Sealed, SealedVersion, VersionRecord, VersionStage,
 };
-use super::state::State;
-use crate::base::clock::Timestamp;
-use crate::crypto::at_rest::{ClusterId, Epoch};
+use crate::state::State;
 
-pub(super) const CLUSTER: ClusterId = ClusterId([7; 16]);
+pub(crate) const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-pub(super) const TIME: Timestamp = Timestamp {
+pub(crate) const TIME: Timestamp = Timestamp {
     seconds: 1_700_000_000,
     nanos: 123_456_789,
 };
 
 /// Returns a 60-byte dummy ciphertext.
-pub(super) fn sealed(epoch: Epoch, filling: u8) -> Sealed {
+pub(crate) fn sealed(epoch: Epoch, filling: u8) -> Sealed {
     sealed_bytes(epoch, filling, 60)
 }
 
 /// Returns a dummy ciphertext of `length` bytes.
-pub(super) fn sealed_bytes(epoch: Epoch, filling: u8, length: usize) -> Sealed {
+pub(crate) fn sealed_bytes(epoch: Epoch, filling: u8, length: usize) -> Sealed {
     let mut bytes = vec![1];
     bytes.extend_from_slice(&epoch.to_be_bytes());
     bytes.resize(length, filling);
     bytes.into()
 }
 
-pub(super) fn key(epoch: Epoch, filling: u8) -> KeyRecord {
+pub(crate) fn key(epoch: Epoch, filling: u8) -> KeyRecord {
     KeyRecord {
         request_id: 0,
         versions: vec![SealedVersion {
@@ -47,7 +47,7 @@ pub(super) fn key(epoch: Epoch, filling: u8) -> KeyRecord {
 }
 
 /// Returns a sample record for a key version after the first.
-pub(super) fn version(epoch: Epoch, filling: u8) -> VersionRecord {
+pub(crate) fn version(epoch: Epoch, filling: u8) -> VersionRecord {
     VersionRecord {
         request_id: 0,
         stage: VersionStage::Added,
@@ -56,7 +56,7 @@ pub(super) fn version(epoch: Epoch, filling: u8) -> VersionRecord {
     }
 }
 
-pub(super) fn policy(allowed: &str) -> PolicyRecord {
+pub(crate) fn policy(allowed: &str) -> PolicyRecord {
     PolicyRecord {
         allow: vec![allowed.to_owned()],
         deny: Vec::new(),
@@ -65,7 +65,7 @@ pub(super) fn policy(allowed: &str) -> PolicyRecord {
     }
 }
 
-pub(super) fn assignment(policy: &str) -> AssignmentRecord {
+pub(crate) fn assignment(policy: &str) -> AssignmentRecord {
     AssignmentRecord {
         policy: policy.to_owned(),
         created_at: TIME,
@@ -73,11 +73,11 @@ pub(super) fn assignment(policy: &str) -> AssignmentRecord {
     }
 }
 
-pub(super) fn reservation(epoch: Epoch, filling: u8) -> Reservation {
+pub(crate) fn reservation(epoch: Epoch, filling: u8) -> Reservation {
     claim(PendingKeyChange::Create(sealed(epoch, filling)))
 }
 
-pub(super) fn claim(change: PendingKeyChange) -> Reservation {
+pub(crate) fn claim(change: PendingKeyChange) -> Reservation {
     Reservation {
         request_id: 0,
         holder: 0,
@@ -86,7 +86,7 @@ pub(super) fn claim(change: PendingKeyChange) -> Reservation {
     }
 }
 
-pub(super) fn root(epoch: Epoch) -> RootKeyInfo {
+pub(crate) fn root(epoch: Epoch) -> RootKeyInfo {
     RootKeyInfo {
         epoch,
         key_id: [3; 8],
@@ -94,30 +94,30 @@ pub(super) fn root(epoch: Epoch) -> RootKeyInfo {
     }
 }
 
-pub(super) fn proposal(request_id: RequestId, op: Op) -> Proposal {
+pub(crate) fn proposal(request_id: RequestId, op: Op) -> Proposal {
     Proposal { request_id, op }
 }
 
 /// Wraps `proposals` in a single command.
-pub(super) fn command(proposals: &[Proposal]) -> Command {
+pub(crate) fn command(proposals: &[Proposal]) -> Command {
     Command {
         proposals: proposals.to_vec(),
     }
 }
 
 /// Returns a proposal that bootstraps a cluster without an external keystore.
-pub(super) fn founding_proposal() -> Proposal {
+pub(crate) fn founding_proposal() -> Proposal {
     founding_proposal_with(false)
 }
 
 /// Returns the proposal that raises the feature level to allow key versions.
-pub(super) fn raise_level_proposal() -> Proposal {
+pub(crate) fn raise_level_proposal() -> Proposal {
     let level = KEY_VERSIONS_LEVEL;
     proposal(u128::MAX - 1, Op::RaiseLevel { level })
 }
 
 /// Returns a proposal that bootstraps a cluster, with an external keystore if `keys_elsewhere` is set.
-pub(super) fn founding_proposal_with(keys_elsewhere: bool) -> Proposal {
+pub(crate) fn founding_proposal_with(keys_elsewhere: bool) -> Proposal {
     let (cluster_id, root) = (CLUSTER, root(1));
     let found = Op::Found {
         cluster_id,
@@ -128,7 +128,7 @@ pub(super) fn founding_proposal_with(keys_elsewhere: bool) -> Proposal {
 }
 
 /// Inserts a claim (lock on a key name) directly into `state`, even if the cluster has no external keystore.
-pub(super) fn put_claim(state: &mut State, name: &str, claim: &Reservation) {
+pub(crate) fn put_claim(state: &mut State, name: &str, claim: &Reservation) {
     let id = RecordId::new(RecordKind::Reservation, name);
     let value = codec::encode(claim).expect("an encoding");
     state.load(&id.to_bytes(), &value).expect("a claim");
@@ -136,7 +136,7 @@ pub(super) fn put_claim(state: &mut State, name: &str, claim: &Reservation) {
 
 /// Generates a sequence of proposals that usually starts by bootstrapping the cluster. Every request has its own ID,
 /// and some requests are repeated later.
-pub(super) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
+pub(crate) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
     let again = prop::option::weighted(0.2, any::<prop::sample::Index>());
     let many = prop::collection::vec((op(), again), 0..60);
     let founding = prop::option::weighted(0.95, any::<bool>());

@@ -5,54 +5,54 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::{
+    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX, CLUSTER_POLICIES_MAX,
+    CLUSTER_RESERVATIONS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
+};
+use keswick_crypto::at_rest::ClusterId;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
-use super::codec::{self, CodecError};
-use super::command::{RequestId, RestoreId};
-use super::deleted_keys::{DeletedKey, DeletedVersion};
-use super::image;
-use super::key_attributes::KeyAttributes;
-use super::key_settings::KeySettings;
-use super::key_uses::LastUse;
-use super::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
-use super::record::{
+use crate::codec::{self, CodecError};
+use crate::command::{RequestId, RestoreId};
+use crate::deleted_keys::{DeletedKey, DeletedVersion};
+use crate::image;
+use crate::key_attributes::KeyAttributes;
+use crate::key_settings::KeySettings;
+use crate::key_uses::LastUse;
+use crate::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
+use crate::record::{
     AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
     Reservation, RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,
 };
-use crate::base::clock::Timestamp;
-use crate::base::limits::{
-    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX, CLUSTER_POLICIES_MAX,
-    CLUSTER_RESERVATIONS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
-};
-use crate::crypto::at_rest::ClusterId;
 
 /// Records by name.
-pub(super) type Map<T> = RedBlackTreeMapSync<String, T>;
+pub(crate) type Map<T> = RedBlackTreeMapSync<String, T>;
 
 /// The replicated state of a cluster. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct State {
-    pub(super) header: Arc<Header>,
-    pub(super) policies: Map<PolicyRecord>,
-    pub(super) identities: Map<AssignmentRecord>,
+    pub(crate) header: Arc<Header>,
+    pub(crate) policies: Map<PolicyRecord>,
+    pub(crate) identities: Map<AssignmentRecord>,
     /// Index of `identities` as (policy, identity) pairs, to look up the identities assigned to a policy.
-    pub(super) assignees: RedBlackTreeSetSync<(String, String)>,
-    pub(super) keys: Map<KeyRecord>,
-    pub(super) reservations: Map<Reservation>,
-    pub(super) answers: Map<StoredRequestOutcome>,
-    pub(super) versions: Map<VersionRecord>,
-    pub(super) settings: Map<KeySettings>,
-    pub(super) uses: Map<LastUse>,
-    pub(super) deleted: Map<DeletedKey>,
-    pub(super) deleted_versions: Map<DeletedVersion>,
-    pub(super) attributes: Map<KeyAttributes>,
+    pub(crate) assignees: RedBlackTreeSetSync<(String, String)>,
+    pub(crate) keys: Map<KeyRecord>,
+    pub(crate) reservations: Map<Reservation>,
+    pub(crate) answers: Map<StoredRequestOutcome>,
+    pub(crate) versions: Map<VersionRecord>,
+    pub(crate) settings: Map<KeySettings>,
+    pub(crate) uses: Map<LastUse>,
+    pub(crate) deleted: Map<DeletedKey>,
+    pub(crate) deleted_versions: Map<DeletedVersion>,
+    pub(crate) attributes: Map<KeyAttributes>,
     /// Index of `attributes`: the name of the record that contains each alias.
-    pub(super) aliases: Map<String>,
+    pub(crate) aliases: Map<String>,
     /// Total size of `attributes`.
-    pub(super) attribute_bytes: usize,
+    pub(crate) attribute_bytes: usize,
 }
 
 /// A write or deletion of one record, to be persisted after a command is applied.
@@ -148,7 +148,7 @@ impl State {
         !self.header.excluded.is_empty()
     }
 
-    /// Returns the text set by [`Op::Note`](super::Op::Note).
+    /// Returns the text set by [`Op::Note`](crate::Op::Note).
     #[cfg(debug_assertions)]
     pub fn note(&self) -> &str {
         &self.header.note
@@ -269,7 +269,7 @@ impl State {
     /// Returns the SHA-256 digest of all records, which is equal on all nodes that have applied the same commands.
     /// Reads the whole state.
     ///
-    /// Each record is hashed in the encoding of a snapshot image, see [`super::image`].
+    /// Each record is hashed in the encoding of a snapshot image, see [`crate::image`].
     pub fn digest(&self) -> Digest32 {
         let mut hash = Sha256::new();
         for (id, value) in self.records() {
@@ -374,12 +374,12 @@ impl State {
     }
 
     /// Returns whether the header is stored as a record. The default header is not, so an empty state has no records.
-    pub(super) fn has_header(&self) -> bool {
+    pub(crate) fn has_header(&self) -> bool {
         *self.header != Header::default()
     }
 
     /// Iterates over all values that are encrypted with a root key.
-    pub(super) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
+    pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
         let deleted = self.deleted.values().map(|deleted| &deleted.key);
         let keys = self.keys.values().chain(deleted);
         let versions = keys.flat_map(|key| &key.versions);
@@ -399,7 +399,7 @@ impl State {
     ///
     /// If [`Self::load`] rejects a record.
     #[cfg(test)]
-    pub fn from_records<I: AsRef<[u8]>, V: AsRef<[u8]>>(
+    pub(crate) fn from_records<I: AsRef<[u8]>, V: AsRef<[u8]>>(
         records: impl IntoIterator<Item = (I, V)>,
     ) -> Result<Self, CodecError> {
         let mut state = Self::default();
@@ -458,7 +458,7 @@ impl fmt::Debug for State {
 }
 
 /// A record type that the state stores in a map by name.
-pub(super) trait Record: Serialize + DeserializeOwned + Clone {
+pub(crate) trait Record: Serialize + DeserializeOwned + Clone {
     const KIND: RecordKind;
 
     /// Maximum number of records of this type.
@@ -587,7 +587,7 @@ fn records_of<T: Record>(map: &Map<T>) -> impl Iterator<Item = (RecordId, Vec<u8
 /// Unwraps an encoded record. Encoding can't fail here: the record is either already stored in a state, or is a small
 /// header or request outcome.
 #[expect(clippy::expect_used, reason = "cannot fail, see below")]
-pub(super) fn expect_encoded(record: Result<Vec<u8>, CodecError>) -> Vec<u8> {
+pub(crate) fn expect_encoded(record: Result<Vec<u8>, CodecError>) -> Vec<u8> {
     record.expect("only what was encoded or decoded before, or is bounded, comes here")
 }
 

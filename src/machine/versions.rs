@@ -13,19 +13,19 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
-use super::apply::Batch;
-use super::command::RequestId;
-use super::id_stem::{Stem, split_id};
-use super::level::REMOVED_KEY_RULES_LEVEL;
-use super::outcome::{Outcome, Rejection};
-use super::recent_changes::VersionChanges;
-use super::record::{Digest32, KeyRecord, RecordId, Sealed, VersionRecord, VersionStage};
-use super::state::State;
-use crate::base::clock::Timestamp;
-use crate::base::limits::KEY_VERSIONS_MAX;
-use crate::crypto::version_mark::FIRST_VERSION;
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::id_stem::{Stem, split_id};
+use crate::level::REMOVED_KEY_RULES_LEVEL;
+use crate::outcome::{Outcome, Rejection};
+use crate::recent_changes::VersionChanges;
+use crate::record::{Digest32, KeyRecord, RecordId, Sealed, VersionRecord, VersionStage};
+use crate::state::State;
 
 /// Lowest version number whose secret is stored in a separate record.
 const SECOND_VERSION: u32 = 2;
@@ -52,13 +52,13 @@ pub fn version_id(name: &str, number: u32) -> String {
 }
 
 /// Splits a [`version_id`] into key name and version number. Returns `None` if `id` is malformed.
-pub(super) fn parse_version_id(id: &str) -> Option<(&str, u32)> {
+pub(crate) fn parse_version_id(id: &str) -> Option<(&str, u32)> {
     let (name, digits) = split_id(id)?;
     Some((name, parse_number(digits)?))
 }
 
 /// Parses the version number in a version ID. Returns `None` if the number is invalid or not in canonical form.
-pub(super) fn parse_number(digits: &str) -> Option<u32> {
+pub(crate) fn parse_number(digits: &str) -> Option<u32> {
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_canonical = digits.len() == DIGITS && digits.bytes().all(is_digit);
     let number = u32::from_str_radix(digits, 16).ok()?;
@@ -84,7 +84,7 @@ impl State {
 
     /// Iterates over all version records of a key. The first version is only included if it is disabled, removed or
     /// erased.
-    pub fn version_records_of(
+    pub(crate) fn version_records_of(
         &self,
         name: &str,
     ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {
@@ -159,7 +159,7 @@ impl State {
 }
 
 impl Batch<'_> {
-    pub(super) fn add_version(
+    pub(crate) fn add_version(
         &mut self,
         request_id: RequestId,
         name: &str,
@@ -196,7 +196,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn use_version(
+    pub(crate) fn use_version(
         &mut self,
         name: &str,
         key: RequestId,
@@ -215,7 +215,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn restore_version(
+    pub(crate) fn restore_version(
         &mut self,
         name: &str,
         number: u32,
@@ -229,7 +229,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn change_version(
+    pub(crate) fn change_version(
         &mut self,
         name: &str,
         key: RequestId,
@@ -273,7 +273,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn erase_version(
+    pub(crate) fn erase_version(
         &mut self,
         name: &str,
         key: RequestId,
@@ -302,7 +302,7 @@ impl Batch<'_> {
 
     /// Checks that a version in `stage` may be erased, and returns `false` if it has been erased already. Only an explicit
     /// purge (`wipes`) may erase a version before its time is over.
-    pub(super) fn needs_erasing(
+    pub(crate) fn needs_erasing(
         &self,
         stage: VersionStage,
         wipes: bool,
@@ -321,7 +321,7 @@ impl Batch<'_> {
     }
 
     /// Erases the first version in `record`. `placeholder` keeps the key's HMAC key, creation time and owner.
-    pub(super) fn replace_first_secret(
+    pub(crate) fn replace_first_secret(
         &self,
         record: &mut KeyRecord,
         placeholder: Option<&Sealed>,
@@ -351,7 +351,7 @@ impl Batch<'_> {
 
     /// Checks that a version record has a valid encrypted secret. Records for a first version or an erased version must
     /// have no secret.
-    pub(super) fn check_version(
+    pub(crate) fn check_version(
         &self,
         number: u32,
         version: &VersionRecord,
@@ -364,7 +364,7 @@ impl Batch<'_> {
         }
     }
 
-    pub(super) fn reseal_version(
+    pub(crate) fn reseal_version(
         &mut self,
         name: &str,
         number: u32,
@@ -381,7 +381,7 @@ impl Batch<'_> {
     }
 
     /// Removes all version records of the key `name`, so that none outlives the key.
-    pub(super) fn remove_versions(&mut self, name: &str) -> Result<(), Rejection> {
+    pub(crate) fn remove_versions(&mut self, name: &str) -> Result<(), Rejection> {
         let numbers = self
             .state
             .version_records_of(name)
@@ -393,7 +393,7 @@ impl Batch<'_> {
     }
 
     /// Checks that the key `name` exists and was created by the request `key`.
-    pub(super) fn check_key(&self, name: &str, key: RequestId) -> Result<(), Rejection> {
+    pub(crate) fn check_key(&self, name: &str, key: RequestId) -> Result<(), Rejection> {
         let known = self.state.key(name).ok_or(Rejection::NotFound)?;
         match known.request_id == key {
             true => Ok(()),

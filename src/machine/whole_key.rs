@@ -5,21 +5,22 @@
 
 use std::collections::BTreeSet;
 
-use super::apply::Batch;
-use super::command::RequestId;
-use super::deleted_keys::{
+use keswick_base::clock::Timestamp;
+use keswick_crypto::version_mark::FIRST_VERSION;
+
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::deleted_keys::{
     DeletedKey, DeletedStage, DeletedVersion, deleted_id, deleted_version_id,
 };
-use super::id_stem::split_id;
-use super::key_attributes::KeyAttributes;
-use super::key_settings::KeySettings;
-use super::key_uses::LastUse;
-use super::outcome::Rejection;
-use super::record::{KeyRecord, Sealed, VersionRecord, VersionStage};
-use super::state::State;
-use super::versions::version_id;
-use crate::base::clock::Timestamp;
-use crate::crypto::version_mark::FIRST_VERSION;
+use crate::id_stem::split_id;
+use crate::key_attributes::KeyAttributes;
+use crate::key_settings::KeySettings;
+use crate::key_uses::LastUse;
+use crate::outcome::Rejection;
+use crate::record::{KeyRecord, Sealed, VersionRecord, VersionStage};
+use crate::state::State;
+use crate::versions::version_id;
 
 /// The current key and the removed keys that share a name.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -218,7 +219,7 @@ impl State {
 
 impl Batch<'_> {
     /// Stores `key` as the current key named `name`.
-    pub(super) fn put_key(&mut self, name: &str, key: WholeKey) -> Result<(), Rejection> {
+    pub(crate) fn put_key(&mut self, name: &str, key: WholeKey) -> Result<(), Rejection> {
         let WholeKey {
             record,
             versions,
@@ -241,7 +242,7 @@ impl Batch<'_> {
     }
 
     /// Stores a removed key under `name`.
-    pub(super) fn put_removed(&mut self, name: &str, removed: RemovedKey) -> Result<(), Rejection> {
+    pub(crate) fn put_removed(&mut self, name: &str, removed: RemovedKey) -> Result<(), Rejection> {
         let id = removed.key.id();
         let (deleted, versions, attributes) = removed.into_records();
         self.put(&deleted_id(name, id), deleted)?;

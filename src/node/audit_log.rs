@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_access::audit::actor::{AuditActor, AuditConsoleSettings};
+use keswick_access::audit::{self, AuditLogError, AuditLogSettings, AuditSink, writer};
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_telemetry::console::Console;
+use keswick_telemetry::metrics::Metrics;
+
 use super::error::NodeError;
 use super::writable::{check_directory, parent_of};
-use crate::audit::actor::{AuditActor, AuditConsoleSettings};
-use crate::audit::{self, AuditLogError, AuditLogSettings, AuditSink, writer};
-use crate::base::exit::ActorExitGuard;
-use crate::base::limits::SHUTDOWN_GRACE;
 use crate::config::Config;
-use crate::telemetry::console::Console;
-use crate::telemetry::metrics::Metrics;
 
 /// How long shutdown waits for key changes from disconnected clients to finish, so that they reach the audit log. This
 /// is half of the 10 s that Docker allows for the whole shutdown.

@@ -5,6 +5,18 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use keswick_api::ingress::certificate_expiry;
+use keswick_base::clock::Timestamp;
+use keswick_base::name::KeyName;
+use keswick_base::os_error;
+use keswick_keys::gateway::{KeyCreationSettings, clients_key_warning};
+use keswick_keystore::encrypted_fs::EncryptedFsStore;
+use keswick_keystore::kes::KesStore;
+use keswick_keystore::migration::{check_in_use, check_pair};
+use keswick_keystore::{KeyStore, StoreError};
+use keswick_providers::vault::VaultStore;
+use keswick_storage::{DataDir, DirError};
+
 use super::error::NodeError;
 use super::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
 use super::keystore::MIGRATE_FROM;
@@ -12,25 +24,14 @@ use super::prepare::{NonKeystoreConfig, key_creator};
 use super::tls::TlsSettings;
 use super::writable::{check_created_directory, check_directory};
 use super::{audit_log, export, listen_address, open_keystore, routes};
-use crate::base::clock::Timestamp;
-use crate::base::name::KeyName;
-use crate::base::os_error;
 use crate::config::{self, Config, KeystoreConfig};
-use crate::gateway::{KeyCreationSettings, clients_key_warning};
-use crate::ingress::certificate_expiry;
-use crate::keystore::encrypted_fs::EncryptedFsStore;
-use crate::keystore::kes::KesStore;
-use crate::keystore::vault::VaultStore;
-use crate::keystore::{KeyStore, StoreError};
-use crate::migration::{check_in_use, check_pair};
-use crate::storage::{DataDir, DirError};
 
 /// Key name used to test read permission. This key is never written.
 const ABSENT_KEY: &str = "kes-server-check";
 
 /// Findings from a configuration check that passed.
 #[derive(Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// Problems that the operator should look at.
     pub warnings: Vec<String>,
     /// Things that can't be checked without starting the server or making a change.
@@ -42,7 +43,7 @@ pub struct Findings {
 /// # Errors
 ///
 /// [`NodeError`] if a server would fail to start with this configuration.
-pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeError> {
+pub(crate) async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeError> {
     let config = config::load(path)?;
     let files = WrittenFiles {
         data: config.cluster.as_ref().map(|cluster| cluster.path.clone()),

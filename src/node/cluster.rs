@@ -13,6 +13,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
+use keswick_access::authz::Authorizer;
+use keswick_access::authz::actor::AuthzActor;
+use keswick_base::clock::Timestamp;
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::published::Published;
+use keswick_base::task;
+use keswick_cluster::{
+    ClusterAdmin, EnforcedRevisionTracker, KeyLifecycleSettings, KeyShareCollector,
+    MigrationProgress, PolicyAdmin, RecordSealer, RootKeyAvailability, SealError, SharedKeyStore,
+};
+use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyId};
+use keswick_keystore::KeyStore;
+use keswick_machine::State;
+use keswick_raft::{ClusterNode, KeystoreProbeResult, NodeEnvironment, RaftHandle, RaftNodeParts};
+use keswick_storage::{NoopDiskHooks, OpenError, Storage};
 use tokio::runtime::Handle;
 
 use self::certificate_issuer::CertificateIssuer;
@@ -27,21 +42,6 @@ use super::root_keys::RootKeySource;
 use super::unseal::UnwrapRetry;
 use super::waiting::retry_while_unavailable;
 use super::{level_age, node_key, policies, root_keys};
-use crate::authz::Authorizer;
-use crate::authz::actor::AuthzActor;
-use crate::base::clock::Timestamp;
-use crate::base::exit::ActorExitGuard;
-use crate::base::published::Published;
-use crate::base::task;
-use crate::cluster::{
-    ClusterAdmin, EnforcedRevisionTracker, KeyLifecycleSettings, KeyShareCollector,
-    MigrationProgress, PolicyAdmin, RecordSealer, RootKeyAvailability, SealError, SharedKeyStore,
-};
-use crate::crypto::at_rest::{Keyring, RootKey, RootKeyId};
-use crate::keystore::KeyStore;
-use crate::machine::State;
-use crate::raft::{ClusterNode, KeystoreProbeResult, NodeEnvironment, RaftHandle, RaftNodeParts};
-use crate::storage::{NoopDiskHooks, OpenError, Storage};
 
 fn ids(keyring: &Keyring) -> Vec<RootKeyId> {
     keyring.keys().iter().map(RootKey::id).collect()

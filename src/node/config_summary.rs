@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use keswick_api::ConfigSummary;
+use keswick_base::redaction::redact_keys;
 use sha2::{Digest as _, Sha256};
 
-use crate::api::ConfigSummary;
-use crate::base::redaction::redact_keys;
 use crate::config::{ClusterConfig, Config, PolicyConfig};
 
 /// Names and values of settings.

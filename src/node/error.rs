@@ -2,23 +2,24 @@
 
 use std::path::PathBuf;
 
-use crate::audit::AuditLogError;
-use crate::authz::policy_set::PolicySetError;
-use crate::base::os_error;
+use keswick_access::audit::AuditLogError;
+use keswick_access::authz::policy_set::PolicySetError;
+use keswick_api::ingress::tls::TlsError;
+use keswick_base::os_error;
+use keswick_crypto::api_key::ApiKeyError;
+use keswick_crypto::certificate::CertificateError;
+use keswick_crypto::random::RandomError;
+use keswick_keys::gateway::{EnsureKeyCause, EnsureKeysError};
+use keswick_keystore::StoreError;
+use keswick_keystore::migration::{CutOverError, KeystoreUnusable, MigrationStartError};
+use keswick_keystore::replacement::KeystoreMismatch;
+use keswick_telemetry::otlp::ExportSettingsError;
+
 use crate::config::ConfigError;
-use crate::crypto::api_key::ApiKeyError;
-use crate::crypto::certificate::CertificateError;
-use crate::crypto::random::RandomError;
-use crate::gateway::{EnsureKeyCause, EnsureKeysError};
-use crate::ingress::tls::TlsError;
-use crate::keystore::StoreError;
-use crate::keystore::replacement::KeystoreMismatch;
-use crate::migration::{CutOverError, KeystoreUnusable, MigrationStartError};
-use crate::telemetry::otlp::ExportSettingsError;
 
 /// Reason why a node can't start or can't reload its configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum NodeError {
+pub(crate) enum NodeError {
     /// The configuration is not valid.
     #[error(transparent)]
     Config(#[from] ConfigError),

@@ -1,11 +1,12 @@
 //! Builds the settings for exporting traces and metrics from the `telemetry` section, adding the node's name and
 //! version.
 
+use keswick_telemetry::metrics::{MetricExport, MetricExportSettings};
+use keswick_telemetry::otlp::ExportSettings;
+use keswick_telemetry::traces::{TraceSettings, TracingState};
+
 use super::error::NodeError;
 use crate::config::{ExportConfig, TelemetryConfig};
-use crate::telemetry::metrics::{MetricExport, MetricExportSettings};
-use crate::telemetry::otlp::ExportSettings;
-use crate::telemetry::traces::{TraceSettings, TracingState};
 
 /// Settings for exporting a node's traces and metrics.
 #[derive(Default)]

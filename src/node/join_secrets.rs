@@ -4,14 +4,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
+use keswick_base::published::Published;
+use keswick_base::secret::Key256;
+use keswick_base::task;
+use keswick_cluster::RootKeyAvailability;
+use keswick_crypto::at_rest::{JoinSecret, Keyring, RootKey};
+
 use super::error::NodeError;
-use crate::base::limits::ROOT_KEY_CHECK_INTERVAL;
-use crate::base::published::Published;
-use crate::base::secret::Key256;
-use crate::base::task;
-use crate::cluster::RootKeyAvailability;
 use crate::config::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
-use crate::crypto::at_rest::{JoinSecret, Keyring, RootKey};
 
 /// Placeholder for the root keys in a list of join secrets. Used while a cluster switches between root keys and join
 /// secrets.

@@ -4,6 +4,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::TryFutureExt as _;
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::published::Published;
+use keswick_cluster::KeyShareCollector;
+use keswick_keys::gateway::{KeyCreationSettings, ensure_keys, parse_key_names};
+use keswick_keystore::connecting::ConnectingKeyStore;
+use keswick_keystore::migration::{
+    LiveMigration, can_serve_alone, checked_at_first_use, checked_for_use, ensure_distinct,
+    ensure_pair,
+};
+use keswick_keystore::replacement::{
+    KeystoreMismatch, ensure_can_replace, ensure_same_or_complete,
+};
+use keswick_keystore::{KeyStore, StoreDescription};
 use tokio::runtime::Handle;
 
 use super::cluster::{
@@ -14,18 +27,7 @@ use super::error::NodeError;
 use super::migration::{CurrentMigration, StoreFingerprints};
 use super::open_keystore::UnconnectedKeystore;
 use super::waiting::{connect_in_background, retry_while_unavailable};
-use crate::base::exit::ActorExitGuard;
-use crate::base::published::Published;
-use crate::cluster::KeyShareCollector;
 use crate::config::{KeystoreConfig, MigrateConfig};
-use crate::gateway::{KeyCreationSettings, ensure_keys, parse_key_names};
-use crate::keystore::connecting::ConnectingKeyStore;
-use crate::keystore::replacement::{KeystoreMismatch, ensure_can_replace, ensure_same_or_complete};
-use crate::keystore::{KeyStore, StoreDescription};
-use crate::migration::{
-    LiveMigration, can_serve_alone, checked_at_first_use, checked_for_use, ensure_distinct,
-    ensure_pair,
-};
 
 /// Name of the configuration section with the old keystore of a migration.
 pub(super) const MIGRATE_FROM: &str = "migrate.from";

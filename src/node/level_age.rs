@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use crate::machine::level::supported;
-use crate::storage::{DirError, StorageHandle, replace_file};
+use keswick_machine::level::supported;
+use keswick_storage::{DirError, StorageHandle, replace_file};
 
 /// File that stores the supported feature level. Its modification time shows when this node first ran a release that
 /// supports the level.

@@ -3,19 +3,20 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::str::FromStr;
 
+use keswick_api::ingress::listener;
+use keswick_base::os_error;
+
 use super::error::NodeError;
-use crate::base::os_error;
-use crate::ingress::listener;
 
 /// Listen address if none is configured.
-pub const DEFAULT_ADDRESS: &str = "0.0.0.0:7373";
+pub(crate) const DEFAULT_ADDRESS: &str = "0.0.0.0:7373";
 
 /// Parses a listen address of the form `[IP]:PORT`, where the IP is optional and the port may be a service name.
 ///
 /// # Errors
 ///
 /// [`NodeError::Address`] if the address is invalid, with the wording that operators know from MinIO KES.
-pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
+pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
     let Some((host, port)) = text.rsplit_once(':') else {
         return Err(NodeError::Address(format!(
             "address {text}: missing port in address"

@@ -1,16 +1,17 @@
 //! Log outputs of a node and their format (configuration section `log`).
 
-use crate::base::clock::Timestamp;
+use keswick_base::clock::Timestamp;
+use keswick_telemetry::console::Console;
+use keswick_telemetry::error_log::ErrorLog;
+use keswick_telemetry::levels::Levels;
+use keswick_telemetry::process::Uptime;
+use keswick_telemetry::slog::{Format, Severity};
+use keswick_telemetry::traces::TracingState;
+
 use crate::config::{self, Config};
-use crate::telemetry::console::Console;
-use crate::telemetry::error_log::ErrorLog;
-use crate::telemetry::levels::Levels;
-use crate::telemetry::process::Uptime;
-use crate::telemetry::slog::{Format, Severity};
-use crate::telemetry::traces::TracingState;
 
 /// A node's log and trace outputs, along with the process start time.
-pub struct Telemetry {
+pub(crate) struct Telemetry {
     /// The error log, already installed.
     pub error_log: ErrorLog,
     /// Trace export. It stays disabled until a node starts with tracing configured.

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::published::Published;
+use keswick_keystore::KeyStore;
+use keswick_keystore::migration::{CutOverError, LiveMigration, ensure_distinct, ensure_pair};
 use tokio::runtime::Handle;
 
 use super::error::NodeError;
-use crate::base::published::Published;
 use crate::config::{Config, YamlSubtreeFingerprint};
-use crate::keystore::KeyStore;
-use crate::migration::{CutOverError, LiveMigration, ensure_distinct, ensure_pair};
 
 /// Time limit at shutdown for a migration to write the markers that say that both keystores match.
 const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(2);

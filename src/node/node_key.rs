@@ -15,15 +15,14 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::StreamExt as _;
+use keswick_base::limits::UNSEAL_PAUSE_MIN;
+use keswick_cluster::KeyShareCollector;
+use keswick_crypto::at_rest::node_key::{NodeKey, NodeKeyError, encrypt_for, possession_proof};
+use keswick_crypto::at_rest::{Keyring, RootKeyId, ShareTransportKey};
+use keswick_raft::{KeyShareRequestHandler, RootKeyRequest, SealedNodePeerClient};
+use keswick_storage::{DirError, NodeId, replace_file};
 use tokio::net::TcpListener;
 use zeroize::Zeroizing;
-
-use crate::base::limits::UNSEAL_PAUSE_MIN;
-use crate::cluster::KeyShareCollector;
-use crate::crypto::at_rest::node_key::{NodeKey, NodeKeyError, encrypt_for, possession_proof};
-use crate::crypto::at_rest::{Keyring, RootKeyId, ShareTransportKey};
-use crate::raft::{KeyShareRequestHandler, RootKeyRequest, SealedNodePeerClient};
-use crate::storage::{DirError, NodeId, replace_file};
 
 const FILE: &str = "node.key";
 
@@ -247,8 +246,9 @@ pub(super) fn handle_root_key_request(
 
 #[cfg(test)]
 mod tests {
+    use keswick_crypto::at_rest::RootKey;
+
     use super::*;
-    use crate::crypto::at_rest::RootKey;
 
     #[test]
     fn a_node_keeps_its_key_and_the_marks_of_its_root_keys() {

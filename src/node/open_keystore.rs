@@ -8,28 +8,28 @@ mod gcp;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use keswick_keystore::KeyStore;
+use keswick_keystore::encrypted_fs::EncryptedFsStore;
+use keswick_keystore::fs::FsStore;
+use keswick_keystore::kes::{KesStore, KesWrappingKey};
+use keswick_keystore::rest::RestOpenError;
+use keswick_keystore::wrapping::WrappingKey;
+#[cfg(feature = "aws")]
+use keswick_providers::aws::{AwsStore, AwsWrappingKey};
+use keswick_providers::azure::{AzureEnvironment, AzureStore, AzureWrappingKey};
+use keswick_providers::entrust::EntrustStore;
+use keswick_providers::fortanix::FortanixStore;
+#[cfg(feature = "gcp")]
+use keswick_providers::gcp::{GcpStore, GcpWrappingKey};
+use keswick_providers::keysecure::KeySecureStore;
+#[cfg(feature = "pkcs11")]
+use keswick_providers::pkcs11::{Pkcs11Config, Pkcs11WrappingKey};
+use keswick_providers::vault::{VaultStore, VaultWrappingKey};
 
 use super::error::NodeError;
 use crate::config::KeystoreConfig;
 use crate::config::env::process_variable;
 use crate::config::keystore::WrappingKeyConfig;
-use crate::keystore::KeyStore;
-#[cfg(feature = "aws")]
-use crate::keystore::aws::{AwsStore, AwsWrappingKey};
-use crate::keystore::azure::{AzureEnvironment, AzureStore, AzureWrappingKey};
-use crate::keystore::encrypted_fs::EncryptedFsStore;
-use crate::keystore::entrust::EntrustStore;
-use crate::keystore::fortanix::FortanixStore;
-use crate::keystore::fs::FsStore;
-#[cfg(feature = "gcp")]
-use crate::keystore::gcp::{GcpStore, GcpWrappingKey};
-use crate::keystore::kes::{KesStore, KesWrappingKey};
-use crate::keystore::keysecure::KeySecureStore;
-#[cfg(feature = "pkcs11")]
-use crate::keystore::pkcs11::{Pkcs11Config, Pkcs11WrappingKey};
-use crate::keystore::rest::RestOpenError;
-use crate::keystore::vault::{VaultStore, VaultWrappingKey};
-use crate::keystore::wrapping::WrappingKey;
 
 /// Logs in to the service of a keystore, and checks its settings.
 type Connect = dyn Fn() -> BoxFuture<'static, Result<(), RestOpenError>> + Send + Sync;
@@ -166,7 +166,7 @@ impl UnconnectedKeystore {
 /// # Errors
 ///
 /// [`NodeError`] if the directory doesn't exist or [`open`] fails.
-pub async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
+pub(crate) async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
     UnconnectedKeystore::existing(config)
         .await?
         .into_connected()
@@ -178,7 +178,7 @@ pub async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, 
 /// # Errors
 ///
 /// [`NodeError`] if this build doesn't include the keystore, or it can't be opened.
-pub async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
+pub(crate) async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
     UnconnectedKeystore::new(config)
         .await?
         .into_connected()
@@ -191,7 +191,7 @@ pub async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError
 /// # Errors
 ///
 /// [`NodeError::Cluster`] if a setting is invalid, or this build doesn't include the service.
-pub fn wrapping_key(
+pub(crate) fn wrapping_key(
     config: WrappingKeyConfig,
     section: &str,
 ) -> Result<Box<dyn WrappingKey>, NodeError> {

@@ -2,23 +2,23 @@
 //! through a proposal, a Raft snapshot or a restore.
 
 use actix::Addr;
+use keswick_access::authz::actor::AuthzActor;
+use keswick_access::authz::messages::UpdateReplicatedPolicies;
+use keswick_access::authz::policy::Policy;
+use keswick_access::authz::policy_set::PolicySet;
+use keswick_api::{implied_permissions, ineffective_rules};
+use keswick_base::clock::Timestamp;
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::limits::BARRIER_TIMEOUT;
+use keswick_base::task;
+use keswick_cluster::{replicated_policies, replicated_update};
+use keswick_raft::{ClusterError, RaftHandle};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::actor_reply::send_with_reply;
 use super::error::NodeError;
-use crate::api::{implied_permissions, ineffective_rules};
-use crate::authz::actor::AuthzActor;
-use crate::authz::messages::UpdateReplicatedPolicies;
-use crate::authz::policy::Policy;
-use crate::authz::policy_set::PolicySet;
-use crate::base::clock::Timestamp;
-use crate::base::exit::ActorExitGuard;
-use crate::base::limits::BARRIER_TIMEOUT;
-use crate::base::task;
-use crate::cluster::{replicated_policies, replicated_update};
 use crate::config::Config;
-use crate::raft::{ClusterError, RaftHandle};
 
 /// Builds the configured policies, with `started_at` as their creation time. An admin is only set if `admin.identity`
 /// is a valid identity (public key hash).

@@ -3,6 +3,19 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_access::audit::{AuditLogSettings, OwnChangeRecorder};
+use keswick_access::authz::policy_set::PolicySet;
+use keswick_api::ingress::tls::TlsState;
+use keswick_api::{AwsSettings, ConfigSummary, PortApis, RouteSettingsTable};
+use keswick_base::clock::Timestamp;
+use keswick_base::name::is_valid_name;
+use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
+use keswick_keys::cache::ExpirySettings;
+use keswick_keys::gateway::KeyCreationSettings;
+use keswick_keystore::StoreDescription;
+use keswick_telemetry::levels::Levels;
+use keswick_telemetry::slog::{Format, Severity};
+
 use super::cluster::PreparedCluster;
 use super::dev::DevCredentials;
 use super::error::NodeError;
@@ -14,24 +27,12 @@ use super::open_keystore::UnconnectedKeystore;
 use super::tls::TlsSettings;
 use super::unseal::ConfigFile;
 use super::{audit_log, config_summary, policies, routes};
-use crate::api::{AwsSettings, ConfigSummary, PortApis, RouteSettingsTable};
-use crate::audit::{AuditLogSettings, OwnChangeRecorder};
-use crate::authz::policy_set::PolicySet;
-use crate::base::clock::Timestamp;
-use crate::base::name::is_valid_name;
-use crate::cache::ExpirySettings;
-use crate::cluster::{InMemoryKeyStore, KeyLifecycleSettings};
 use crate::config::env::process_variable;
 use crate::config::telemetry::telemetry_from_environment;
 use crate::config::{self, Config};
-use crate::gateway::KeyCreationSettings;
-use crate::ingress::tls::TlsState;
-use crate::keystore::StoreDescription;
-use crate::telemetry::levels::Levels;
-use crate::telemetry::slog::{Format, Severity};
 
 /// A validated configuration that is ready to be applied.
-pub struct PreparedConfig {
+pub(crate) struct PreparedConfig {
     /// The configured listen address, if any.
     pub address: Option<String>,
     /// The admin's identity, for the banner.
@@ -68,7 +69,7 @@ pub struct PreparedConfig {
 
 /// The settings of a running node on which the preparation of its next configuration depends.
 #[derive(Clone)]
-pub struct AppliedSettings {
+pub(crate) struct AppliedSettings {
     /// Start of the process, which is the creation time of the configured policies.
     pub(super) started_at: Timestamp,
     pub(super) keystore: StoreFingerprints,
@@ -141,7 +142,10 @@ impl PreparedConfig {
     /// # Errors
     ///
     /// [`NodeError`] if the configuration is invalid or the keystore can't be opened.
-    pub async fn load_to_start(path: &Path, telemetry: &Telemetry) -> Result<Self, NodeError> {
+    pub(crate) async fn load_to_start(
+        path: &Path,
+        telemetry: &Telemetry,
+    ) -> Result<Self, NodeError> {
         let file = ConfigFile::watch(path);
         let config = config::load(path)?;
         telemetry.configure(error_levels(&config), format(&config));
@@ -161,7 +165,7 @@ impl PreparedConfig {
     ///
     /// [`NodeError`] if the configuration is invalid, or has another keystore that can't be opened. Nothing is changed
     /// in that case.
-    pub async fn load(path: &Path, applied: &AppliedSettings) -> Result<Self, NodeError> {
+    pub(crate) async fn load(path: &Path, applied: &AppliedSettings) -> Result<Self, NodeError> {
         let file = ConfigFile::watch(path);
         Self::of(config::load(path)?, file, applied.started_at, Some(applied)).await
     }
@@ -256,7 +260,10 @@ impl PreparedConfig {
     /// # Errors
     ///
     /// [`NodeError`] if the certificate is not usable.
-    pub fn development(dev: DevCredentials, started_at: Timestamp) -> Result<Self, NodeError> {
+    pub(crate) fn development(
+        dev: DevCredentials,
+        started_at: Timestamp,
+    ) -> Result<Self, NodeError> {
         let admin = dev.api_key.identity();
         let telemetry = telemetry_from_environment(&process_variable)?;
         let store = InMemoryKeyStore::new(KeyLifecycleSettings::default())
@@ -299,7 +306,7 @@ impl PreparedConfig {
     }
 
     /// Returns the kind and location of the keystore, for the startup banner.
-    pub fn store_description(&self) -> StoreDescription {
+    pub(crate) fn store_description(&self) -> StoreDescription {
         self.keystore.store.describe()
     }
 }

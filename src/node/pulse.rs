@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::base::pulse::ThreadHeartbeat;
-use crate::base::task;
+use keswick_base::pulse::ThreadHeartbeat;
+use keswick_base::task;
 
 /// Interval between two [thread heartbeats](super::pulse).
 const PULSE_INTERVAL: Duration = Duration::from_secs(1);

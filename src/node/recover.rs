@@ -3,23 +3,24 @@
 use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 
+use keswick_base::clock::Timestamp;
+use keswick_base::os_error;
+use keswick_base::output_file::{IfExists, OutputFile, PRIVATE};
+use keswick_base::task;
+use keswick_cluster::{KeyShareCollector, write_backup};
+use keswick_crypto::at_rest::Keyring;
+use keswick_machine::State;
+use keswick_raft::{MemberObjection, RecoveryObjection, StoredClusterInfo, recover_as_single_node};
+use keswick_storage::{DataDirCopy, OpenError, Storage};
+
 use super::cluster::PreparedCluster;
 use super::error::NodeError;
 use super::unseal::UnwrapRetry;
-use crate::base::clock::Timestamp;
-use crate::base::os_error;
-use crate::base::output_file::{IfExists, OutputFile, PRIVATE};
-use crate::base::task;
-use crate::cluster::{KeyShareCollector, write_backup};
 use crate::config;
-use crate::crypto::at_rest::Keyring;
-use crate::machine::State;
-use crate::raft::{MemberObjection, RecoveryObjection, StoredClusterInfo, recover_as_single_node};
-use crate::storage::{DataDirCopy, OpenError, Storage};
 
 /// What to do with a stopped node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RecoveryMode {
+pub(crate) enum RecoveryMode {
     /// Inspect the node without changing it.
     Inspect,
     /// Make the node the only member of its cluster. Fails if a majority of the cluster still responds, or if a
@@ -31,7 +32,7 @@ pub enum RecoveryMode {
 }
 
 /// A stopped node and the state that it has (or would have) after being recovered as the only member.
-pub struct RecoveryPreview {
+pub(crate) struct RecoveryPreview {
     /// ID of the node.
     pub id: u64,
     /// What the node knows about its former cluster.
@@ -55,7 +56,7 @@ impl RecoveryPreview {
     /// # Errors
     ///
     /// [`NodeError`] if the file exists or can't be written. No partial file is left behind.
-    pub fn save(&self, path: &Path) -> Result<(), NodeError> {
+    pub(crate) fn save(&self, path: &Path) -> Result<(), NodeError> {
         let named =
             |error: &dyn std::fmt::Display| recovery_error(format!("{}: {error}", path.display()));
         let keyring = self.keyring.clone();
@@ -77,7 +78,7 @@ impl RecoveryPreview {
 ///
 /// [`NodeError`] if the data can't be read, or other members are still running the cluster. Nothing is changed in that
 /// case.
-pub async fn recover(
+pub(crate) async fn recover(
     path: &Path,
     data: Option<&Path>,
     recovery: RecoveryMode,

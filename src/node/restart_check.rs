@@ -7,17 +7,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_api::ConfigHealth;
+use keswick_base::clock::Timestamp;
+use keswick_base::task;
+use keswick_base::watched_files::WatchedFiles;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_keystore::encrypted_fs::EncryptedFsStore;
+use keswick_raft::RaftHandle;
+
 use super::join_secrets::JoinSecrets;
 use super::tls::TlsSettings;
 use super::{policies, root_keys, routes};
-use crate::api::ConfigHealth;
-use crate::base::clock::Timestamp;
-use crate::base::task;
-use crate::base::watched_files::WatchedFiles;
 use crate::config::{self, Config, KeystoreConfig, SharedSecretLocation};
-use crate::crypto::at_rest::RootKeyId;
-use crate::keystore::encrypted_fs::EncryptedFsStore;
-use crate::raft::RaftHandle;
 
 /// How often a server looks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

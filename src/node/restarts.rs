@@ -4,10 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::base::clock::Timestamp;
-use crate::base::limits::SHUTDOWN_GRACE;
-use crate::base::task;
-use crate::wire::diagnosis::RestartHistory;
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::task;
+use keswick_wire::diagnosis::RestartHistory;
 
 /// File with the history as the next start will find it.
 const FILE: &str = "restarts";

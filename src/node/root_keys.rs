@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
+use keswick_base::published::Published;
+use keswick_base::secret::SecretString;
+use keswick_base::task;
+use keswick_cluster::{KeyShareCollector, RootKeyAvailability};
+use keswick_crypto::at_rest::{
+    Keyring, RootKey, RootKeyError, RootKeyId, ShareSetMetadata, WRAPPED_KEY_PREFIX, WrappedRootKey,
+};
+use keswick_raft::RaftHandle;
 use tokio::time::Instant;
 
 use super::error::NodeError;
 use super::unseal::{ConfigFile, UnsealServices, UnwrapRetry};
-use crate::base::limits::ROOT_KEY_CHECK_INTERVAL;
-use crate::base::published::Published;
-use crate::base::secret::SecretString;
-use crate::base::task;
-use crate::cluster::{KeyShareCollector, RootKeyAvailability};
 use crate::config::{self, ClusterConfig, ConfigError, KeySource, SharedSecretLocation};
-use crate::crypto::at_rest::{
-    Keyring, RootKey, RootKeyError, RootKeyId, ShareSetMetadata, WRAPPED_KEY_PREFIX, WrappedRootKey,
-};
-use crate::raft::RaftHandle;
 
 /// How often a running node test-unwraps its root keys, to check that it could restart.
 const UNSEAL_TEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -297,7 +297,7 @@ impl ConfiguredRootKeys {
 
 /// Selects the root keys to wrap.
 #[derive(Clone, Copy)]
-pub enum RootKeySelection<'a> {
+pub(crate) enum RootKeySelection<'a> {
     /// The given root key.
     Key(&'a RootKey),
     /// The root keys of the configuration.
@@ -312,7 +312,7 @@ pub enum RootKeySelection<'a> {
 /// # Errors
 ///
 /// [`NodeError`] if the configuration or a key is invalid, or a service fails.
-pub async fn wrap_root_keys(
+pub(crate) async fn wrap_root_keys(
     path: &Path,
     keys: RootKeySelection<'_>,
     chosen: &[String],
@@ -348,7 +348,7 @@ pub async fn wrap_root_keys(
 /// # Errors
 ///
 /// [`NodeError::Cluster`] if the file doesn't contain exactly one root key, or the key is wrapped.
-pub fn read_root_key_file(path: &Path) -> Result<RootKey, NodeError> {
+pub(crate) fn read_root_key_file(path: &Path) -> Result<RootKey, NodeError> {
     let given = read(&KeySource::root_keys_from_file(path));
     let mut given = given.map_err(|error| as_key_flag_error(&error))?;
     match (given.pop(), given.is_empty()) {

@@ -1,8 +1,9 @@
 //! The routes that a node serves (configuration sections `api`, `transit` and `aws_kms`).
 
+use keswick_api::{AwsSettings, PortApis, RouteOverride, RouteSettingsTable, TransitSettings};
+
 use super::error::NodeError;
 use super::listen::listen_address;
-use crate::api::{AwsSettings, PortApis, RouteOverride, RouteSettingsTable, TransitSettings};
 use crate::config::Config;
 
 /// Builds the route table with the overrides from `config`.

@@ -7,6 +7,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
+use keswick_access::audit::actor::AuditConsoleSettings;
+use keswick_access::audit::{AuditLogSettings, AuditSink};
+use keswick_access::authz::actor::AuthzActor;
+use keswick_access::authz::messages::ReplaceConfiguredPolicies;
+use keswick_api::ingress::actor::IngressActor;
+use keswick_api::ingress::messages::{Drain, ReplaceTls};
+use keswick_api::ingress::tls::TlsState;
+use keswick_api::{ConfigHealth, ConfigSummary, DrainSignal, PortApis, RouteSettingsTable};
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::published::Published;
+use keswick_keys::cache::KeyCache;
+use keswick_keys::cache::actor::KeyCacheActor;
+use keswick_keys::cache::messages::ReplaceExpiry;
+use keswick_keys::gateway::actor::GatewayActor;
+use keswick_keys::gateway::messages::ReplaceStore;
+use keswick_keys::gateway::{self, KeyCreationSettings, KeystoreHandle};
+use keswick_telemetry::metrics::{MetricExport, Metrics};
 use tokio::sync::{oneshot, watch};
 
 pub(super) use self::start::serve;
@@ -21,28 +39,10 @@ use super::logs::Telemetry;
 use super::migration::CurrentMigration;
 use super::prepare::{AppliedSettings, PreparedConfig};
 use super::restarts::RestartRecord;
-use crate::api::{ConfigHealth, ConfigSummary, DrainSignal, PortApis, RouteSettingsTable};
-use crate::audit::actor::AuditConsoleSettings;
-use crate::audit::{AuditLogSettings, AuditSink};
-use crate::authz::actor::AuthzActor;
-use crate::authz::messages::ReplaceConfiguredPolicies;
-use crate::base::clock::Timestamp;
-use crate::base::limits::SHUTDOWN_GRACE;
-use crate::base::published::Published;
-use crate::cache::KeyCache;
-use crate::cache::actor::KeyCacheActor;
-use crate::cache::messages::ReplaceExpiry;
-use crate::gateway::actor::GatewayActor;
-use crate::gateway::messages::ReplaceStore;
-use crate::gateway::{self, KeyCreationSettings, KeystoreHandle};
-use crate::ingress::actor::IngressActor;
-use crate::ingress::messages::{Drain, ReplaceTls};
-use crate::ingress::tls::TlsState;
-use crate::telemetry::metrics::{MetricExport, Metrics};
 
 /// The failure that forces a node to stop.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum FatalFailure {
+pub(crate) enum FatalFailure {
     /// The actor with this name died.
     Actor(&'static str),
     /// The storage failed with this error message.
@@ -50,7 +50,7 @@ pub enum FatalFailure {
 }
 
 /// A running node.
-pub struct Node {
+pub(crate) struct Node {
     address: SocketAddr,
     telemetry: Telemetry,
     audit_settings: AuditConsoleSettings,
@@ -129,17 +129,17 @@ impl StartupSettings {
 
 impl Node {
     /// Returns the address that the node listens on.
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// Returns the settings on which the preparation of the next configuration depends.
-    pub fn applied_settings(&self) -> Arc<AppliedSettings> {
+    pub(crate) fn applied_settings(&self) -> Arc<AppliedSettings> {
         self.applied.load_full()
     }
 
     /// Records for the diagnosis and the metrics whether the last reload has failed.
-    pub fn record_reload(&self, has_failed: bool) {
+    pub(crate) fn record_reload(&self, has_failed: bool) {
         if let Some(health) = &self.config_health {
             health.update(|facts| facts.reload_failed = has_failed);
         }
@@ -154,7 +154,7 @@ impl Node {
     ///
     /// [`NodeError`] if clients would reject the new certificate, the keystore can't be used, a predefined key can't be
     /// created, or an actor doesn't respond.
-    pub async fn reload(&self, prepared: PreparedConfig) -> Result<(), NodeError> {
+    pub(crate) async fn reload(&self, prepared: PreparedConfig) -> Result<(), NodeError> {
         self.check_certificate(&prepared.tls)?;
         let not_taken_over = self.at_start.warnings(&prepared);
         let (applied, prints) = (self.applied.load_full(), prepared.keystore.prints);
@@ -266,7 +266,7 @@ impl Node {
     }
 
     /// Waits until a component of the node dies. The node must then stop.
-    pub async fn until_fatal_failure(&self) -> FatalFailure {
+    pub(crate) async fn until_fatal_failure(&self) -> FatalFailure {
         let mut deaths = self.deaths.clone();
         // Each actor holds a sender, so the channel closes only when all actors are gone.
         let died = deaths.wait_for(Option::is_some).await;
@@ -281,7 +281,7 @@ impl Node {
 
     /// Shuts the node down: stops accepting connections, gives active requests time to finish, closes the keystore and
     /// flushes the logs.
-    pub async fn shut_down(self) {
+    pub(crate) async fn shut_down(self) {
         self.draining.begin();
         let has_failed = self.deaths.borrow().is_some();
         let (reply, drained) = oneshot::channel();

@@ -3,21 +3,22 @@
 use std::io::BufReader;
 use std::path::Path;
 
+use keswick_base::{input_file, os_error};
+use keswick_cluster::{KeyShareCollector, OpenBackupError, read_backup};
+use keswick_crypto::at_rest::Keyring;
+use keswick_machine::State;
+
 use super::cluster::PreparedCluster;
 use super::error::NodeError;
 use super::unseal::UnwrapRetry;
-use crate::base::{input_file, os_error};
-use crate::cluster::{KeyShareCollector, OpenBackupError, read_backup};
 use crate::config;
-use crate::crypto::at_rest::Keyring;
-use crate::machine::State;
 
 /// Returns the root keys of the node with the configuration file `path`. Unwraps them if necessary.
 ///
 /// # Errors
 ///
 /// [`NodeError`] if the configuration has no cluster, or a root key is unavailable.
-pub async fn configured_root_keys(path: &Path) -> Result<Keyring, NodeError> {
+pub(crate) async fn configured_root_keys(path: &Path) -> Result<Keyring, NodeError> {
     let cluster = PreparedCluster::load(&config::load(path)?)?;
     let cluster = cluster.ok_or_else(|| {
         NodeError::Cluster("the configuration has no section 'cluster'".to_owned())
@@ -33,7 +34,7 @@ pub async fn configured_root_keys(path: &Path) -> Result<Keyring, NodeError> {
 /// # Errors
 ///
 /// A message for the operator if the file cannot be read, decrypted or restored.
-pub fn open_snapshot_file(path: &Path, keyring: Keyring) -> Result<State, String> {
+pub(crate) fn open_snapshot_file(path: &Path, keyring: Keyring) -> Result<State, String> {
     let file = input_file::open(path).map_err(|error| os_error::reason(&error))?;
     read_backup(BufReader::new(file), keyring).map_err(|error| match error {
         OpenBackupError::UnknownRootKey { key_id, .. } => {

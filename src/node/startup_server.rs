@@ -7,30 +7,30 @@ use std::time::Duration;
 
 use actix::Addr;
 use futures_util::future::BoxFuture;
+use keswick_access::authz::policy_set::PolicySet;
+use keswick_access::authz::{Authorizer, ClusterPolicySource};
+use keswick_api::ingress::actor::IngressActor;
+use keswick_api::ingress::messages::Drain;
+use keswick_api::ingress::tls::TlsState;
+use keswick_api::{Api, DrainSignal};
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::name::KeyName;
+use keswick_base::published::Published;
+use keswick_base::secret::SecretBytes;
+use keswick_cluster::KeyShareCollector;
+use keswick_keys::cache::KeyCache;
+use keswick_keys::gateway::KeystoreHandle;
+use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::unavailable::cluster_unavailable;
+use keswick_keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::error::NodeError;
 use super::run::serve;
-use crate::api::{self, Api, DrainSignal};
-use crate::authz::policy_set::PolicySet;
-use crate::authz::{Authorizer, ClusterPolicySource};
-use crate::base::exit::ActorExitGuard;
-use crate::base::limits::SHUTDOWN_GRACE;
-use crate::base::name::KeyName;
-use crate::base::published::Published;
-use crate::base::secret::SecretBytes;
-use crate::cache::KeyCache;
-use crate::cluster::KeyShareCollector;
-use crate::gateway::KeystoreHandle;
-use crate::ingress::actor::IngressActor;
-use crate::ingress::messages::Drain;
-use crate::ingress::tls::TlsState;
-use crate::keystore::command::{ChangeOutcome, KeyCommand};
-use crate::keystore::unavailable::cluster_unavailable;
-use crate::keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
-};
 
 /// What blocks the startup of a node.
 pub(super) enum BlockedStartup {
@@ -59,7 +59,7 @@ impl StartupServer {
         policies: &PolicySet,
         blocked: BlockedStartup,
         watch: ActorExitGuard,
-        context: impl FnOnce(Authorizer, KeyCache, api::Draining) -> api::Context,
+        context: impl FnOnce(Authorizer, KeyCache, keswick_api::Draining) -> keswick_api::Context,
     ) -> Result<Self, NodeError> {
         let listener = listener.try_clone().map_err(|source| NodeError::System {
             what: "the listening socket",
@@ -75,8 +75,8 @@ impl StartupServer {
             BlockedStartup::Keystore(store) => (store, None),
         };
         let gateway = KeystoreHandle::new(store, Handle::current());
-        let (draining, draining_seen) = api::drain_signal();
-        let api = Api::new(api::Context {
+        let (draining, draining_seen) = keswick_api::drain_signal();
+        let api = Api::new(keswick_api::Context {
             key_holders,
             ..context(authorizer, KeyCache::new(gateway), draining_seen)
         });

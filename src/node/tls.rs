@@ -1,9 +1,10 @@
 //! The server certificate and client authentication (configuration section `tls`).
 
+use keswick_api::ingress::tls::{ClientAuth, ProxySettings, TlsFiles, TlsState};
+
 use super::error::NodeError;
 use super::routes;
 use crate::config::Config;
-use crate::ingress::tls::{ClientAuth, ProxySettings, TlsFiles, TlsState};
 
 /// The TLS settings of a configuration.
 #[derive(Clone)]

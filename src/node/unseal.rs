@@ -3,20 +3,20 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use keswick_base::backoff::with_jitter;
+use keswick_base::limits::{UNSEAL_PAUSE_MAX, UNSEAL_PAUSE_MIN};
+use keswick_base::published::Published;
+use keswick_base::watched_files::WatchedFiles;
+use keswick_crypto::at_rest::{RootKey, RootKeyId, WrappedRootKey};
+use keswick_keystore::StoreError;
+use keswick_keystore::wrapping::WrappingKey;
 use tokio::time::sleep;
 
 use super::error::NodeError;
 use super::open_keystore::wrapping_key;
 use super::waiting::{NODE_WAITS, WaitLog};
-use crate::base::backoff::with_jitter;
-use crate::base::limits::{UNSEAL_PAUSE_MAX, UNSEAL_PAUSE_MIN};
-use crate::base::published::Published;
-use crate::base::watched_files::WatchedFiles;
 use crate::config;
 use crate::config::keystore::WrappingKeyConfig;
-use crate::crypto::at_rest::{RootKey, RootKeyId, WrappedRootKey};
-use crate::keystore::StoreError;
-use crate::keystore::wrapping::WrappingKey;
 
 /// The configuration file of a starting node.
 #[derive(Clone)]
@@ -327,9 +327,10 @@ async fn log_out(service: &dyn WrappingKey) {
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::secret::SecretBytes;
+    use keswick_keystore::StoreFuture;
+
     use super::*;
-    use crate::base::secret::SecretBytes;
-    use crate::keystore::StoreFuture;
 
     /// A service that unwraps to other bytes than it has wrapped, like an HSM that chooses its own IV.
     struct LossyService;

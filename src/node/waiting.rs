@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::backoff::with_jitter;
+use keswick_base::published::Published;
+use keswick_base::task;
+use keswick_keystore::KeyStore;
+use keswick_keystore::connecting::ConnectingKeyStore;
 use tokio::time::{Instant, sleep};
 
 use super::error::NodeError;
-use crate::base::backoff::with_jitter;
-use crate::base::published::Published;
-use crate::base::task;
-use crate::keystore::KeyStore;
-use crate::keystore::connecting::ConnectingKeyStore;
 
 /// Pause between two attempts to use something that is unavailable.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

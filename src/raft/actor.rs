@@ -17,20 +17,20 @@ use actix::{
     WrapFuture,
 };
 use futures_util::future::Either;
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX, MAILBOX_CAPACITY};
+use keswick_machine::{Command, Outcome, Proposal, Reply};
+use keswick_storage::{Member, NodeId, TypeConfig};
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
-use super::error::{ClusterError, ProposeError};
-use super::leadership_loss::until_leadership_lost;
-use super::messages::{CommittedBatch, Propose, Stop};
-use super::peers::PeerFuture;
-use super::stats::RaftStats;
-use crate::base::exit::ActorExitGuard;
-use crate::base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX, MAILBOX_CAPACITY};
-use crate::machine::{Command, Outcome, Proposal, Reply};
-use crate::storage::{Member, NodeId, TypeConfig};
+use crate::error::{ClusterError, ProposeError};
+use crate::leadership_loss::until_leadership_lost;
+use crate::messages::{CommittedBatch, Propose, Stop};
+use crate::peers::PeerFuture;
+use crate::stats::RaftStats;
 
 /// Maximum number of log entries in flight. With one, all proposals that arrive in the meantime form the next entry.
 const ENTRIES_IN_FLIGHT_MAX: usize = 1;
@@ -49,17 +49,17 @@ type Raft = openraft::Raft<TypeConfig>;
 type ForwardFuture = PeerFuture<'static, Result<CommittedBatch, ProposeError>>;
 
 /// Function that forwards a command to the given leader, with a timeout.
-pub(super) type ForwardFn =
+pub(crate) type ForwardFn =
     Arc<dyn Fn((NodeId, Member), Command, Duration) -> ForwardFuture + Send + Sync>;
 
 /// Handle for submitting proposals to the batching actor.
 #[derive(Clone)]
-pub(super) struct Proposer(Addr<RaftStoreActor>);
+pub(crate) struct Proposer(Addr<RaftStoreActor>);
 
 impl Proposer {
     /// Queues `proposals`, to be forwarded to `leader` if another node is the leader. Once in flight, proposals are
     /// written even if the caller stops waiting.
-    pub(super) fn propose(
+    pub(crate) fn propose(
         &self,
         proposals: Vec<Proposal>,
         leader: Option<(NodeId, Member)>,
@@ -83,7 +83,7 @@ impl Proposer {
     }
 
     /// Stops accepting proposals, and waits for those that are queued or in flight.
-    pub(super) async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         let (reply, replied) = oneshot::channel();
         if self.0.try_send(Stop { reply }).is_ok() {
             // Ignore the error: it means that the actor has already stopped.
@@ -119,7 +119,7 @@ pub(crate) struct RaftStoreActor {
 
 impl RaftStoreActor {
     /// Starts the actor that writes proposals to `raft`, or sends them to the leader with `forward`.
-    pub(super) fn start_with(
+    pub(crate) fn start_with(
         raft: Raft,
         forward: ForwardFn,
         figures: Arc<RaftStats>,

@@ -1,7 +1,8 @@
 //! Exchanges the facts from which the members decide who writes the next scheduled snapshot file.
 
-use super::handle::RaftHandle;
-use crate::storage::NodeId;
+use keswick_storage::NodeId;
+
+use crate::handle::RaftHandle;
 
 /// One node's part in writing scheduled snapshot files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

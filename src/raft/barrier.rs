@@ -4,24 +4,24 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use keswick_base::limits::{BARRIER_TIMEOUT, READ_INDEX_TIMEOUT};
+use keswick_base::task;
+use keswick_storage::{DbError, LogId, StorageHandle, WriteDelay};
 use openraft::error::{CheckIsLeaderError, RaftError};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::error::ClusterError;
-use super::handle::Raft;
-use super::log_divergence::LeaderRejectionTracker;
-use super::peers::PeerClient;
-use super::query_batcher::QueryBatcher;
-use super::retry::LeaderRetryPolicy;
-use super::view::{ClusterView, QuorumContactTracker};
-use crate::base::limits::{BARRIER_TIMEOUT, READ_INDEX_TIMEOUT};
-use crate::base::task;
-use crate::storage::{DbError, LogId, StorageHandle, WriteDelay};
+use crate::error::ClusterError;
+use crate::handle::Raft;
+use crate::log_divergence::LeaderRejectionTracker;
+use crate::peers::PeerClient;
+use crate::query_batcher::QueryBatcher;
+use crate::retry::LeaderRetryPolicy;
+use crate::view::{ClusterView, QuorumContactTracker};
 
 /// Starts the task that confirms that this node is still the leader. Each round sends one heartbeat to a quorum.
-pub(super) fn leadership_rounds(
+pub(crate) fn leadership_rounds(
     runtime: &Handle,
     raft: Raft,
     write_delay: WriteDelay,
@@ -53,11 +53,11 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(2);
 
 /// Tracks how far the key cache and the active policies have caught up with the Raft log.
 #[derive(Default)]
-pub(super) struct CacheCatchUpTracker {
+pub(crate) struct CacheCatchUpTracker {
     /// Index of the last log entry that the key cache reflects.
-    pub(super) keys: OnceLock<watch::Receiver<u64>>,
+    pub(crate) keys: OnceLock<watch::Receiver<u64>>,
     /// Revision of the active policies.
-    pub(super) policies: OnceLock<watch::Receiver<u64>>,
+    pub(crate) policies: OnceLock<watch::Receiver<u64>>,
 }
 
 impl CacheCatchUpTracker {
@@ -78,19 +78,19 @@ impl CacheCatchUpTracker {
 
 /// The components that a read barrier uses.
 #[derive(Clone)]
-pub(super) struct BarrierParts {
-    pub(super) leadership: QueryBatcher<Option<LogId>>,
-    pub(super) peers: Arc<dyn PeerClient>,
-    pub(super) view: watch::Receiver<Arc<ClusterView>>,
-    pub(super) storage: StorageHandle,
-    pub(super) contact: Arc<QuorumContactTracker>,
-    pub(super) copies: Arc<CacheCatchUpTracker>,
-    pub(super) refused: Arc<LeaderRejectionTracker>,
-    pub(super) retry_policy: LeaderRetryPolicy,
+pub(crate) struct BarrierParts {
+    pub(crate) leadership: QueryBatcher<Option<LogId>>,
+    pub(crate) peers: Arc<dyn PeerClient>,
+    pub(crate) view: watch::Receiver<Arc<ClusterView>>,
+    pub(crate) storage: StorageHandle,
+    pub(crate) contact: Arc<QuorumContactTracker>,
+    pub(crate) copies: Arc<CacheCatchUpTracker>,
+    pub(crate) refused: Arc<LeaderRejectionTracker>,
+    pub(crate) retry_policy: LeaderRetryPolicy,
 }
 
 /// Starts the task that runs this node's read barriers. Concurrent callers share a round.
-pub(super) fn barrier_rounds(runtime: &Handle, parts: BarrierParts) -> QueryBatcher<()> {
+pub(crate) fn barrier_rounds(runtime: &Handle, parts: BarrierParts) -> QueryBatcher<()> {
     QueryBatcher::start(runtime, move || {
         let parts = parts.clone();
         async move { parts.run_barrier().await }
@@ -170,7 +170,7 @@ impl BarrierParts {
 /// Raft guarantees this, unless the leader runs on an older copy of its data directory. The leader's indexes then refer
 /// to different entries, so waiting for an index proves nothing. This node rejects such a leader at its first
 /// heartbeat, but the response to a request can arrive earlier.
-pub(super) fn check_leader_not_behind(applied: u64, committed: u64) -> Result<(), ClusterError> {
+pub(crate) fn check_leader_not_behind(applied: u64, committed: u64) -> Result<(), ClusterError> {
     if committed >= applied {
         return Ok(());
     }
@@ -182,7 +182,7 @@ pub(super) fn check_leader_not_behind(applied: u64, committed: u64) -> Result<()
 }
 
 /// Waits until this node has applied the entry at `index`. Fails at `deadline`.
-pub(super) async fn until_applied(
+pub(crate) async fn until_applied(
     storage: &StorageHandle,
     index: u64,
     deadline: Instant,

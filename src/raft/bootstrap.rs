@@ -16,20 +16,20 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT, VIEW_INTERVAL};
+use keswick_base::published::Published;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_storage::{Member, NodeId};
 use openraft::error::{InitializeError, RaftError};
 
-use super::error::ClusterError;
-use super::handle::{Raft, RaftHandle};
-use super::levels::LevelSupport;
-use super::membership::MembershipError;
-use super::peers::{NodeDescription, PeerClient};
-use super::retry::until_view_changes;
-use super::settings::Settings;
-use super::wildcard_addresses::{WildcardAddress, check_address};
-use crate::base::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT, VIEW_INTERVAL};
-use crate::base::published::Published;
-use crate::crypto::at_rest::RootKeyId;
-use crate::storage::{Member, NodeId};
+use crate::error::ClusterError;
+use crate::handle::{Raft, RaftHandle};
+use crate::levels::LevelSupport;
+use crate::membership::MembershipError;
+use crate::peers::{NodeDescription, PeerClient};
+use crate::retry::until_view_changes;
+use crate::settings::Settings;
+use crate::wildcard_addresses::{WildcardAddress, check_address};
 
 /// Pause between two attempts to query the initial members.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(500);
@@ -43,7 +43,7 @@ const ROUNDS_UNTIL_NOT_MEMBER_REPORT: u32 = 20;
 
 /// Reason why a node without data is not a member yet. The messages tell the operator what to do.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum BootstrapWaitReason {
+pub(crate) enum BootstrapWaitReason {
     /// This node is not configured as an initial member.
     #[error(
         "this node is not a cluster member and not listed in `cluster.members`; add it with \
@@ -123,7 +123,7 @@ impl BootstrapWaitReason {
 
 /// An initial cluster member that doesn't respond.
 #[derive(Clone, Debug)]
-pub(super) struct UnreachableFounder {
+pub(crate) struct UnreachableFounder {
     name: String,
     /// Why the member doesn't respond, if known.
     reason: Option<String>,
@@ -216,7 +216,7 @@ impl RaftHandle {
 /// # Errors
 ///
 /// [`ClusterError::Stopped`] if Raft has stopped.
-pub(super) async fn until_member(
+pub(crate) async fn until_member(
     raft: &Raft,
     own: (NodeId, &Member),
     root_keys: &Published<Vec<RootKeyId>>,

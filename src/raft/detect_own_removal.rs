@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use keswick_base::limits::{DESCRIBE_TIMEOUT, READ_INDEX_TIMEOUT};
 use tokio::time::Instant;
 
-use super::error::ClusterError;
-use super::handle::RaftHandle;
-use super::view::MemberView;
-use crate::base::limits::{DESCRIBE_TIMEOUT, READ_INDEX_TIMEOUT};
+use crate::error::ClusterError;
+use crate::handle::RaftHandle;
+use crate::view::MemberView;
 
 /// How often a node that can't reach a quorum asks the other voters whether it was removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ impl RaftHandle {
     }
 
     /// Makes `member`, which this node has just removed as the leader, stop serving clients.
-    pub(super) async fn notify_of_removal(&self, member: &MemberView) {
+    pub(crate) async fn notify_of_removal(&self, member: &MemberView) {
         if member.id == self.view().node_id {
             return self.detect_removal().await;
         }
@@ -35,7 +35,7 @@ impl RaftHandle {
     }
 
     /// Asks the other voters whether this node was removed, and records it if a majority says so.
-    pub(super) async fn detect_removal(&self) {
+    pub(crate) async fn detect_removal(&self) {
         if self.query_removal().await && !self.shared.is_removed.swap(true, Ordering::Relaxed) {
             tracing::error!(
                 "this node was removed from the cluster: a majority of the other members does not list it. To add it \
@@ -68,7 +68,7 @@ impl RaftHandle {
 
 /// Asks the other voters whether this node was removed, whenever it has no contact with a quorum. A removed node counts
 /// as a member again only after new contact with a quorum. Never returns.
-pub(super) async fn watch_removal(handle: RaftHandle) {
+pub(crate) async fn watch_removal(handle: RaftHandle) {
     let silence_max = handle.settings().election_timeout_max();
     let mut removed_since = None;
     loop {

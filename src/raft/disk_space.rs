@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use keswick_storage::DbError;
 use tokio::time::Instant;
 
-use super::handle::RaftHandle;
-use super::leadership_transfer::{choose_transferee, transfer_leadership_to};
-use crate::storage::DbError;
+use crate::handle::RaftHandle;
+use crate::leadership_transfer::{choose_transferee, transfer_leadership_to};
 
 /// How often a node checks its free disk space.
 const DISK_SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -15,7 +15,7 @@ const DISK_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const DISK_FULL_TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 
 /// Checks the free disk space periodically, until the storage is closed.
-pub(super) async fn monitor_disk_space(handle: RaftHandle) {
+pub(crate) async fn monitor_disk_space(handle: RaftHandle) {
     let mut tried: Option<Instant> = None;
     loop {
         let storage = handle.shared.storage.clone();

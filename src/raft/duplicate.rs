@@ -10,12 +10,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_base::limits::{CLUSTER_NODES_MAX, DESCRIBE_TIMEOUT};
+use keswick_machine::{Op, PendingKeyChange, Proposal};
 use tokio::time::Instant;
 
-use super::error::ClusterError;
-use super::handle::RaftHandle;
-use crate::base::limits::{CLUSTER_NODES_MAX, DESCRIBE_TIMEOUT};
-use crate::machine::{Op, PendingKeyChange, Proposal};
+use crate::error::ClusterError;
+use crate::handle::RaftHandle;
 
 /// How often a recovered cluster looks for a second cluster with the same ID.
 const DUPLICATE_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const DUPLICATE_EXPIRY: Duration = Duration::from_secs(30);
 
 /// Nodes that belong to another cluster with the same ID, and when each was last seen.
 #[derive(Default)]
-pub(super) struct DuplicateClusters {
+pub(crate) struct DuplicateClusters {
     /// Nodes of a second cluster that this node has contacted.
     seen: Mutex<BTreeMap<String, Instant>>,
     /// Nodes of a second cluster that other members have reported.
@@ -34,12 +34,12 @@ pub(super) struct DuplicateClusters {
 
 impl DuplicateClusters {
     /// Records that the node `name` and this node have excluded each other.
-    pub(super) fn record(&self, name: &str) {
+    pub(crate) fn record(&self, name: &str) {
         insert(&self.seen, name);
     }
 
     /// Returns the nodes of a second cluster that this node has talked to recently.
-    pub(super) fn seen(&self) -> BTreeSet<String> {
+    pub(crate) fn seen(&self) -> BTreeSet<String> {
         recent(&self.seen)
     }
 
@@ -148,7 +148,7 @@ impl RaftHandle {
     ///
     /// [`ClusterError::Duplicated`] if one of the proposals creates a key, or a version of a key, and there is a second
     /// cluster with the same id.
-    pub(super) fn check_duplicate(&self, proposals: &[Proposal]) -> Result<(), ClusterError> {
+    pub(crate) fn check_duplicate(&self, proposals: &[Proposal]) -> Result<(), ClusterError> {
         match proposals.iter().any(creates_key_or_version) {
             true => self.duplicate_cluster_error().map_or(Ok(()), Err),
             false => Ok(()),
@@ -179,7 +179,7 @@ impl RaftHandle {
 }
 
 /// Periodically looks for a second cluster with the same ID, if this cluster was ever recovered. Never returns.
-pub(super) async fn watch_for_duplicates(handle: RaftHandle) {
+pub(crate) async fn watch_for_duplicates(handle: RaftHandle) {
     let mut was_found = false;
     loop {
         if handle.with_state(|state| state.excludes_any()) {

@@ -3,7 +3,7 @@
 //! openraft 0.9 starts elections on its own timer and without a pre-vote. A node that was partitioned would return with
 //! a later term and force the leader to step down, and a node that the other nodes can't reach could become leader. The
 //! election timer of openraft is therefore disabled. This node campaigns when it has not heard from a leader for long
-//! enough and a majority would vote for it ([`super::pre_vote`]).
+//! enough and a majority would vote for it ([`crate::pre_vote`]).
 //!
 //! A leader without a majority steps down. Otherwise the nodes that still hear from it would block an election, and
 //! would serve keys that were deleted elsewhere.
@@ -16,21 +16,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_base::backoff::random_up_to;
+use keswick_base::clock::{SystemClock, Timestamp};
+use keswick_base::limits::{LEADER_QUORUM_TIMEOUT, PAUSE_MIN};
+use keswick_base::recent_events::RecentEvents;
+use keswick_storage::{LogId, Member, NodeId, Vote, WriteDelay};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, RaftMetrics, ServerState};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
-use super::error::{ClusterError, RespondingVoterCount};
-use super::handle::Raft;
-use super::peers::PeerClient;
-use super::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
-use super::view::QuorumContactTracker;
-use crate::base::backoff::random_up_to;
-use crate::base::clock::{SystemClock, Timestamp};
-use crate::base::limits::{LEADER_QUORUM_TIMEOUT, PAUSE_MIN};
-use crate::base::recent_events::RecentEvents;
-use crate::storage::{LogId, Member, NodeId, Vote, WriteDelay};
+use crate::error::{ClusterError, RespondingVoterCount};
+use crate::handle::Raft;
+use crate::peers::PeerClient;
+use crate::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
+use crate::view::QuorumContactTracker;
 
 /// Placeholder node ID, lower than the ID of every real node.
 const PLACEHOLDER_NODE_ID: NodeId = 0;
@@ -46,16 +46,16 @@ struct FailedPreVoteStreak {
 
 /// Timeouts for elections.
 #[derive(Clone, Copy)]
-pub(super) struct Timing {
+pub(crate) struct Timing {
     /// How long a node refuses to vote for other nodes after it last heard from a leader.
-    pub(super) lease: Duration,
+    pub(crate) lease: Duration,
     /// How long the leader must be silent before this node campaigns, if the leader's process may still be running.
-    pub(super) election_timeout: Duration,
+    pub(crate) election_timeout: Duration,
 }
 
 /// Decides whether this node campaigns when it doesn't hear from a leader. Clones share their state.
 #[derive(Clone)]
-pub(super) struct CampaignController(Arc<Inner>);
+pub(crate) struct CampaignController(Arc<Inner>);
 
 struct Inner {
     raft: Raft,
@@ -93,7 +93,7 @@ enum ElectionStep {
 }
 
 impl CampaignController {
-    pub(super) fn new(
+    pub(crate) fn new(
         raft: Raft,
         peers: Arc<dyn PeerClient>,
         timing: Timing,
@@ -118,13 +118,13 @@ impl CampaignController {
     }
 
     /// Records that this node has heard from the leader, which may be busy sending a snapshot.
-    pub(super) fn record_leader_contact(&self) {
+    pub(crate) fn record_leader_contact(&self) {
         self.0.heard.record_confirmed(Duration::ZERO);
     }
 
     /// Returns whether this node has not heard from any leader for a long time. openraft doesn't notice this: it
     /// reports the last leader until there is a new one.
-    pub(super) fn is_leaderless(&self) -> bool {
+    pub(crate) fn is_leaderless(&self) -> bool {
         let silence = self.0.heard.age();
         let limit = 2 * self.0.timing.election_timeout + self.0.write_delay.extra_timeout();
         silence.unwrap_or_else(|| self.0.started.elapsed()) >= limit
@@ -132,7 +132,7 @@ impl CampaignController {
 
     /// Returns the number of responding voters if a majority has been unreachable for longer than `limit`, or `None`
     /// otherwise.
-    pub(super) fn quorum_lost_for(&self, limit: Duration) -> Option<RespondingVoterCount> {
+    pub(crate) fn quorum_lost_for(&self, limit: Duration) -> Option<RespondingVoterCount> {
         let alone = self.quorum_loss().clone()?;
         let is_heard = self.time_since_leader_contact() < self.0.timing.lease;
         (!is_heard && alone.time > limit).then_some(alone.turnout)
@@ -165,12 +165,12 @@ impl CampaignController {
     }
 
     /// Returns how long ago this node last heard from a leader, or `Duration::MAX` if it never has.
-    pub(super) fn time_since_leader_contact(&self) -> Duration {
+    pub(crate) fn time_since_leader_contact(&self) -> Duration {
         self.0.heard.age().unwrap_or(Duration::MAX)
     }
 
     /// Prevents this node from campaigning for the given duration.
-    pub(super) fn pause(&self, time: Duration) {
+    pub(crate) fn pause(&self, time: Duration) {
         let until = Instant::now() + time;
         let mut paused_until = self.paused_until();
         *paused_until = (*paused_until).max(Some(until));
@@ -189,12 +189,12 @@ impl CampaignController {
 
     /// Forbids or allows campaigning against a leader that this node rejects. The ban is lifted if that leader goes
     /// silent, because it then has no followers.
-    pub(super) fn set_campaign_ban(&self, is_barred: bool) {
+    pub(crate) fn set_campaign_ban(&self, is_barred: bool) {
         self.0.is_barred.store(is_barred, Ordering::SeqCst);
     }
 
     /// Steps down if this node is the leader, and never campaigns again.
-    pub(super) async fn retire(&self) {
+    pub(crate) async fn retire(&self) {
         self.0.is_retired.store(true, Ordering::SeqCst);
         if self.0.raft.metrics().borrow().state == ServerState::Leader {
             // Ignore the error: it means that Raft has stopped, which is reported elsewhere.
@@ -223,7 +223,7 @@ impl CampaignController {
     }
 
     /// Campaigns when an election is due, and steps down as leader without a majority. Never returns.
-    pub(super) async fn run(self) {
+    pub(crate) async fn run(self) {
         let lease = self.0.timing.lease;
         let (mut refusals, mut led_since, mut last_vote) = (0, None, None);
         loop {
@@ -351,7 +351,7 @@ impl CampaignController {
     /// # Errors
     ///
     /// [`ClusterError::Stopped`] if this node must not lead, or if Raft has ended.
-    pub(super) async fn campaign_for_transfer(&self) -> Result<(), ClusterError> {
+    pub(crate) async fn campaign_for_transfer(&self) -> Result<(), ClusterError> {
         if self.is_retired() || self.0.is_barred.load(Ordering::SeqCst) {
             let reason = "this node cannot lead: it does not serve";
             return Err(ClusterError::Stopped(reason.to_owned()));
@@ -366,7 +366,7 @@ impl CampaignController {
     /// If this node has not heard from a leader since startup, its first campaign uses the Unix time as the term. The
     /// cluster has never used that term. This matters if a majority restarts on older disks and has lost the latest
     /// terms: a node that remembers them would otherwise force the new leaders to step down.
-    pub(super) async fn campaign(&self) {
+    pub(crate) async fn campaign(&self) {
         if self.is_retired() {
             return;
         }
@@ -429,7 +429,7 @@ impl CampaignController {
     ///
     /// This sends Raft an `AppendEntries` request with a later term and a previous log ID that doesn't exist. openraft
     /// adopts the term and rejects the request, so nothing else changes.
-    pub(super) async fn forget_leader(&self) -> Result<(), ClusterError> {
+    pub(crate) async fn forget_leader(&self) -> Result<(), ClusterError> {
         self.forget_leader_of(self.term() + 1).await
     }
 
@@ -452,7 +452,7 @@ impl CampaignController {
 
     /// Calls [`Self::forget_leader`] so that this node can vote again. Fails if this node follows a leader other than
     /// `leader`.
-    pub(super) async fn forget_leader_if_current(
+    pub(crate) async fn forget_leader_if_current(
         &self,
         leader: NodeId,
     ) -> Result<(), ClusterError> {
@@ -464,7 +464,7 @@ impl CampaignController {
     }
 
     /// Campaigns immediately at startup if this node is the only voter.
-    pub(super) async fn campaign_if_only_voter(&self, is_only_voter: bool) {
+    pub(crate) async fn campaign_if_only_voter(&self, is_only_voter: bool) {
         if is_only_voter {
             self.campaign().await;
         }

@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use crate::machine::codec::CodecError;
-use crate::machine::{Outcome, Rejection};
+use keswick_machine::codec::CodecError;
+use keswick_machine::{Outcome, Rejection};
 
 /// How many voters respond to this node.
 #[derive(Clone, PartialEq, Eq, Debug)]

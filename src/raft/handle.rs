@@ -6,108 +6,108 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use keswick_base::duration::display_seconds;
+use keswick_base::limits::BARRIER_TIMEOUT;
+use keswick_base::phase::Phase;
+use keswick_base::published::Published;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_machine::{KeyLocation, PolicyChanges, State, VersionChanges};
+use keswick_storage::{DbError, LogId, NodeId, StorageHandle, TypeConfig};
 use tokio::sync::{Mutex, watch};
 
-use super::actor::Proposer;
-use super::backup_status::BackupStatus;
-use super::barrier::CacheCatchUpTracker;
-use super::duplicate::DuplicateClusters;
-use super::elections::CampaignController;
-use super::error::ClusterError;
-use super::keystore_probe::ProbeHandler;
-use super::levels::FeatureLevelTracker;
-use super::log_divergence::LeaderRejectionTracker;
-use super::log_loss::LogLossTracker;
-use super::member_probes::{ReportedPauses, RoundTrips};
-use super::member_settings::LastReports;
-use super::peers::{NodeDescription, PeerClient};
-use super::query_batcher::QueryBatcher;
-use super::reports::ReportSource;
-use super::retry::LeaderRetryPolicy;
-use super::root_key_request::{KeyShareRequestHandler, RootKeyRequestHandler};
-use super::settings::Settings;
-use super::stats::RaftStats;
-use super::transport::dial::Dialer;
-use super::transport::tls::ClusterTls;
-use super::used_root_keys::UsedRootKeys;
-use super::view::{ClusterView, QuorumContactTracker, ReportedMemberStatus};
-use super::withdrawals::Checkpoints;
-use crate::base::duration::display_seconds;
-use crate::base::limits::BARRIER_TIMEOUT;
-use crate::base::phase::Phase;
-use crate::base::published::Published;
-use crate::crypto::at_rest::RootKeyId;
-use crate::machine::{KeyLocation, PolicyChanges, State, VersionChanges};
-use crate::storage::{DbError, LogId, NodeId, StorageHandle, TypeConfig};
+use crate::actor::Proposer;
+use crate::backup_status::BackupStatus;
+use crate::barrier::CacheCatchUpTracker;
+use crate::duplicate::DuplicateClusters;
+use crate::elections::CampaignController;
+use crate::error::ClusterError;
+use crate::keystore_probe::ProbeHandler;
+use crate::levels::FeatureLevelTracker;
+use crate::log_divergence::LeaderRejectionTracker;
+use crate::log_loss::LogLossTracker;
+use crate::member_probes::{ReportedPauses, RoundTrips};
+use crate::member_settings::LastReports;
+use crate::peers::{NodeDescription, PeerClient};
+use crate::query_batcher::QueryBatcher;
+use crate::reports::ReportSource;
+use crate::retry::LeaderRetryPolicy;
+use crate::root_key_request::{KeyShareRequestHandler, RootKeyRequestHandler};
+use crate::settings::Settings;
+use crate::stats::RaftStats;
+use crate::transport::dial::Dialer;
+use crate::transport::tls::ClusterTls;
+use crate::used_root_keys::UsedRootKeys;
+use crate::view::{ClusterView, QuorumContactTracker, ReportedMemberStatus};
+use crate::withdrawals::Checkpoints;
 
-pub(super) type Raft = openraft::Raft<TypeConfig>;
+pub(crate) type Raft = openraft::Raft<TypeConfig>;
 
 /// Handle to this node's Raft instance. Clones share the instance.
 #[derive(Clone)]
 pub struct RaftHandle {
-    pub(super) shared: Arc<RaftShared>,
+    pub(crate) shared: Arc<RaftShared>,
 }
 
-pub(super) struct RaftShared {
-    pub(super) raft: Raft,
-    pub(super) storage: StorageHandle,
-    pub(super) proposer: Proposer,
-    pub(super) peers: Arc<dyn PeerClient>,
-    pub(super) settings: Settings,
+pub(crate) struct RaftShared {
+    pub(crate) raft: Raft,
+    pub(crate) storage: StorageHandle,
+    pub(crate) proposer: Proposer,
+    pub(crate) peers: Arc<dyn PeerClient>,
+    pub(crate) settings: Settings,
     /// IDs of the root keys that this node has loaded. Reported to other nodes.
-    pub(super) root_keys: Published<Vec<RootKeyId>>,
-    pub(super) used_root_keys: UsedRootKeys,
+    pub(crate) root_keys: Published<Vec<RootKeyId>>,
+    pub(crate) used_root_keys: UsedRootKeys,
     /// Whether this node can take part in a key migration. Reported to other nodes.
-    pub(super) can_migrate: Published<bool>,
-    pub(super) callbacks: NodeCallbacks,
+    pub(crate) can_migrate: Published<bool>,
+    pub(crate) callbacks: NodeCallbacks,
     /// ID of the last node that was refused a root key, to avoid logging every refusal.
-    pub(super) refused_root_key: AtomicU64,
-    pub(super) view: watch::Receiver<Arc<ClusterView>>,
-    pub(super) dialer: Dialer,
-    pub(super) tls: ClusterTls,
-    pub(super) figures: Arc<RaftStats>,
-    pub(super) contact: Arc<QuorumContactTracker>,
-    pub(super) copies: Arc<CacheCatchUpTracker>,
-    pub(super) refused: Arc<LeaderRejectionTracker>,
-    pub(super) elections: CampaignController,
-    pub(super) retry_policy: LeaderRetryPolicy,
-    pub(super) levels: FeatureLevelTracker,
-    pub(super) log_loss: Arc<LogLossTracker>,
+    pub(crate) refused_root_key: AtomicU64,
+    pub(crate) view: watch::Receiver<Arc<ClusterView>>,
+    pub(crate) dialer: Dialer,
+    pub(crate) tls: ClusterTls,
+    pub(crate) figures: Arc<RaftStats>,
+    pub(crate) contact: Arc<QuorumContactTracker>,
+    pub(crate) copies: Arc<CacheCatchUpTracker>,
+    pub(crate) refused: Arc<LeaderRejectionTracker>,
+    pub(crate) elections: CampaignController,
+    pub(crate) retry_policy: LeaderRetryPolicy,
+    pub(crate) levels: FeatureLevelTracker,
+    pub(crate) log_loss: Arc<LogLossTracker>,
     /// Batches the checks with which the leader confirms its leadership.
-    pub(super) leadership: QueryBatcher<Option<LogId>>,
+    pub(crate) leadership: QueryBatcher<Option<LogId>>,
     /// Batches this node's read barriers.
-    pub(super) barriers: QueryBatcher<()>,
+    pub(crate) barriers: QueryBatcher<()>,
     /// Held while this node, as the leader, changes the membership.
-    pub(super) membership: Arc<Mutex<()>>,
+    pub(crate) membership: Arc<Mutex<()>>,
     /// Whether this node is rewriting its database to erase purged keys and data encrypted with old root keys. Reported
     /// to other nodes.
-    pub(super) renews_database: AtomicBool,
+    pub(crate) renews_database: AtomicBool,
     /// Whether a majority of the other voters reports that this node is not a member.
-    pub(super) is_removed: AtomicBool,
-    pub(super) duplicates: DuplicateClusters,
-    pub(super) last_reports: LastReports,
+    pub(crate) is_removed: AtomicBool,
+    pub(crate) duplicates: DuplicateClusters,
+    pub(crate) last_reports: LastReports,
     /// This node's part in writing scheduled snapshot files.
-    pub(super) backup_status: Published<Option<BackupStatus>>,
-    pub(super) round_trips: Published<RoundTrips>,
-    pub(super) reported_pauses: Published<ReportedPauses>,
+    pub(crate) backup_status: Published<Option<BackupStatus>>,
+    pub(crate) round_trips: Published<RoundTrips>,
+    pub(crate) reported_pauses: Published<ReportedPauses>,
     /// Why this node is not a member yet, or `None` if it is one.
-    pub(super) bootstrap_wait: Published<Option<String>>,
-    pub(super) checkpoints: Checkpoints,
+    pub(crate) bootstrap_wait: Published<Option<String>>,
+    pub(crate) checkpoints: Checkpoints,
 }
 
 /// Callbacks into the layers above Raft, which answer requests of other nodes. Each is set once, after the start.
 #[derive(Default)]
-pub(super) struct NodeCallbacks {
+pub(crate) struct NodeCallbacks {
     /// Returns this node's readiness.
     phase: OnceLock<Box<dyn Fn() -> Phase + Send + Sync>>,
     /// Returns the facts about this node for a diagnosis.
-    pub(super) report: OnceLock<ReportSource>,
+    pub(crate) report: OnceLock<ReportSource>,
     /// Handles probes with which other nodes check that this node uses the same external keystore.
-    pub(super) keystore_probe: OnceLock<ProbeHandler>,
+    pub(crate) keystore_probe: OnceLock<ProbeHandler>,
     /// Returns a root key to a restarted member that previously held it.
-    pub(super) root_key: OnceLock<RootKeyRequestHandler>,
+    pub(crate) root_key: OnceLock<RootKeyRequestHandler>,
     /// Passes the key shares entered on this node to members that are still sealed.
-    pub(super) key_shares: OnceLock<KeyShareRequestHandler>,
+    pub(crate) key_shares: OnceLock<KeyShareRequestHandler>,
 }
 
 impl RaftHandle {
@@ -352,14 +352,14 @@ impl RaftHandle {
 
     /// Returns the log ID that a node must have applied before it can serve a linearizable read. Fails unless this node
     /// is the leader.
-    pub(super) async fn read_index_as_leader(&self) -> Result<Option<LogId>, ClusterError> {
+    pub(crate) async fn read_index_as_leader(&self) -> Result<Option<LogId>, ClusterError> {
         self.shared.leadership.next().await
     }
 }
 
 impl RaftShared {
     /// Returns the error that most likely explains why a request timed out.
-    pub(super) fn timeout_error(&self) -> ClusterError {
+    pub(crate) fn timeout_error(&self) -> ClusterError {
         let view = self.view.borrow();
         let heard = self.contact.age();
         let is_alone = heard.is_none_or(|age| age > self.settings.election_timeout_max());
@@ -374,7 +374,7 @@ impl RaftShared {
         }
     }
 
-    pub(super) fn no_leader_error(&self) -> ClusterError {
+    pub(crate) fn no_leader_error(&self) -> ClusterError {
         let view = self.view.borrow();
         match (&view.failure, view.is_member()) {
             (Some(reason), _) => ClusterError::Stopped(reason.clone()),

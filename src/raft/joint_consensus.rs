@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_storage::NodeId;
 use openraft::ChangeMembers;
 
-use super::handle::{Raft, RaftHandle};
-use crate::storage::NodeId;
+use crate::handle::{Raft, RaftHandle};
 
 /// How often a leader checks for a membership change that a former leader left unfinished.
 const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Completes unfinished membership changes whenever this node is the leader. Returns when Raft stops.
-pub(super) async fn finish_membership_changes(handle: RaftHandle) {
+pub(crate) async fn finish_membership_changes(handle: RaftHandle) {
     let shared = &handle.shared;
     let mut view = handle.watch_view();
     loop {
@@ -56,17 +56,17 @@ mod tests {
     use std::collections::BTreeMap;
     use std::time::Duration;
 
+    use keswick_base::secret::Key256;
+    use keswick_storage::{Entry, LogId, Member, NoopDiskHooks, Storage};
     use openraft::storage::RaftLogStorageExt as _;
     use openraft::{CommittedLeaderId, EntryPayload, Membership};
     use tokio::runtime::Handle;
 
     use super::*;
-    use crate::base::secret::Key256;
-    use crate::raft::transport::dial::{DialAddressOverrides, Dialer};
-    use crate::raft::transport::network::Network;
-    use crate::raft::transport::tls::{Authority, ClusterTls};
-    use crate::raft::view::QuorumContactTracker;
-    use crate::storage::{Entry, LogId, Member, NoopDiskHooks, Storage};
+    use crate::transport::dial::{DialAddressOverrides, Dialer};
+    use crate::transport::network::Network;
+    use crate::transport::tls::{Authority, ClusterTls};
+    use crate::view::QuorumContactTracker;
 
     const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -5,8 +5,9 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use super::handle::RaftHandle;
-use crate::base::limits::KEYSTORE_PROBE_TIMEOUT;
+use keswick_base::limits::KEYSTORE_PROBE_TIMEOUT;
+
+use crate::handle::RaftHandle;
 
 /// A challenge that a node can only pass if it uses the same external keystore as the sender.
 #[derive(Clone, Default)]
@@ -36,10 +37,10 @@ pub enum KeystoreProbeResult {
 }
 
 /// Future that resolves to the result of a keystore probe.
-pub(super) type ProbeFuture = Pin<Box<dyn Future<Output = KeystoreProbeResult> + Send>>;
+pub(crate) type ProbeFuture = Pin<Box<dyn Future<Output = KeystoreProbeResult> + Send>>;
 
 /// Handler for keystore probes.
-pub(super) type ProbeHandler = Box<dyn Fn(SharedKeystoreChallenge) -> ProbeFuture + Send + Sync>;
+pub(crate) type ProbeHandler = Box<dyn Fn(SharedKeystoreChallenge) -> ProbeFuture + Send + Sync>;
 
 impl RaftHandle {
     /// Sets the handler for keystore probes from other nodes. Only the first call has an effect.
@@ -75,7 +76,7 @@ impl RaftHandle {
         Some(futures_util::future::join_all(asked).await)
     }
 
-    pub(super) async fn handle_probe(&self, probe: SharedKeystoreChallenge) -> KeystoreProbeResult {
+    pub(crate) async fn handle_probe(&self, probe: SharedKeystoreChallenge) -> KeystoreProbeResult {
         match self.shared.callbacks.keystore_probe.get() {
             Some(prober) => prober(probe).await,
             None => KeystoreProbeResult::Away,

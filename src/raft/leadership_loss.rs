@@ -1,14 +1,13 @@
 //! Detects when this node stops being the leader. openraft doesn't always notify callers that wait for an operation of
 //! the former leader.
 
+use keswick_storage::{Member, NodeId};
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::watch;
 
-use crate::storage::{Member, NodeId};
-
 /// Waits until this node is no longer the leader. If it is a candidate, waits until it loses the election or the
 /// resulting leadership ends. Also returns when Raft stops.
-pub(super) async fn until_leadership_lost(
+pub(crate) async fn until_leadership_lost(
     mut metrics: watch::Receiver<RaftMetrics<NodeId, Member>>,
 ) {
     let term = metrics.borrow_and_update().current_term;

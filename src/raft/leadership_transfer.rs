@@ -5,20 +5,20 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use keswick_base::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
+use keswick_storage::NodeId;
 use tokio::time::Instant;
 
-use super::handle::RaftHandle;
-use super::retry::until_view_changes;
-use super::settings::LEASE_MARGIN;
-use super::view::MemberView;
-use crate::base::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
-use crate::storage::NodeId;
+use crate::handle::RaftHandle;
+use crate::retry::until_view_changes;
+use crate::settings::LEASE_MARGIN;
+use crate::view::MemberView;
 
 /// Timeout for each step of a leadership transfer, such as waiting for the new leader to catch up.
 const TRANSFER_STEP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Transfers leadership to another voter, if this node is the leader and another voter can lead.
-pub(super) async fn transfer_leadership(handle: &RaftHandle) {
+pub(crate) async fn transfer_leadership(handle: &RaftHandle) {
     let view = handle.view();
     if !view.is_leader() || view.voters().count() < 2 {
         return;
@@ -31,7 +31,7 @@ pub(super) async fn transfer_leadership(handle: &RaftHandle) {
 
 /// Picks the next leader: the voter with the longest log, among the other `voters` that respond and can lead. Returns
 /// `None` if there is none.
-pub(super) async fn choose_transferee(
+pub(crate) async fn choose_transferee(
     handle: &RaftHandle,
     voters: impl Iterator<Item = &MemberView>,
 ) -> Option<MemberView> {
@@ -63,7 +63,7 @@ fn matched_index(voter: Option<&MemberView>) -> Option<u64> {
 
 /// Transfers leadership to `transferee`, and leaves this node's heartbeats disabled. No entries may be written during the
 /// transfer.
-pub(super) async fn transfer_leadership_to(handle: &RaftHandle, transferee: &MemberView) {
+pub(crate) async fn transfer_leadership_to(handle: &RaftHandle, transferee: &MemberView) {
     let shared = &handle.shared;
     until_caught_up(handle, transferee).await;
     shared.raft.runtime_config().heartbeat(false);

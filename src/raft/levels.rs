@@ -7,17 +7,17 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keswick_base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
+use keswick_machine::level::{Level, supported};
+use keswick_machine::{MinimumRelease, Op};
 use tokio::time::Instant;
 
-use super::error::{ClusterError, ProposeError};
-use super::handle::RaftHandle;
-use super::membership::MembershipError;
-use super::peers::NodeDescription;
-use super::retry::until_view_changes;
-use super::view::MemberView;
-use crate::base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
-use crate::machine::level::{Level, supported};
-use crate::machine::{MinimumRelease, Op};
+use crate::error::{ClusterError, ProposeError};
+use crate::handle::RaftHandle;
+use crate::membership::MembershipError;
+use crate::peers::NodeDescription;
+use crate::retry::until_view_changes;
+use crate::view::MemberView;
 
 /// How often a leader checks whether the feature level can be raised.
 const LEVEL_INTERVAL: Duration = Duration::from_secs(30);
@@ -33,13 +33,13 @@ const NEVER: Duration = Duration::from_secs(u64::MAX);
 
 /// The feature level that a node's release supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct LevelSupport {
+pub(crate) struct LevelSupport {
     /// Highest supported level.
-    pub(super) level: Level,
+    pub(crate) level: Level,
     /// How long the node has supported this level. Longer than any delay if the node founded the cluster with it.
-    pub(super) age: Duration,
+    pub(crate) age: Duration,
     /// The node's `cluster.raise_level_after`, or [`NEVER`]. Zero if the node doesn't report it.
-    pub(super) delay: Duration,
+    pub(crate) delay: Duration,
 }
 
 /// The current and the next feature level of a cluster.
@@ -65,7 +65,7 @@ pub enum LevelWaitReason {
 
 /// Tracks how long this node has supported its feature level, and when the cluster may raise its level.
 #[derive(Debug)]
-pub(super) struct FeatureLevelTracker {
+pub(crate) struct FeatureLevelTracker {
     since: Instant,
     age_at_start: Duration,
     /// How long all members must support a feature level before it is raised automatically. `None` disables automatic
@@ -79,7 +79,7 @@ pub(super) struct FeatureLevelTracker {
 
 impl FeatureLevelTracker {
     /// Creates the tracker. `age` is how long this node had already supported its feature level at startup.
-    pub(super) fn new(age: Duration, after: Option<Duration>) -> Self {
+    pub(crate) fn new(age: Duration, after: Option<Duration>) -> Self {
         Self {
             since: Instant::now(),
             age_at_start: age,
@@ -90,7 +90,7 @@ impl FeatureLevelTracker {
     }
 
     /// Returns this node's highest supported feature level, and how long the node has supported it.
-    pub(super) fn support(&self) -> LevelSupport {
+    pub(crate) fn support(&self) -> LevelSupport {
         let age = match self.is_new.load(Ordering::Relaxed) {
             true => Duration::MAX,
             false => self.age_at_start.saturating_add(self.since.elapsed()),
@@ -103,12 +103,12 @@ impl FeatureLevelTracker {
     }
 
     /// Records that this process took part in founding the cluster, so the level can be raised without a delay.
-    pub(super) fn record_founding(&self) {
+    pub(crate) fn record_founding(&self) {
         self.is_new.store(true, Ordering::Relaxed);
     }
 
     /// Records that this node knows its cluster. If the node is a founder, the wait for the first feature level begins.
-    pub(super) fn record_cluster_known(&self) {
+    pub(crate) fn record_cluster_known(&self) {
         let own = self.support();
         let wait = match own.age == Duration::MAX && own.level > 0 && self.after.is_some() {
             true => FIRST_LEVEL_WAIT,
@@ -280,7 +280,7 @@ impl RaftHandle {
     }
 
     /// Raises the feature level if this node is the leader and the next level is due.
-    pub(super) async fn raise_level_if_due(&self) {
+    pub(crate) async fn raise_level_if_due(&self) {
         if !self.view().is_leader() || self.with_state(|state| state.cluster_id().is_none()) {
             return;
         }
@@ -296,8 +296,8 @@ impl RaftHandle {
     /// Writes a record that requires the test-only feature level, once the cluster has reached that level.
     #[cfg(debug_assertions)]
     async fn write_test_level_record(&self) {
-        let is_due = |state: &crate::machine::State| {
-            state.level() >= crate::machine::level::TEST_ONLY_LEVEL && state.note().is_empty()
+        let is_due = |state: &keswick_machine::State| {
+            state.level() >= keswick_machine::level::TEST_ONLY_LEVEL && state.note().is_empty()
         };
         if self.with_state(is_due) {
             let text = format!("written by {}", self.settings().name);
@@ -311,7 +311,7 @@ impl RaftHandle {
 ///
 /// If this release can't apply a committed entry, the task makes the node step down and stop campaigning, and then
 /// exits.
-pub(super) async fn manage_feature_level(handle: RaftHandle) {
+pub(crate) async fn manage_feature_level(handle: RaftHandle) {
     let began = Instant::now();
     let (storage, elections) = (&handle.shared.storage, &handle.shared.elections);
     loop {

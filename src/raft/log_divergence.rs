@@ -8,18 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_storage::{Contradiction, Vote};
 use tokio::time::Instant;
 
-use super::elections::CampaignController;
-use super::error::ClusterError;
-use crate::storage::{Contradiction, Vote};
+use crate::elections::CampaignController;
+use crate::error::ClusterError;
 
 /// How often the rejection of a leader is logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Tracks whether this node has rejected its leader because their logs diverge, and whether it was excluded from the
 /// cluster.
-pub(super) struct LeaderRejectionTracker {
+pub(crate) struct LeaderRejectionTracker {
     elections: CampaignController,
     /// Whether a leader is rejected or this node is excluded. Readable without locking `refusal`.
     is_refused: AtomicBool,
@@ -61,7 +61,7 @@ impl Refusal {
 }
 
 impl LeaderRejectionTracker {
-    pub(super) fn new(elections: CampaignController) -> Self {
+    pub(crate) fn new(elections: CampaignController) -> Self {
         Self {
             elections,
             is_refused: AtomicBool::new(false),
@@ -71,7 +71,7 @@ impl LeaderRejectionTracker {
     }
 
     /// Starts rejecting the leader identified by `vote`. `leader` is its name.
-    pub(super) fn refuse(&self, vote: Vote, leader: String, found: Contradiction) {
+    pub(crate) fn refuse(&self, vote: Vote, leader: String, found: Contradiction) {
         let mut refusal = self.refusal();
         if refusal.as_ref().is_some_and(|refusal| refusal.vote == vote) {
             return;
@@ -91,7 +91,7 @@ impl LeaderRejectionTracker {
 
     /// Records that the cluster was recovered without this node. From now on, the node accepts no entries and serves no
     /// keys.
-    pub(super) async fn exclude(&self) {
+    pub(crate) async fn exclude(&self) {
         tracing::error!(
             "the cluster was recovered without this node, which no longer serves keys. Do not \
              delete its data directory until it is certain that no key is missing. For the next \
@@ -103,13 +103,13 @@ impl LeaderRejectionTracker {
     }
 
     /// Returns whether the cluster was recovered without this node, see [`Self::exclude`].
-    pub(super) fn is_excluded(&self) -> bool {
+    pub(crate) fn is_excluded(&self) -> bool {
         self.is_excluded.load(Ordering::Acquire)
     }
 
     /// Stops rejecting leaders, because the leader identified by `vote` has all entries that this node has committed.
     /// Only takes effect if `vote` is newer than the rejected vote.
-    pub(super) fn accept(&self, vote: &Vote) {
+    pub(crate) fn accept(&self, vote: &Vote) {
         if !self.is_refused() || self.is_excluded() {
             return;
         }
@@ -136,7 +136,7 @@ impl LeaderRejectionTracker {
     ///
     /// [`ClusterError::Contradicted`] if that leader's log diverges from this node's log, or `Excluded` if this node is
     /// excluded.
-    pub(super) fn check_leader(&self, vote: &Vote) -> Result<(), ClusterError> {
+    pub(crate) fn check_leader(&self, vote: &Vote) -> Result<(), ClusterError> {
         if !self.is_refused() {
             return Ok(());
         }
@@ -155,7 +155,7 @@ impl LeaderRejectionTracker {
     }
 
     /// Returns whether this node rejects a leader or is excluded. Costs one atomic load.
-    pub(super) fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         self.is_refused.load(Ordering::Acquire)
     }
 
@@ -165,7 +165,7 @@ impl LeaderRejectionTracker {
     ///
     /// [`ClusterError::Contradicted`] if a leader's log diverges from this node's log, or `Excluded` if this node is
     /// excluded.
-    pub(super) fn check(&self) -> Result<(), ClusterError> {
+    pub(crate) fn check(&self) -> Result<(), ClusterError> {
         if !self.is_refused() {
             return Ok(());
         }

@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_base::limits::VIEW_INTERVAL;
+use keswick_storage::NodeId;
 use tokio::sync::Notify;
 
-use super::handle::RaftHandle;
-use super::leadership_transfer::{choose_transferee, transfer_leadership_to};
-use super::view::{ClusterView, MemberView};
-use crate::base::limits::VIEW_INTERVAL;
-use crate::storage::NodeId;
+use crate::handle::RaftHandle;
+use crate::leadership_transfer::{choose_transferee, transfer_leadership_to};
+use crate::view::{ClusterView, MemberView};
 
 /// Pause between leadership transfers that are triggered by a member's lost log entries.
 const LOG_LOSS_TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 
 /// Tracks which members have lost acknowledged log entries while this node was the leader.
 #[derive(Default)]
-pub(super) struct LogLossTracker {
+pub(crate) struct LogLossTracker {
     /// Maps each affected member to the last term in which it lost log entries.
     terms: Mutex<BTreeMap<NodeId, u64>>,
     found: Notify,
@@ -29,7 +29,7 @@ pub(super) struct LogLossTracker {
 
 impl LogLossTracker {
     /// Records that `node` has lost entries in `term`. Returns whether this is the first report in that term.
-    pub(super) fn record(&self, node: NodeId, term: u64) -> bool {
+    pub(crate) fn record(&self, node: NodeId, term: u64) -> bool {
         let is_new = self.terms().insert(node, term) != Some(term);
         if is_new {
             self.found.notify_one();
@@ -63,7 +63,7 @@ impl LogLossTracker {
 }
 
 /// Transfers leadership whenever a member is found to have lost log entries. Never returns.
-pub(super) async fn transfer_leadership_on_log_loss(handle: RaftHandle) {
+pub(crate) async fn transfer_leadership_on_log_loss(handle: RaftHandle) {
     let log_loss = &handle.shared.log_loss;
     loop {
         log_loss.found.notified().await;
@@ -89,9 +89,10 @@ pub(super) async fn transfer_leadership_on_log_loss(handle: RaftHandle) {
 
 #[cfg(test)]
 mod tests {
+    use keswick_storage::Member;
+
     use super::*;
-    use crate::raft::view::Role;
-    use crate::storage::Member;
+    use crate::view::Role;
 
     /// Returns the view of node 1, the leader in term 5. `matched` has the last log index of each follower.
     fn view(matched: &[u64]) -> ClusterView {

@@ -4,13 +4,14 @@
 //! `raft::old_records` has requested a purge on a leader, which postpones it while a member is unreachable. Purges that
 //! are requested like the one here never shorten a pending one.
 
-use super::handle::Raft;
-use crate::base::limits::SNAPSHOT_LOG_KEPT;
-use crate::storage::LogId;
+use keswick_base::limits::SNAPSHOT_LOG_KEPT;
+use keswick_storage::LogId;
+
+use crate::handle::Raft;
 
 /// Requests one purge for each new Raft snapshot.
 #[derive(Default)]
-pub(super) struct LogPurger {
+pub(crate) struct LogPurger {
     /// Last entry of the snapshot for which a purge was requested.
     handled: Option<LogId>,
 }
@@ -18,7 +19,7 @@ pub(super) struct LogPurger {
 impl LogPurger {
     /// Requests a purge if the snapshot that ends at `snapshot` is new. The last [`SNAPSHOT_LOG_KEPT`] entries before
     /// it stay, so that a member that lags a little needs no snapshot.
-    pub(super) async fn purge_before(&mut self, raft: &Raft, snapshot: Option<LogId>) {
+    pub(crate) async fn purge_before(&mut self, raft: &Raft, snapshot: Option<LogId>) {
         let is_new = std::mem::replace(&mut self.handled, snapshot) != snapshot;
         let end = snapshot.and_then(|last| last.index.checked_sub(SNAPSHOT_LOG_KEPT));
         if let Some(end) = end.filter(|_| is_new) {

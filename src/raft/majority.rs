@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 
+use keswick_base::limits::{FORWARD_RETRY_PAUSE, PROPOSE_TIMEOUT};
+use keswick_storage::NodeId;
 use tokio::time::Instant;
 
-use super::error::ClusterError;
-use super::handle::RaftHandle;
-use super::membership::MembershipError;
-use super::peers::NodeDescription;
-use super::retry;
-use super::view::MemberView;
-use crate::base::limits::{FORWARD_RETRY_PAUSE, PROPOSE_TIMEOUT};
-use crate::storage::NodeId;
+use crate::error::ClusterError;
+use crate::handle::RaftHandle;
+use crate::membership::MembershipError;
+use crate::peers::NodeDescription;
+use crate::retry;
+use crate::view::MemberView;
 
 /// The membership change that is being checked.
 #[derive(Clone, Copy)]
-pub(super) enum VoterChange<'a> {
+pub(crate) enum VoterChange<'a> {
     /// The node with this ID becomes a voter.
     Voter(NodeId),
     /// The member with this name is removed.
@@ -55,7 +55,7 @@ impl RaftHandle {
     /// # Errors
     ///
     /// [`MembershipError::Conflict`] with the names of the unavailable voters.
-    pub(super) async fn check_majority(
+    pub(crate) async fn check_majority(
         &self,
         voters: &BTreeSet<NodeId>,
         wanted: VoterChange<'_>,
@@ -95,7 +95,7 @@ impl RaftHandle {
     }
 
     /// Adds the names of the unresponsive voters to `error`, if there are any.
-    pub(super) async fn no_majority_error(&self, error: ClusterError) -> MembershipError {
+    pub(crate) async fn no_majority_error(&self, error: ClusterError) -> MembershipError {
         let silent = self.unresponsive_voters().await;
         if silent.is_empty() {
             return error.into();
@@ -108,7 +108,7 @@ impl RaftHandle {
     }
 
     /// Returns the comma-separated names of the other voters that don't respond. Empty if all respond.
-    pub(super) async fn unresponsive_voters(&self) -> String {
+    pub(crate) async fn unresponsive_voters(&self) -> String {
         let asked = self.query_members().await.into_iter();
         let silent = asked.filter(|(member, answer)| member.is_voter && answer.is_none());
         let names = silent.map(|(MemberView { member, .. }, _)| member.name);

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_base::clock::Timestamp;
+use keswick_base::duration::display_seconds;
+use keswick_base::limits::{CLOCK_DIFFERENCE_MAX, DESCRIBE_TIMEOUT};
+use keswick_wire::diagnosis::ReportScope;
 use tokio::time::{Instant, sleep};
 
-use super::handle::RaftHandle;
-use super::view::MemberView;
-use crate::base::clock::Timestamp;
-use crate::base::duration::display_seconds;
-use crate::base::limits::{CLOCK_DIFFERENCE_MAX, DESCRIBE_TIMEOUT};
-use crate::wire::diagnosis::ReportScope;
+use crate::handle::RaftHandle;
+use crate::view::MemberView;
 
 /// How often the other members are probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -24,16 +24,16 @@ const PAUSE_REPORT_LIFETIME: Duration = Duration::from_secs(2 * 60);
 
 /// The durations of the latest consecutive probes of each member, newest first.
 #[derive(Default)]
-pub(super) struct RoundTrips(BTreeMap<String, Vec<Duration>>);
+pub(crate) struct RoundTrips(BTreeMap<String, Vec<Duration>>);
 
 /// For how long each member was paused by its own latest report, in seconds, and when that report arrived. A diagnosis
 /// needs this for a member that is paused again at that moment.
 #[derive(Default)]
-pub(super) struct ReportedPauses(BTreeMap<String, (Instant, u64)>);
+pub(crate) struct ReportedPauses(BTreeMap<String, (Instant, u64)>);
 
 impl ReportedPauses {
     /// Returns the seconds for which the member `name` was paused, or 0 without a recent report.
-    pub(super) fn seconds_of(&self, name: &str) -> u64 {
+    pub(crate) fn seconds_of(&self, name: &str) -> u64 {
         self.0.get(name).map_or(0, |(_, seconds)| *seconds)
     }
 
@@ -61,7 +61,7 @@ struct Probe {
 
 impl RoundTrips {
     /// Returns the round-trip time in milliseconds of each member that has enough samples.
-    pub(super) fn shortest_ms(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn shortest_ms(&self) -> BTreeMap<String, u64> {
         let complete = self.0.iter().filter(|(_, times)| times.len() == SAMPLES);
         let shortest = complete.filter_map(|(name, times)| {
             Some((
@@ -151,8 +151,9 @@ impl RaftHandle {
 
 #[cfg(test)]
 mod tests {
+    use keswick_telemetry::error_log::testing::capture_log_lines;
+
     use super::*;
-    use crate::telemetry::error_log::tests::capture_log_lines;
 
     fn probe(millis: u64, member_time: i64) -> Probe {
         Probe {

@@ -5,12 +5,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_base::limits::DESCRIBE_TIMEOUT;
+use keswick_crypto::at_rest::Epoch;
+use keswick_storage::NodeId;
 
-use super::handle::RaftHandle;
-use super::peers::NodeDescription;
-use crate::base::limits::DESCRIBE_TIMEOUT;
-use crate::crypto::at_rest::Epoch;
-use crate::storage::NodeId;
+use crate::handle::RaftHandle;
+use crate::peers::NodeDescription;
 
 /// How often the other members are queried.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,25 +31,25 @@ pub struct MemberSettings {
 
 /// What a member reported when it last responded.
 #[derive(Clone, Copy)]
-pub(super) struct LastReport {
+pub(crate) struct LastReport {
     /// The member's settings, or `None` if it runs an older release.
-    pub(super) settings: Option<MemberSettings>,
+    pub(crate) settings: Option<MemberSettings>,
     /// Index of the last log entry that the member had applied.
-    pub(super) applied: Option<u64>,
+    pub(crate) applied: Option<u64>,
     /// Epoch of the root key, if the member's disk had no records of older root keys.
-    pub(super) clean_epoch: Option<Epoch>,
+    pub(crate) clean_epoch: Option<Epoch>,
 }
 
 /// The last report of each member that has responded since this node started.
 #[derive(Default)]
-pub(super) struct LastReports(Mutex<BTreeMap<NodeId, LastReport>>);
+pub(crate) struct LastReports(Mutex<BTreeMap<NodeId, LastReport>>);
 
 impl LastReports {
-    pub(super) fn of(&self, member: NodeId) -> Option<LastReport> {
+    pub(crate) fn of(&self, member: NodeId) -> Option<LastReport> {
         self.lock().get(&member).copied()
     }
 
-    pub(super) fn record(&self, status: &NodeDescription) {
+    pub(crate) fn record(&self, status: &NodeDescription) {
         let report = LastReport {
             settings: status.settings,
             applied: status.applied,

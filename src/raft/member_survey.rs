@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_base::limits::DESCRIBE_TIMEOUT;
 
-use super::error::ClusterError;
-use super::handle::RaftHandle;
-use super::peers::{NodeDescription, PeerClient};
-use super::view::MemberView;
-use crate::base::limits::DESCRIBE_TIMEOUT;
+use crate::error::ClusterError;
+use crate::handle::RaftHandle;
+use crate::peers::{NodeDescription, PeerClient};
+use crate::view::MemberView;
 
 /// A member's reason against any step that can't be undone. The messages tell the operator what to do.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -35,7 +35,7 @@ pub enum MemberObjection {
 }
 
 /// Result of querying one member.
-pub(super) enum MemberResponse {
+pub(crate) enum MemberResponse {
     /// The member has reported its status.
     Present(Box<NodeDescription>),
     /// The member has excluded this node from the cluster.
@@ -46,7 +46,7 @@ pub(super) enum MemberResponse {
 
 impl MemberResponse {
     /// Queries `member`, and repeats failed calls until there have been `attempts` calls. Each call may take `timeout`.
-    pub(super) async fn query(
+    pub(crate) async fn query(
         peers: &dyn PeerClient,
         member: &MemberView,
         attempts: u32,
@@ -72,7 +72,7 @@ impl MemberResponse {
     }
 
     /// Returns the member's status, or the reason why it is unknown.
-    pub(super) fn into_status(self) -> Result<NodeDescription, String> {
+    pub(crate) fn into_status(self) -> Result<NodeDescription, String> {
         match self {
             Self::Present(status) => Ok(*status),
             Self::Excludes => Err(ClusterError::Excluded.to_string()),
@@ -96,13 +96,13 @@ impl MemberResponse {
 }
 
 /// The responses of a cluster's members, except this node.
-pub(super) struct MemberSurvey {
-    pub(super) responses: Vec<(MemberView, MemberResponse)>,
+pub(crate) struct MemberSurvey {
+    pub(crate) responses: Vec<(MemberView, MemberResponse)>,
 }
 
 impl MemberSurvey {
     /// Queries `members` concurrently, each up to `attempts` times.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         peers: &dyn PeerClient,
         members: Vec<MemberView>,
         attempts: u32,
@@ -117,13 +117,13 @@ impl MemberSurvey {
     }
 
     /// Returns the objection of the first member that has one.
-    pub(super) fn objection(&self) -> Option<MemberObjection> {
+    pub(crate) fn objection(&self) -> Option<MemberObjection> {
         let mut responses = self.responses.iter();
         responses.find_map(|(member, response)| response.objection(&member.member.name))
     }
 
     /// Returns the members that have reported their status.
-    pub(super) fn present(&self) -> impl Iterator<Item = (&MemberView, &NodeDescription)> {
+    pub(crate) fn present(&self) -> impl Iterator<Item = (&MemberView, &NodeDescription)> {
         let responses = self.responses.iter();
         responses.filter_map(|(member, response)| match response {
             MemberResponse::Present(status) => Some((member, &**status)),
@@ -148,7 +148,7 @@ impl RaftHandle {
 
     /// Queries the status of all other members concurrently. A member's status is `None` if it doesn't respond, or if a
     /// different node responds at its address.
-    pub(super) async fn query_members(&self) -> Vec<(MemberView, Option<NodeDescription>)> {
+    pub(crate) async fn query_members(&self) -> Vec<(MemberView, Option<NodeDescription>)> {
         let responses = self.survey_members().await.responses.into_iter();
         responses
             .map(|(member, response)| (member, response.into_status().ok()))
@@ -156,7 +156,7 @@ impl RaftHandle {
     }
 
     /// Queries all other members concurrently, each once.
-    pub(super) async fn survey_members(&self) -> MemberSurvey {
+    pub(crate) async fn survey_members(&self) -> MemberSurvey {
         let view = self.view();
         let mut others = view.members.clone();
         others.retain(|member| member.id != view.node_id);

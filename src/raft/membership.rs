@@ -6,28 +6,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keswick_base::limits::{
+    DESCRIBE_TIMEOUT, FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
+};
+use keswick_base::task;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_machine::{KeyLocation, MinimumRelease};
+use keswick_storage::{LogId, Member, NodeId};
 use openraft::ChangeMembers;
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use super::barrier::until_applied;
-use super::error::ClusterError;
-use super::handle::RaftHandle;
-use super::leadership_loss::until_leadership_lost;
-use super::majority::VoterChange;
-use super::member_survey::MemberObjection;
-use super::peers::NodeDescription;
-use super::retry;
-use super::view::MemberView;
-use super::wildcard_addresses::check_address;
-use crate::base::limits::{
-    DESCRIBE_TIMEOUT, FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
-};
-use crate::base::task;
-use crate::crypto::at_rest::RootKeyId;
-use crate::machine::{KeyLocation, MinimumRelease};
-use crate::storage::{LogId, Member, NodeId};
+use crate::barrier::until_applied;
+use crate::error::ClusterError;
+use crate::handle::RaftHandle;
+use crate::leadership_loss::until_leadership_lost;
+use crate::majority::VoterChange;
+use crate::member_survey::MemberObjection;
+use crate::peers::NodeDescription;
+use crate::retry;
+use crate::view::MemberView;
+use crate::wildcard_addresses::check_address;
 
 /// Lock that the leader holds while it changes the membership.
 type MembershipGuard = OwnedMutexGuard<()>;
@@ -57,13 +57,13 @@ impl From<MemberObjection> for MembershipError {
 
 /// Request to remove a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct RemovalRequest {
-    pub(super) name: String,
+pub(crate) struct RemovalRequest {
+    pub(crate) name: String,
     /// If set, the member is removed only if it has this ID. Another node may have taken over the name.
-    pub(super) id: Option<NodeId>,
+    pub(crate) id: Option<NodeId>,
     /// Whether to remove the member even if no majority of the remaining voters is available, or if a member has a
     /// [`MemberObjection`].
-    pub(super) force: bool,
+    pub(crate) force: bool,
 }
 
 impl RaftHandle {
@@ -196,7 +196,7 @@ impl RaftHandle {
     /// # Errors
     ///
     /// [`MembershipError`] if the node is unreachable or unsuitable, or the change fails.
-    pub(super) async fn admit_as_leader(
+    pub(crate) async fn admit_as_leader(
         &self,
         name: &str,
         address: &str,
@@ -362,7 +362,7 @@ impl RaftHandle {
     /// # Errors
     ///
     /// [`MembershipError`] if the learner is unknown or unavailable, or the change fails.
-    pub(super) async fn promote_as_leader(
+    pub(crate) async fn promote_as_leader(
         &self,
         name: &str,
         force: bool,
@@ -376,7 +376,7 @@ impl RaftHandle {
     /// # Errors
     ///
     /// [`MembershipError`] if the member is unknown, too few voters would remain, or the change fails.
-    pub(super) async fn remove_as_leader(
+    pub(crate) async fn remove_as_leader(
         &self,
         removal: &RemovalRequest,
     ) -> Result<LogId, MembershipError> {
@@ -452,7 +452,7 @@ impl RaftHandle {
         own.map(drop).ok_or(ClusterError::NotLeader)
     }
 
-    pub(super) async fn change(
+    pub(crate) async fn change(
         &self,
         turn: MembershipGuard,
         change: ChangeMembers<NodeId, Member>,

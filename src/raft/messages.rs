@@ -1,19 +1,19 @@
 //! Messages of the actor that batches proposals.
 
 use actix::Message;
+use keswick_machine::{Outcome, Proposal};
+use keswick_storage::{LogId, Member, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Span;
 
-use super::error::ProposeError;
-use crate::machine::{Outcome, Proposal};
-use crate::storage::{LogId, Member, NodeId};
+use crate::error::ProposeError;
 
 /// Asks the actor to append proposals to the log in a batch, or to forward them to the leader.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Propose {
-    /// The proposals, at most [`crate::base::limits::BATCH_PROPOSALS_MAX`].
+    /// The proposals, at most [`keswick_base::limits::BATCH_PROPOSALS_MAX`].
     pub(crate) proposals: Vec<Proposal>,
     /// The leader, or `None` if this node is the leader.
     pub(crate) leader: Option<(NodeId, Member)>,

@@ -9,17 +9,17 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keswick_base::backoff::random_up_to;
+use keswick_base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
+use keswick_crypto::at_rest::Epoch;
+use keswick_machine::State;
+use keswick_storage::{DbError, LogId, OldRecordLocation, RenewalError};
 use tokio::time::Instant;
 
-use super::handle::RaftHandle;
-use super::leadership_transfer::transfer_leadership;
-use super::peers::NodeDescription;
-use super::view::MemberView;
-use crate::base::backoff::random_up_to;
-use crate::base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
-use crate::crypto::at_rest::Epoch;
-use crate::machine::State;
-use crate::storage::{DbError, LogId, OldRecordLocation, RenewalError};
+use crate::handle::RaftHandle;
+use crate::leadership_transfer::transfer_leadership;
+use crate::peers::NodeDescription;
+use crate::view::MemberView;
 
 /// How often a node checks whether its disk needs cleaning after a root key rotation or key purge.
 const OLD_RECORDS_INTERVAL: Duration = Duration::from_secs(1);
@@ -91,7 +91,7 @@ impl RaftHandle {
 
 /// Background task that erases obsolete records from the disk after each root key rotation or key purge. Exits when the
 /// storage is closed.
-pub(super) async fn remove_old_records(handle: RaftHandle) {
+pub(crate) async fn remove_old_records(handle: RaftHandle) {
     let mut turns_left = LEADER_DEFERRALS_MAX;
     // The last cleanup error that was logged.
     let mut told = String::new();

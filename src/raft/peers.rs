@@ -5,25 +5,26 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use super::backup_status::BackupStatus;
-use super::error::{ClusterError, ProposeError};
-use super::levels::LevelSupport;
-use super::member_settings::MemberSettings;
-use super::messages::CommittedBatch;
-use super::pre_vote::PreVoteReply;
-use crate::base::phase::Phase;
-use crate::crypto::at_rest::{ClusterId, Epoch, RootKeyId};
-use crate::machine::Command;
-use crate::machine::level::Level;
-use crate::storage::{LogId, Member, NodeId};
-use crate::wire::diagnosis::{NodeReport, ReportScope};
+use keswick_base::phase::Phase;
+use keswick_crypto::at_rest::{ClusterId, Epoch, RootKeyId};
+use keswick_machine::Command;
+use keswick_machine::level::Level;
+use keswick_storage::{LogId, Member, NodeId};
+use keswick_wire::diagnosis::{NodeReport, ReportScope};
+
+use crate::backup_status::BackupStatus;
+use crate::error::{ClusterError, ProposeError};
+use crate::levels::LevelSupport;
+use crate::member_settings::MemberSettings;
+use crate::messages::CommittedBatch;
+use crate::pre_vote::PreVoteReply;
 
 /// Future returned by a call to another node.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Status that a node reports about itself.
 #[derive(Clone, Debug)]
-pub(super) struct NodeDescription {
+pub(crate) struct NodeDescription {
     /// ID of the node, proven by its certificate.
     pub id: NodeId,
     /// Name and addresses of the node.
@@ -71,14 +72,14 @@ pub(super) struct NodeDescription {
 impl NodeDescription {
     /// Returns whether the node's data directory allows it to join `cluster`. An earlier attempt to join that was never
     /// committed leaves a vote there, and possibly log entries of `cluster`.
-    pub(super) fn can_join(&self, cluster: Option<ClusterId>) -> bool {
+    pub(crate) fn can_join(&self, cluster: Option<ClusterId>) -> bool {
         self.is_fresh
             || self.has_empty_log
             || (cluster.is_some() && self.unlisted_cluster_id == cluster)
     }
 
     /// Returns whether the node is ready to lead a cluster with the feature level `level`.
-    pub(super) fn can_lead(&self, level: Level) -> bool {
+    pub(crate) fn can_lead(&self, level: Level) -> bool {
         // Older releases don't report their readiness, so assume that they are ready.
         let is_ready = self.phase.is_empty() || self.phase == Phase::Ready.as_str();
         is_ready && self.support.level >= level && !self.is_disk_full

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use keswick_storage::{LogId, Member, NodeId};
 use openraft::RaftMetrics;
 use tokio::time::Instant;
 
-use super::error::{ClusterError, RespondingVoterCount};
-use super::peers::PeerClient;
-use crate::storage::{LogId, Member, NodeId};
+use crate::error::{ClusterError, RespondingVoterCount};
+use crate::peers::PeerClient;
 
 /// Number of failed pre-votes after which a node campaigns even if the voters can't connect to it. By then, a better
 /// candidate is unlikely to appear.
@@ -19,10 +19,10 @@ const REFUSALS_MAX: u32 = 6;
 
 /// How long a voter tries to call the candidate before it responds to a pre-vote. Opening a connection and making the
 /// call takes three round trips.
-pub(super) const REACH_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const REACH_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the timeout for one voter's response to a pre-vote. It allows for opening a connection in each direction.
-pub(super) fn pre_vote_timeout(lease: Duration) -> Duration {
+pub(crate) fn pre_vote_timeout(lease: Duration) -> Duration {
     lease.max(2 * REACH_CANDIDATE_TIMEOUT)
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct PreVoteReply {
 
 /// Result of a pre-vote (trial election).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum PreVoteOutcome {
+pub(crate) enum PreVoteOutcome {
     /// A majority would vote for this node.
     Won,
     /// A majority responded, but wouldn't elect this node.
@@ -48,7 +48,7 @@ pub(super) enum PreVoteOutcome {
 }
 
 /// The voters of an election.
-pub(super) struct Electorate {
+pub(crate) struct Electorate {
     own: NodeId,
     others: Vec<(NodeId, Member)>,
     /// Voter sets that must each reach a majority. There are two during a membership change.
@@ -57,7 +57,7 @@ pub(super) struct Electorate {
 
 impl Electorate {
     /// Returns the current voters, or `None` if this node is not a voter.
-    pub(super) fn new(metrics: &RaftMetrics<NodeId, Member>) -> Option<Self> {
+    pub(crate) fn new(metrics: &RaftMetrics<NodeId, Member>) -> Option<Self> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let others = voters.iter().filter(|id| **id != metrics.id);
@@ -71,7 +71,7 @@ impl Electorate {
 
     /// Asks the voters whether they would elect this node, whose log ends with `last_log_id`. `lease` is the leader's
     /// lease, and `refusals` is the number of consecutive failed pre-votes.
-    pub(super) async fn run_pre_vote(
+    pub(crate) async fn run_pre_vote(
         &self,
         peers: &dyn PeerClient,
         last_log_id: Option<LogId>,

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use keswick_base::limits::{BATCH_PROPOSALS_MAX, PROPOSE_TIMEOUT};
+use keswick_crypto::random;
+use keswick_machine::{Op, Outcome, Proposal, RequestId};
+use keswick_storage::{Member, NodeId};
+use keswick_telemetry::traces::{child_span, current_trace_context};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::barrier::{check_leader_not_behind, until_applied};
-use super::error::{ClusterError, ProposeError};
-use super::handle::RaftHandle;
-use super::messages::CommittedBatch;
-use crate::base::limits::{BATCH_PROPOSALS_MAX, PROPOSE_TIMEOUT};
-use crate::crypto::random;
-use crate::machine::{Op, Outcome, Proposal, RequestId};
-use crate::storage::{Member, NodeId};
-use crate::telemetry::traces::{child_span, current_trace_context};
+use crate::barrier::{check_leader_not_behind, until_applied};
+use crate::error::{ClusterError, ProposeError};
+use crate::handle::RaftHandle;
+use crate::messages::CommittedBatch;
 
 impl RaftHandle {
     /// Proposes a change through the leader, and waits until this node has applied it. If a response is lost, the
@@ -152,7 +152,7 @@ impl RaftHandle {
     }
 
     /// Appends local or forwarded proposals to the log. Fails if this node is not the leader.
-    pub(super) async fn propose_as_leader(
+    pub(crate) async fn propose_as_leader(
         &self,
         proposals: Vec<Proposal>,
         timeout: Duration,

@@ -2,18 +2,18 @@
 
 use std::future::Future;
 
+use keswick_base::limits::ROUND_WAITERS_MAX;
+use keswick_base::task;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-use super::error::ClusterError;
-use crate::base::limits::ROUND_WAITERS_MAX;
-use crate::base::task;
+use crate::error::ClusterError;
 
 /// Result of one shared query.
 type RoundResult<T> = Result<T, ClusterError>;
 
 /// Shares one query among all waiting callers. Each execution is a *round*. Clones share their state.
-pub(super) struct QueryBatcher<T>(mpsc::Sender<oneshot::Sender<RoundResult<T>>>);
+pub(crate) struct QueryBatcher<T>(mpsc::Sender<oneshot::Sender<RoundResult<T>>>);
 
 impl<T> Clone for QueryBatcher<T> {
     fn clone(&self) -> Self {
@@ -23,7 +23,7 @@ impl<T> Clone for QueryBatcher<T> {
 
 impl<T: Clone + Send + 'static> QueryBatcher<T> {
     /// Spawns a task on `runtime` that calls `ask` once per round, until all clones are dropped.
-    pub(super) fn start<F>(runtime: &Handle, ask: impl Fn() -> F + Send + 'static) -> Self
+    pub(crate) fn start<F>(runtime: &Handle, ask: impl Fn() -> F + Send + 'static) -> Self
     where
         F: Future<Output = RoundResult<T>> + Send + 'static,
     {
@@ -37,7 +37,7 @@ impl<T: Clone + Send + 'static> QueryBatcher<T> {
     /// # Errors
     ///
     /// The error of the round, or [`ClusterError::Overloaded`] if too many callers are waiting.
-    pub(super) async fn next(&self) -> RoundResult<T> {
+    pub(crate) async fn next(&self) -> RoundResult<T> {
         let (waiter, answer) = oneshot::channel();
         match self.0.try_send(waiter) {
             Ok(()) => {}

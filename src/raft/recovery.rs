@@ -8,23 +8,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::secret::Key256;
+use keswick_machine::{Command, Level, Op, Outcome, Proposal, State};
+use keswick_storage::{
+    DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, StorageHandle, Vote,
+};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader as _};
 use tokio::runtime::Handle;
 
-use super::handle::Raft;
-use super::member_survey::{MemberObjection, MemberSurvey};
-use super::propose::request_id;
-use super::start::authorities;
-use super::transport::dial::{DialAddressOverrides, Dialer};
-use super::transport::network::Network;
-use super::transport::tls::{ClusterTls, TlsError};
-use super::view::{MemberView, QuorumContactTracker};
-use crate::base::secret::Key256;
-use crate::machine::{Command, Level, Op, Outcome, Proposal, State};
-use crate::storage::{
-    DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, StorageHandle, Vote,
-};
+use crate::handle::Raft;
+use crate::member_survey::{MemberObjection, MemberSurvey};
+use crate::propose::request_id;
+use crate::start::authorities;
+use crate::transport::dial::{DialAddressOverrides, Dialer};
+use crate::transport::network::Network;
+use crate::transport::tls::{ClusterTls, TlsError};
+use crate::view::{MemberView, QuorumContactTracker};
 
 /// Number of attempts to reach another member before a recovery considers it lost. A busy member may fail
 /// the first ones.

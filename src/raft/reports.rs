@@ -5,19 +5,19 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
+use keswick_base::limits::RECENT_PERIOD;
+use keswick_base::phase::Phase;
+use keswick_machine::State;
+use keswick_machine::level::{MinimumRelease, supported};
+use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
 
-use super::handle::RaftHandle;
-use super::member_survey::MemberResponse;
-use super::peers::NodeDescription;
-use super::view::MemberView;
-use crate::base::limits::RECENT_PERIOD;
-use crate::base::phase::Phase;
-use crate::machine::State;
-use crate::machine::level::{MinimumRelease, supported};
-use crate::wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
+use crate::handle::RaftHandle;
+use crate::member_survey::MemberResponse;
+use crate::peers::NodeDescription;
+use crate::view::MemberView;
 
 /// Callback that returns this node's report, or `None` if the node is stopping.
-pub(super) type ReportSource = Box<dyn Fn(ReportScope) -> Option<NodeReport> + Send + Sync>;
+pub(crate) type ReportSource = Box<dyn Fn(ReportScope) -> Option<NodeReport> + Send + Sync>;
 
 impl RaftHandle {
     /// Sets the callback that provides this node's report to other members. Only the first call has an effect.

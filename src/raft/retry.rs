@@ -3,20 +3,20 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_base::limits::{FORWARD_RETRY_PAUSE, MEMBER_SILENCE_MAX, PROPOSE_TIMEOUT};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::elections::CampaignController;
-use super::error::ClusterError;
-use super::view::ClusterView;
-use crate::base::limits::{FORWARD_RETRY_PAUSE, MEMBER_SILENCE_MAX, PROPOSE_TIMEOUT};
+use crate::elections::CampaignController;
+use crate::error::ClusterError;
+use crate::view::ClusterView;
 
 /// Retry policy for requests to the leader. Clones share their state.
 ///
 /// A request waits for an election, but fails immediately if no majority is available, so that the client can try
 /// another node.
 #[derive(Clone)]
-pub(super) struct LeaderRetryPolicy(Arc<Inner>);
+pub(crate) struct LeaderRetryPolicy(Arc<Inner>);
 
 struct Inner {
     view: watch::Receiver<Arc<ClusterView>>,
@@ -27,7 +27,7 @@ struct Inner {
 }
 
 impl LeaderRetryPolicy {
-    pub(super) fn new(
+    pub(crate) fn new(
         view: watch::Receiver<Arc<ClusterView>>,
         elections: CampaignController,
         election: Duration,
@@ -41,7 +41,7 @@ impl LeaderRetryPolicy {
     }
 
     /// Resets the failure tracking. Called after a leader has handled a request.
-    pub(super) fn reset_failures(&self) {
+    pub(crate) fn reset_failures(&self) {
         *self.failures() = LeaderOutageTracker::default();
     }
 
@@ -50,7 +50,7 @@ impl LeaderRetryPolicy {
     /// # Errors
     ///
     /// The error to report if no retry could succeed before `deadline`.
-    pub(super) async fn wait_before_retry(
+    pub(crate) async fn wait_before_retry(
         &self,
         error: ClusterError,
         deadline: Instant,
@@ -121,7 +121,7 @@ impl LeaderOutageTracker {
 
 /// Waits until a request that failed with `error` is worth retrying. Returns false if the error is not retryable, Raft
 /// has stopped, or `deadline` is too close.
-pub(super) async fn wait_if_retryable(
+pub(crate) async fn wait_if_retryable(
     view: &watch::Receiver<Arc<ClusterView>>,
     error: &ClusterError,
     deadline: Instant,
@@ -135,7 +135,7 @@ pub(super) async fn wait_if_retryable(
 }
 
 /// Waits until this node's view of the cluster changes, or `at_most` has passed.
-pub(super) async fn until_view_changes(
+pub(crate) async fn until_view_changes(
     view: &watch::Receiver<Arc<ClusterView>>,
     at_most: Duration,
 ) {

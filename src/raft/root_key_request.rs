@@ -9,20 +9,20 @@ use std::time::Duration;
 
 use futures_util::future::ready;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
+use keswick_base::limits::DESCRIBE_TIMEOUT;
+use keswick_base::secret::Key256;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_storage::{Member, NodeId, StorageHandle};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
-use super::error::ClusterError;
-use super::handle::RaftHandle;
-use super::settings::Settings;
-use super::start::{authorities, moved_members};
-use super::transport::dial::{DialAddressOverrides, Dialer};
-use super::transport::key_shares::SealedServer;
-use super::transport::tls::{ClusterTls, TlsError};
-use crate::base::limits::DESCRIBE_TIMEOUT;
-use crate::base::secret::Key256;
-use crate::crypto::at_rest::RootKeyId;
-use crate::storage::{Member, NodeId, StorageHandle};
+use crate::error::ClusterError;
+use crate::handle::RaftHandle;
+use crate::settings::Settings;
+use crate::start::{authorities, moved_members};
+use crate::transport::dial::{DialAddressOverrides, Dialer};
+use crate::transport::key_shares::SealedServer;
+use crate::transport::tls::{ClusterTls, TlsError};
 
 /// Request in which a restarted member asks for a root key that it previously held.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ pub struct RootKeyRequest {
 }
 
 /// Handler for root key requests. Returns `None` if this node lacks the key, or the member's proof is invalid.
-pub(super) type RootKeyRequestHandler =
+pub(crate) type RootKeyRequestHandler =
     Box<dyn Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync>;
 
 /// Handler that returns the root key shares entered on this node, encrypted for the requesting member. Returns `None`
@@ -58,7 +58,7 @@ impl RaftHandle {
     }
 
     /// Handles a root key request from `node`. Refuses former members, because they may be compromised.
-    pub(super) async fn handle_root_key_request(
+    pub(crate) async fn handle_root_key_request(
         &self,
         node: NodeId,
         request: &RootKeyRequest,

@@ -3,20 +3,21 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::error::{ClusterError, ProposeError};
-use super::handle::RaftHandle;
-use super::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use super::membership::{MembershipError, RemovalRequest};
-use super::messages::CommittedBatch;
-use super::peers::NodeDescription;
-use super::root_key_request::RootKeyRequest;
-use super::transport::serve::{ControlRpc, RpcFuture};
-use crate::base::phase::Phase;
-use crate::base::version::VERSION;
-use crate::crypto::at_rest::RootKeyId;
-use crate::machine::Command;
-use crate::storage::{LogId, Member, NodeId};
-use crate::wire::diagnosis::{NodeReport, ReportScope};
+use keswick_base::phase::Phase;
+use keswick_base::version::VERSION;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_machine::Command;
+use keswick_storage::{LogId, Member, NodeId};
+use keswick_wire::diagnosis::{NodeReport, ReportScope};
+
+use crate::error::{ClusterError, ProposeError};
+use crate::handle::RaftHandle;
+use crate::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+use crate::membership::{MembershipError, RemovalRequest};
+use crate::messages::CommittedBatch;
+use crate::peers::NodeDescription;
+use crate::root_key_request::RootKeyRequest;
+use crate::transport::serve::{ControlRpc, RpcFuture};
 
 impl ControlRpc for RaftHandle {
     fn describe(&self) -> RpcFuture<'_, NodeDescription> {

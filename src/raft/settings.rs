@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_SEND_TIMEOUT};
+use keswick_crypto::at_rest::ClusterId;
+use keswick_storage::Member;
 use openraft::SnapshotPolicy;
 
-use super::elections::Timing;
-use super::member_settings::MemberSettings;
-use crate::base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_SEND_TIMEOUT};
-use crate::crypto::at_rest::ClusterId;
-use crate::storage::Member;
+use crate::elections::Timing;
+use crate::member_settings::MemberSettings;
 
 /// Maximum number of log entries per message. A follower catches up by at most this many entries per round trip.
 const APPEND_ENTRIES_MAX: u64 = 512;
@@ -47,7 +47,7 @@ pub struct Settings {
 }
 
 /// Margin added to a leader's lease, to allow for clock drift and message latency.
-pub(super) const LEASE_MARGIN: Duration = Duration::from_millis(30);
+pub(crate) const LEASE_MARGIN: Duration = Duration::from_millis(30);
 
 /// The settings in `cluster.timing` are invalid.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +65,7 @@ impl Settings {
     }
 
     /// Returns the settings that concern the whole cluster.
-    pub(super) fn shared(&self) -> MemberSettings {
+    pub(crate) fn shared(&self) -> MemberSettings {
         MemberSettings {
             stale_reads: self.stale_reads_max,
             keep_deleted_hours: self.keep_deleted_hours,
@@ -80,18 +80,18 @@ impl Settings {
 
     /// Returns an upper bound on how long an election takes, even with two rounds. A longer time without a majority
     /// means that the quorum is lost.
-    pub(super) fn election_duration_max(&self) -> Duration {
+    pub(crate) fn election_duration_max(&self) -> Duration {
         self.election_timeout * 5
     }
 
     /// Returns the leader lease: how long a node refuses to vote for others after it last heard from the leader.
-    pub(super) fn leader_lease(&self) -> Duration {
+    pub(crate) fn leader_lease(&self) -> Duration {
         self.election_timeout / 2
     }
 
     /// Returns the leader lease of older releases, which use openraft's election timer. During the lease, a node
     /// refuses to vote for a new leader.
-    pub(super) fn old_leader_lease(&self) -> Duration {
+    pub(crate) fn old_leader_lease(&self) -> Duration {
         self.election_timeout
     }
 
@@ -99,7 +99,7 @@ impl Settings {
     ///
     /// openraft fsyncs the log in the same loop that sends heartbeats. The timeouts therefore allow for several slow
     /// fsyncs, so that a disk that sometimes takes 50 ms doesn't cause an election.
-    pub(super) fn election_timing(&self) -> Timing {
+    pub(crate) fn election_timing(&self) -> Timing {
         Timing {
             // Add a margin, because openraft's lease starts slightly later than this node's own timer.
             lease: self.leader_lease() + LEASE_MARGIN,
@@ -109,7 +109,7 @@ impl Settings {
 
     /// Converts the settings for openraft, which uses `election_timeout_max` as the leader's lease.
     /// `storage::raft_runtime` extends the timeouts that openraft derives from these settings.
-    pub(super) fn openraft_config(&self) -> Result<Arc<openraft::Config>, TimingError> {
+    pub(crate) fn openraft_config(&self) -> Result<Arc<openraft::Config>, TimingError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
             cluster_name: "kes".to_owned(),

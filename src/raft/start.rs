@@ -3,50 +3,50 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use keswick_base::clock::{BootClock, Clock};
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
+use keswick_base::published::Published;
+use keswick_base::secret::Key256;
+use keswick_base::task;
+use keswick_crypto::at_rest::{Keyring, RootKeyId};
+use keswick_crypto::random::RandomError;
+use keswick_machine::{Op, Rejection};
+use keswick_storage::{Member, NodeId, OpenError, Storage, StorageHandle};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::actor::{ForwardFn, RaftStoreActor};
-use super::barrier::{BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds};
-use super::bootstrap::{self, BootstrapWaitReason};
-use super::detect_own_removal::watch_removal;
-use super::disk_space::monitor_disk_space;
-use super::duplicate::{DuplicateClusters, watch_for_duplicates};
-use super::elections::CampaignController;
-use super::error::ProposeError;
-use super::handle::{NodeCallbacks, Raft, RaftHandle, RaftShared};
-use super::joint_consensus::finish_membership_changes;
-use super::leadership_transfer::transfer_leadership;
-use super::levels::{FeatureLevelTracker, manage_feature_level};
-use super::log_divergence::LeaderRejectionTracker;
-use super::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
-use super::member_probes::{ReportedPauses, RoundTrips};
-use super::member_settings::LastReports;
-use super::old_records::remove_old_records;
-use super::peers::PeerClient;
-use super::retry::{LeaderRetryPolicy, until_view_changes};
-use super::settings::{Settings, TimingError};
-use super::stats::RaftStats;
-use super::transport::channel::{Connector, Listener};
-use super::transport::dial::{DialAddressOverrides, Dialer, TcpConnector};
-use super::transport::network::Network;
-use super::transport::serve::NodeServer;
-use super::transport::tls::{Authority, ClusterTls, TlsError};
-use super::used_root_keys::{UsedRootKeys, run_root_key_recorder};
-use super::view::{ClusterView, QuorumContactTracker};
-use super::view_updates::follow_metrics;
-use super::withdrawals::Checkpoints;
-use crate::base::clock::{BootClock, Clock};
-use crate::base::exit::ActorExitGuard;
-use crate::base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
-use crate::base::published::Published;
-use crate::base::secret::Key256;
-use crate::base::task;
-use crate::crypto::at_rest::{Keyring, RootKeyId};
-use crate::crypto::random::RandomError;
-use crate::machine::{Op, Rejection};
-use crate::storage::{Member, NodeId, OpenError, Storage, StorageHandle};
+use crate::actor::{ForwardFn, RaftStoreActor};
+use crate::barrier::{BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds};
+use crate::bootstrap::{self, BootstrapWaitReason};
+use crate::detect_own_removal::watch_removal;
+use crate::disk_space::monitor_disk_space;
+use crate::duplicate::{DuplicateClusters, watch_for_duplicates};
+use crate::elections::CampaignController;
+use crate::error::ProposeError;
+use crate::handle::{NodeCallbacks, Raft, RaftHandle, RaftShared};
+use crate::joint_consensus::finish_membership_changes;
+use crate::leadership_transfer::transfer_leadership;
+use crate::levels::{FeatureLevelTracker, manage_feature_level};
+use crate::log_divergence::LeaderRejectionTracker;
+use crate::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
+use crate::member_probes::{ReportedPauses, RoundTrips};
+use crate::member_settings::LastReports;
+use crate::old_records::remove_old_records;
+use crate::peers::PeerClient;
+use crate::retry::{LeaderRetryPolicy, until_view_changes};
+use crate::settings::{Settings, TimingError};
+use crate::stats::RaftStats;
+use crate::transport::channel::{Connector, Listener};
+use crate::transport::dial::{DialAddressOverrides, Dialer, TcpConnector};
+use crate::transport::network::Network;
+use crate::transport::serve::NodeServer;
+use crate::transport::tls::{Authority, ClusterTls, TlsError};
+use crate::used_root_keys::{UsedRootKeys, run_root_key_recorder};
+use crate::view::{ClusterView, QuorumContactTracker};
+use crate::view_updates::follow_metrics;
+use crate::withdrawals::Checkpoints;
 
 /// Reason why a node's Raft instance can't start.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,7 @@ pub enum StartError {
 }
 
 /// Builds the operation that founds a cluster, with a random cluster ID and a description of the root key.
-pub type FoundingOpFn = Arc<dyn Fn() -> Result<Op, RandomError> + Send + Sync>;
+pub(crate) type FoundingOpFn = Arc<dyn Fn() -> Result<Op, RandomError> + Send + Sync>;
 
 /// A running Raft node with its background tasks.
 pub struct ClusterNode {
@@ -420,7 +420,7 @@ fn check_member(storage: &StorageHandle, settings: &Settings) -> Result<(), Star
 
 /// Returns the old and new address of each member whose configured address differs from the stored one. If all nodes
 /// have moved, only the configuration has the new addresses.
-pub(super) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec<(String, String)> {
+pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec<(String, String)> {
     let applied = storage.applied().load();
     let mut moved = Vec::new();
     for (_, member) in applied.membership.membership().nodes() {
@@ -447,7 +447,7 @@ fn is_only_voter(view: &ClusterView) -> bool {
     voters.next().is_some_and(|voter| voter.id == view.node_id) && voters.next().is_none()
 }
 
-pub(super) fn authorities(seeds: &[Key256]) -> Result<Vec<Authority>, TlsError> {
+pub(crate) fn authorities(seeds: &[Key256]) -> Result<Vec<Authority>, TlsError> {
     seeds.iter().map(Authority::derive).collect()
 }
 
@@ -544,9 +544,10 @@ async fn propose_founding(handle: &RaftHandle, found: &FoundingOpFn) {
 mod tests {
     use std::time::Duration;
 
+    use keswick_storage::NoopDiskHooks;
+
     use super::*;
-    use crate::raft::view::Role;
-    use crate::storage::NoopDiskHooks;
+    use crate::view::Role;
 
     /// A Raft task that panics only closes its channel, which must count as a failure.
     #[tokio::test]

@@ -2,32 +2,33 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use super::handle::RaftHandle;
-use super::view::ClusterView;
-use crate::base::recent_events::RecentEvents;
-use crate::machine::{KeyLocation, State};
-use crate::storage::{Member, NodeId};
-use crate::telemetry::metrics::ClusterStats;
-use crate::telemetry::metrics::histogram::{COUNT, Histogram, LATENCY};
+use keswick_base::recent_events::RecentEvents;
+use keswick_machine::{KeyLocation, State};
+use keswick_storage::{Member, NodeId};
+use keswick_telemetry::metrics::ClusterStats;
+use keswick_telemetry::metrics::histogram::{COUNT, Histogram, LATENCY};
+
+use crate::handle::RaftHandle;
+use crate::view::ClusterView;
 
 /// Raft counters and histograms since the node started.
-pub(super) struct RaftStats {
+pub(crate) struct RaftStats {
     /// Latency of proposals that the cluster accepted or rejected.
-    pub(super) decided: Histogram,
+    pub(crate) decided: Histogram,
     /// Latency of proposals that failed.
-    pub(super) failed: Histogram,
+    pub(crate) failed: Histogram,
     /// Number of proposals per log entry.
-    pub(super) batches: Histogram,
+    pub(crate) batches: Histogram,
     /// Number of proposals queued for writing.
-    pub(super) waiting: AtomicUsize,
+    pub(crate) waiting: AtomicUsize,
     elections: AtomicU64,
     leader_changes: AtomicU64,
     /// Name of the former leader, for each recent leader change.
-    pub(super) former_leaders: RecentEvents<String>,
+    pub(crate) former_leaders: RecentEvents<String>,
 }
 
 impl RaftStats {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             decided: Histogram::new(&LATENCY),
             failed: Histogram::new(&LATENCY),
@@ -41,7 +42,7 @@ impl RaftStats {
 
     /// Updates the election and leader change counters. Returns the previous leader if a different node has taken over.
     /// Re-electing the same leader doesn't count as a change.
-    pub(super) fn record_view_change(
+    pub(crate) fn record_view_change(
         &self,
         last_leader: &mut Option<(NodeId, Member)>,
         before: &ClusterView,
@@ -106,9 +107,10 @@ impl RaftHandle {
 
 #[cfg(test)]
 mod tests {
+    use keswick_telemetry::metrics::ROLES;
+
     use super::*;
-    use crate::raft::view::Role;
-    use crate::telemetry::metrics::ROLES;
+    use crate::view::Role;
 
     fn view(term: u64, leader: Option<u64>) -> ClusterView {
         ClusterView {

@@ -10,12 +10,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use super::handle::RaftHandle;
-use crate::base::limits::ROOT_KEY_CHECK_INTERVAL;
-use crate::base::published::Published;
-use crate::crypto::at_rest::RootKeyId;
-use crate::machine::State;
-use crate::storage::replace_file;
+use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
+use keswick_base::published::Published;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_machine::State;
+use keswick_storage::replace_file;
+
+use crate::handle::RaftHandle;
 
 /// Maximum number of used root keys that a node remembers.
 const USED_ROOT_KEYS_MAX: usize = 100;
@@ -34,7 +35,7 @@ pub struct MemberRootKeys {
 }
 
 /// Persistent list of the root keys that this node has seen its cluster use.
-pub(super) struct UsedRootKeys {
+pub(crate) struct UsedRootKeys {
     path: PathBuf,
     used: Published<UsedRootKeysFile>,
     /// Whether reading the file has failed, so that it must not be replaced. Locked while the file is written.
@@ -70,7 +71,7 @@ impl UsedRootKeysFile {
 
 impl UsedRootKeys {
     /// Creates an empty list for the data directory `directory`. The file is read by the first call of [`Self::record_from_state`].
-    pub(super) fn new(directory: &Path) -> Self {
+    pub(crate) fn new(directory: &Path) -> Self {
         Self {
             path: directory.join(FILE),
             used: Published::new(UsedRootKeysFile::default()),
@@ -78,7 +79,7 @@ impl UsedRootKeys {
         }
     }
 
-    pub(super) fn ids(&self) -> Vec<RootKeyId> {
+    pub(crate) fn ids(&self) -> Vec<RootKeyId> {
         self.used.load().ids.clone()
     }
 
@@ -177,7 +178,7 @@ impl RaftHandle {
 }
 
 /// Background task that adds each new root key to this node's list of used root keys.
-pub(super) async fn run_root_key_recorder(handle: RaftHandle) {
+pub(crate) async fn run_root_key_recorder(handle: RaftHandle) {
     loop {
         handle.record_root_keys().await;
         tokio::time::sleep(ROOT_KEY_CHECK_INTERVAL).await;
@@ -186,9 +187,10 @@ pub(super) async fn run_root_key_recorder(handle: RaftHandle) {
 
 #[cfg(test)]
 mod tests {
+    use keswick_crypto::at_rest::ClusterId;
+    use keswick_machine::{Command, Op, Proposal, RootKeyInfo};
+
     use super::*;
-    use crate::crypto::at_rest::ClusterId;
-    use crate::machine::{Command, Op, Proposal, RootKeyInfo};
 
     fn apply(state: &mut State, op: Op) {
         let proposals = vec![Proposal {

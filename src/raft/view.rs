@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use keswick_base::clock::{BootClock, Clock};
+use keswick_crypto::at_rest::Epoch;
+use keswick_machine::level::Level;
+use keswick_storage::{Member, NodeId};
 use openraft::{RaftMetrics, ServerState};
-
-use crate::base::clock::{BootClock, Clock};
-use crate::crypto::at_rest::Epoch;
-use crate::machine::level::Level;
-use crate::storage::{Member, NodeId};
 
 /// Longest gap after which a new message still proves that this node is in contact with a quorum. Heartbeats are more
 /// frequent, so a longer gap may mean that the process was suspended.
@@ -71,7 +70,7 @@ pub struct ReportedMemberStatus {
     /// Readiness of the member, as the name of a [`Phase`]. Empty if not reported. A newer release may report unknown
     /// names.
     ///
-    /// [`Phase`]: crate::base::phase::Phase
+    /// [`Phase`]: keswick_base::phase::Phase
     pub phase: String,
     /// Highest feature level that the member supports.
     pub level: Level,
@@ -105,7 +104,7 @@ pub struct ClusterView {
 
 impl ClusterView {
     /// Builds the view from the metrics of openraft.
-    pub(super) fn new(metrics: &RaftMetrics<NodeId, Member>) -> Self {
+    pub(crate) fn new(metrics: &RaftMetrics<NodeId, Member>) -> Self {
         let membership = metrics.membership_config.membership();
         let voters: Vec<NodeId> = membership.voter_ids().collect();
         let matched = |id: &NodeId| -> Option<u64> {
@@ -187,7 +186,7 @@ fn role(state: ServerState) -> Role {
 /// be.
 ///
 /// Hot path: a read costs one atomic load and one clock read.
-pub(super) struct QuorumContactTracker<C = Arc<dyn Clock>> {
+pub(crate) struct QuorumContactTracker<C = Arc<dyn Clock>> {
     clock: C,
     /// Time on `clock` at which this tracker was created.
     started: Duration,
@@ -201,13 +200,13 @@ pub(super) struct QuorumContactTracker<C = Arc<dyn Clock>> {
 }
 
 impl QuorumContactTracker {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::with_clock(Arc::new(BootClock))
     }
 }
 
 impl<C: Clock> QuorumContactTracker<C> {
-    pub(super) fn with_clock(clock: C) -> Self {
+    pub(crate) fn with_clock(clock: C) -> Self {
         Self {
             started: clock.elapsed(),
             clock,
@@ -218,12 +217,12 @@ impl<C: Clock> QuorumContactTracker<C> {
     }
 
     /// Returns the current time from this tracker's clock.
-    pub(super) fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.clock.elapsed()
     }
 
     /// Records that this node was confirmed to be in contact with a quorum. `ago` is the time elapsed since then.
-    pub(super) fn record_confirmed(&self, ago: Duration) {
+    pub(crate) fn record_confirmed(&self, ago: Duration) {
         let at = self.now().saturating_sub(ago);
         let millis = u64::try_from(at.as_millis()).unwrap_or(u64::MAX - 1) + 1;
         self.last.fetch_max(millis, Ordering::Relaxed);
@@ -233,7 +232,7 @@ impl<C: Clock> QuorumContactTracker<C> {
     ///
     /// The first message and a message after a long gap are not trusted, and a read barrier is requested instead. The
     /// sender or this process may have been suspended while the message waited for a connection or in a socket.
-    pub(super) fn record_message(&self, ago: Duration) {
+    pub(crate) fn record_message(&self, ago: Duration) {
         self.has_message.store(true, Ordering::Relaxed);
         match self.is_continuous() {
             true => self.record_confirmed(ago),
@@ -245,7 +244,7 @@ impl<C: Clock> QuorumContactTracker<C> {
     ///
     /// Unlike a message from a leader, a response can't be older than this process. The first response therefore proves
     /// a contact at the start, at least.
-    pub(super) fn record_quorum_response(&self, ago: Duration) {
+    pub(crate) fn record_quorum_response(&self, ago: Duration) {
         if self.age().is_none() {
             let running = self.now().saturating_sub(self.started);
             let waited = if running > CONTACT_GAP_MAX {
@@ -259,23 +258,23 @@ impl<C: Clock> QuorumContactTracker<C> {
     }
 
     /// Returns whether this node has heard from a quorum within `CONTACT_GAP_MAX`.
-    pub(super) fn is_continuous(&self) -> bool {
+    pub(crate) fn is_continuous(&self) -> bool {
         self.age().is_some_and(|age| age <= CONTACT_GAP_MAX)
     }
 
     /// Returns whether this node has matched its log with a leader's since startup, even if it is unknown how long ago
     /// that leader had a quorum.
-    pub(super) fn has_matched_leader(&self) -> bool {
+    pub(crate) fn has_matched_leader(&self) -> bool {
         self.has_message.load(Ordering::Relaxed) || self.age().is_some()
     }
 
     /// Returns whether a read barrier was requested to confirm that this node is up to date, and clears the request.
-    pub(super) fn take_needs_barrier(&self) -> bool {
+    pub(crate) fn take_needs_barrier(&self) -> bool {
         self.needs_barrier.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the time since this node last heard from a quorum, or `None` if it hasn't since startup.
-    pub(super) fn age(&self) -> Option<Duration> {
+    pub(crate) fn age(&self) -> Option<Duration> {
         match self.last.load(Ordering::Relaxed) {
             0 => None,
             millis => Some(self.now().saturating_sub(Duration::from_millis(millis - 1))),
@@ -285,8 +284,9 @@ impl<C: Clock> QuorumContactTracker<C> {
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::clock::ManualClock;
+
     use super::*;
-    use crate::base::clock::ManualClock;
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::limits::VIEW_INTERVAL;
+use keswick_base::task;
+use keswick_storage::{LogId, Member, NodeId};
 use openraft::RaftMetrics;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::elections::CampaignController;
-use super::handle::Raft;
-use super::log_purge::LogPurger;
-use super::query_batcher::QueryBatcher;
-use super::stats::RaftStats;
-use super::view::{ClusterView, QuorumContactTracker, Role};
-use crate::base::limits::VIEW_INTERVAL;
-use crate::base::task;
-use crate::storage::{LogId, Member, NodeId};
+use crate::elections::CampaignController;
+use crate::handle::Raft;
+use crate::log_purge::LogPurger;
+use crate::query_batcher::QueryBatcher;
+use crate::stats::RaftStats;
+use crate::view::{ClusterView, QuorumContactTracker, Role};
 
 /// Background task that updates the cluster view from openraft's metrics, tracks when this node last heard from a
 /// quorum, and purges the log after snapshots.
-pub(super) async fn follow_metrics(
+pub(crate) async fn follow_metrics(
     raft: Raft,
     elections: CampaignController,
     views: watch::Sender<Arc<ClusterView>>,

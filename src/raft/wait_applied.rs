@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::handle::RaftHandle;
-use super::view::MemberView;
-use crate::base::limits::{DESCRIBE_TIMEOUT, PROPAGATION_TIMEOUT};
+use keswick_base::limits::{DESCRIBE_TIMEOUT, PROPAGATION_TIMEOUT};
+
+use crate::handle::RaftHandle;
+use crate::view::MemberView;
 
 /// How often a member is polled while waiting for it to apply a change.
 const APPLIED_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -48,7 +49,7 @@ impl RaftHandle {
 
     /// Returns the members that don't confirm within [`PROPAGATION_TIMEOUT`] that they have caught up with this node,
     /// each with whether it has responded at all.
-    pub(super) async fn unconfirmed_members(&self) -> Vec<(MemberView, bool)> {
+    pub(crate) async fn unconfirmed_members(&self) -> Vec<(MemberView, bool)> {
         let (view, index) = (self.view(), self.applied_index());
         let others = view
             .members

@@ -6,8 +6,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::handle::RaftHandle;
-use super::settings::Settings;
+use crate::handle::RaftHandle;
+use crate::settings::Settings;
 
 /// Pause between two attempts to correct the stored addresses.
 const CORRECTION_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,14 +24,14 @@ pub struct WildcardAddress {
 }
 
 /// Returns whether the `HOST:PORT` in `address` stands for all interfaces.
-pub(super) fn is_wildcard(address: &str) -> bool {
+pub(crate) fn is_wildcard(address: &str) -> bool {
     address
         .parse()
         .is_ok_and(|address: SocketAddr| address.ip().to_canonical().is_unspecified())
 }
 
 /// Checks that the address of the node `name` doesn't stand for all interfaces.
-pub(super) fn check_address(name: &str, address: &str) -> Result<(), WildcardAddress> {
+pub(crate) fn check_address(name: &str, address: &str) -> Result<(), WildcardAddress> {
     match is_wildcard(address) {
         true => Err(WildcardAddress {
             name: name.to_owned(),
@@ -52,7 +52,7 @@ impl Settings {
     }
 
     /// Returns the configured names and addresses of this node and the initial members, without wildcard addresses.
-    pub(super) fn usable_addresses(&self) -> Vec<(String, String)> {
+    pub(crate) fn usable_addresses(&self) -> Vec<(String, String)> {
         let own = (self.name.clone(), self.cluster_address.clone());
         let all = [own].into_iter().chain(self.founders.iter().cloned());
         all.filter(|(_, address)| !is_wildcard(address)).collect()

@@ -8,12 +8,12 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_crypto::at_rest::Epoch;
+use keswick_machine::{State, VersionChanges};
 use tokio::time::Instant;
 
-use super::handle::RaftHandle;
-use super::member_settings::LastReport;
-use crate::crypto::at_rest::Epoch;
-use crate::machine::{State, VersionChanges};
+use crate::handle::RaftHandle;
+use crate::member_settings::LastReport;
 
 /// Time that is added to a member's `cluster.stale_reads`, for messages in flight and clocks that run at different speeds.
 const STALE_READS_MARGIN: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ struct Progress {
 
 /// The progress of this node's state over time, oldest first.
 #[derive(Default)]
-pub(super) struct Checkpoints(Mutex<VecDeque<(Instant, Progress)>>);
+pub(crate) struct Checkpoints(Mutex<VecDeque<(Instant, Progress)>>);
 
 impl Checkpoints {
     /// Returns a progress that this node had reached at least `age` ago, or `None` if there is no checkpoint that old.
@@ -58,7 +58,7 @@ impl Checkpoints {
 }
 
 impl RaftHandle {
-    pub(super) fn record_checkpoint(&self) {
+    pub(crate) fn record_checkpoint(&self) {
         let progress = self.progress();
         let mut checkpoints = self.shared.checkpoints.lock();
         if checkpoints.back().is_none_or(|(_, last)| *last != progress) {

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use openraft::EntryPayload;
-
-use super::error::DbError;
-use super::log_table::next_index;
-use super::types::{Entry, LogId, StoredMembership};
-use crate::base::limits::DB_BATCH_BYTES;
-use crate::machine::{
+use keswick_base::limits::DB_BATCH_BYTES;
+use keswick_machine::{
     Change, LoggedCommand, PolicyChanges, RecordId, Reply, State, VersionChanges,
 };
+use openraft::EntryPayload;
+
+use crate::error::DbError;
+use crate::log_table::next_index;
+use crate::types::{Entry, LogId, StoredMembership};
 
 /// The replicated state as of the last applied log entry. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ pub struct AppliedState {
 
 /// The database records that applied log entries have changed. Each has its new value, or `None` if it was deleted.
 #[derive(Default)]
-pub(super) struct RecordChanges {
+pub(crate) struct RecordChanges {
     records: BTreeMap<RecordId, Option<Vec<u8>>>,
     /// Approximate size of the records.
     bytes: usize,
@@ -45,7 +45,7 @@ impl AppliedState {
     }
 
     /// Applies `entries`. Returns the new state, the changed records, and one reply for each entry.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         mut self,
         entries: Vec<Entry>,
     ) -> Result<(Self, RecordChanges, Vec<Reply>), DbError> {
@@ -99,19 +99,19 @@ impl RecordChanges {
     }
 
     /// Merges in the changes of later entries.
-    pub(super) fn extend(&mut self, later: Self) {
+    pub(crate) fn extend(&mut self, later: Self) {
         self.bytes += later.bytes;
         self.records.extend(later.records);
     }
 
     /// Returns the records as keys and values for the database.
-    pub(super) fn into_records(self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+    pub(crate) fn into_records(self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let records = self.records.into_iter();
         records.map(|(id, value)| (id.to_bytes(), value)).collect()
     }
 
     /// Returns whether the changes fill a database batch and should be written before more are added.
-    pub(super) fn is_full_batch(&self) -> bool {
+    pub(crate) fn is_full_batch(&self) -> bool {
         self.bytes >= DB_BATCH_BYTES
     }
 }

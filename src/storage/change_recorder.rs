@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Encoded records by ID. `None` marks a removed record.
-pub(super) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+pub(crate) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// Records changes to the stored state while a subscriber (`ChangeSubscription`) exists. Shared by all clones.
 #[derive(Clone, Default)]
-pub(super) struct ChangeRecorder(Arc<Mutex<Option<Changes>>>);
+pub(crate) struct ChangeRecorder(Arc<Mutex<Option<Changes>>>);
 
 /// Subscription to changes of the stored state, which ends on drop. Only one may exist at a time.
-pub(super) struct ChangeSubscription(ChangeRecorder);
+pub(crate) struct ChangeSubscription(ChangeRecorder);
 
 impl ChangeRecorder {
     /// Starts recording changes.
-    pub(super) fn subscribe(&self) -> ChangeSubscription {
+    pub(crate) fn subscribe(&self) -> ChangeSubscription {
         *self.lock_changes() = Some(Changes::new());
         ChangeSubscription(self.clone())
     }
 
     /// Remembers the new value of a database record. Does nothing if there is no subscriber.
-    pub(super) fn record_change(&self, id: &[u8], value: Option<&[u8]>) {
+    pub(crate) fn record_change(&self, id: &[u8], value: Option<&[u8]>) {
         if let Some(noted) = &mut *self.lock_changes() {
             noted.insert(id.to_vec(), value.map(<[u8]>::to_vec));
         }
@@ -35,7 +35,7 @@ impl ChangeRecorder {
 
 impl ChangeSubscription {
     /// Returns the newest value of each record that has changed since the last call.
-    pub(super) fn take(&self) -> Changes {
+    pub(crate) fn take(&self) -> Changes {
         let mut noted = self.0.lock_changes();
         noted.as_mut().map(std::mem::take).unwrap_or_default()
     }

@@ -6,20 +6,20 @@ use sha2::{Digest, Sha256};
 
 /// An order-independent checksum: the record count and the sum of all record digests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct StateChecksum {
+pub(crate) struct StateChecksum {
     records: u64,
     sum: u128,
 }
 
 impl StateChecksum {
     /// Adds a record to the checksum.
-    pub(super) fn add(&mut self, id: &[u8], value: &[u8]) {
+    pub(crate) fn add(&mut self, id: &[u8], value: &[u8]) {
         self.records = self.records.wrapping_add(1);
         self.sum = self.sum.wrapping_add(digest(id, value));
     }
 
     /// Removes a record from the checksum.
-    pub(super) fn subtract(&mut self, id: &[u8], value: &[u8]) {
+    pub(crate) fn subtract(&mut self, id: &[u8], value: &[u8]) {
         self.records = self.records.wrapping_sub(1);
         self.sum = self.sum.wrapping_sub(digest(id, value));
     }

@@ -7,26 +7,26 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use keswick_crypto::at_rest::{Epoch, FIRST_EPOCH};
+use keswick_machine::RootKeyInfo;
 use serde::{Deserialize, Serialize};
 
-use super::db::Tables;
-use super::error::DbError;
-use super::log_table::{encode, get, put};
-use crate::crypto::at_rest::{Epoch, FIRST_EPOCH};
-use crate::machine::RootKeyInfo;
+use crate::db::Tables;
+use crate::error::DbError;
+use crate::log_table::{encode, get, put};
 
 const CLEAN_MARK_KEY: &[u8] = b"clean";
 
 /// Identifies the root key that was current at the last disk cleanup. The default value matches no root key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct LastCleanupRecord {
-    pub(super) epoch: Epoch,
+pub(crate) struct LastCleanupRecord {
+    pub(crate) epoch: Epoch,
     /// ID of the root key. Distinguishes a restored cluster from the previous one, which used the same epochs.
-    pub(super) key_id: [u8; 8],
+    pub(crate) key_id: [u8; 8],
     /// Number of key purges (permanent deletions) that had happened when the disk was cleaned.
-    pub(super) purges: u64,
+    pub(crate) purges: u64,
     /// Other files and directories that may still contain older records, relative to the data directory.
-    pub(super) left: Vec<String>,
+    pub(crate) left: Vec<String>,
 }
 
 /// Where a node's disk may still have records that are encrypted with an older root key.
@@ -42,14 +42,14 @@ pub enum OldRecordLocation {
 
 /// Tracks the last disk cleanup. Clones share the same `LastCleanupRecord`.
 #[derive(Clone)]
-pub(super) struct DiskCleanupTracker {
+pub(crate) struct DiskCleanupTracker {
     directory: PathBuf,
     mark: Arc<Mutex<Option<LastCleanupRecord>>>,
 }
 
 impl DiskCleanupTracker {
     /// Loads the last disk cleanup from the database. `directory` is the data directory.
-    pub(super) fn read(tables: &Tables, directory: &Path) -> Result<Self, DbError> {
+    pub(crate) fn read(tables: &Tables, directory: &Path) -> Result<Self, DbError> {
         let stored = get(
             &tables.meta,
             CLEAN_MARK_KEY,
@@ -64,13 +64,13 @@ impl DiskCleanupTracker {
     }
 
     /// Returns the path of the data directory.
-    pub(super) fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
     /// Returns where the disk may still hold purged keys, or records encrypted with a root key older than `root`.
     /// `purges` is the number of key purges so far.
-    pub(super) fn old_records(&self, root: &RootKeyInfo, purges: u64) -> OldRecordLocation {
+    pub(crate) fn old_records(&self, root: &RootKeyInfo, purges: u64) -> OldRecordLocation {
         match &*self.mark() {
             None if root.epoch == FIRST_EPOCH && purges == 0 => OldRecordLocation::Nowhere,
             Some(mark)
@@ -88,7 +88,7 @@ impl DiskCleanupTracker {
     }
 
     /// Drops the paths that no longer exist from the list of leftover files. Blocks.
-    pub(super) fn prune_leftover_paths(&self) {
+    pub(crate) fn prune_leftover_paths(&self) {
         if let Some(mark) = &mut *self.mark() {
             // Keep a path whose existence can't be checked.
             let is_there = |name: &String| self.directory.join(name).try_exists().unwrap_or(true);
@@ -98,7 +98,7 @@ impl DiskCleanupTracker {
 
     /// Marks the disk as needing another cleanup if new log entries use an old root key. `oldest` is the oldest root
     /// key epoch in those entries. This can happen on a node that was unreachable during a rotation.
-    pub(super) fn reset_if_older_epoch(
+    pub(crate) fn reset_if_older_epoch(
         &self,
         tables: &Tables,
         oldest: Option<Epoch>,
@@ -117,7 +117,7 @@ impl DiskCleanupTracker {
     }
 
     /// Updates the in-memory cleanup mark. The caller must already have written it to the database.
-    pub(super) fn set(&self, mark: LastCleanupRecord) {
+    pub(crate) fn set(&self, mark: LastCleanupRecord) {
         *self.mark() = Some(mark);
     }
 
@@ -128,7 +128,7 @@ impl DiskCleanupTracker {
 }
 
 /// Writes the cleanup mark to the database.
-pub(super) fn write(tables: &Tables, mark: &LastCleanupRecord) -> Result<(), DbError> {
+pub(crate) fn write(tables: &Tables, mark: &LastCleanupRecord) -> Result<(), DbError> {
     let encoded = encode("for which root key the disk was cleaned", mark)?;
     put(&tables.meta, CLEAN_MARK_KEY, &encoded)
 }

@@ -20,14 +20,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::dir::{self, DataDir};
-use super::engine::{Database, Engine, EngineOpenFailure};
-use super::error::{DbError, OpenError};
-use super::table::Table;
-use crate::base::unwritten;
-pub(super) use replacement::ReplacementDb;
-pub(super) use sled_engine::SledEngine;
-pub(super) use trial::read_copy;
+use keswick_base::unwritten;
+
+use crate::dir::{self, DataDir};
+use crate::engine::{Database, Engine, EngineOpenFailure};
+use crate::error::{DbError, OpenError};
+use crate::table::Table;
+pub(crate) use replacement::ReplacementDb;
+pub(crate) use sled_engine::SledEngine;
+pub(crate) use trial::read_copy;
 
 const LOG_TABLE: &str = "log";
 const META_TABLE: &str = "meta";
@@ -45,7 +46,7 @@ const CONFIG_FILE: &str = "conf";
 const SUMMARY_PREFIX: &str = "snap.";
 
 /// An open database.
-pub(super) struct DurableDb {
+pub(crate) struct DurableDb {
     engine: Arc<dyn Engine>,
     tables: Tables,
     file: File,
@@ -54,12 +55,12 @@ pub(super) struct DurableDb {
 }
 
 /// The tables of the database.
-pub(super) struct Tables {
+pub(crate) struct Tables {
     db: Box<dyn Database>,
     /// Raft log entries by index.
-    pub(super) log: Table,
+    pub(crate) log: Table,
     /// Metadata: the vote, the committed and purged log IDs, and the number of the current state table.
-    pub(super) meta: Table,
+    pub(crate) meta: Table,
 }
 
 impl DurableDb {
@@ -69,7 +70,7 @@ impl DurableDb {
     /// # Errors
     ///
     /// [`OpenError`] if the database can't be opened, even after sled's auxiliary files were quarantined.
-    pub(super) fn open(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
+    pub(crate) fn open(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
         let failed = |error: &dyn std::fmt::Display| OpenError::io(dir.path(), error);
         let db = open_original(&*engine, &dir)?;
@@ -111,20 +112,20 @@ impl DurableDb {
         }
     }
 
-    pub(super) fn engine(&self) -> Arc<dyn Engine> {
+    pub(crate) fn engine(&self) -> Arc<dyn Engine> {
         Arc::clone(&self.engine)
     }
 
-    pub(super) fn tables(&self) -> &Tables {
+    pub(crate) fn tables(&self) -> &Tables {
         &self.tables
     }
 
-    pub(super) fn dir(&self) -> &DataDir {
+    pub(crate) fn dir(&self) -> &DataDir {
         &self.dir
     }
 
     /// Returns the total size of the database files.
-    pub(super) fn bytes(&self) -> io::Result<u64> {
+    pub(crate) fn bytes(&self) -> io::Result<u64> {
         let mut bytes = 0;
         for entry in std::fs::read_dir(self.dir.database())? {
             bytes += match entry?.metadata() {
@@ -137,7 +138,7 @@ impl DurableDb {
     }
 
     /// Returns whether the open data file has been deleted, moved or replaced, so that a restart wouldn't find it. Blocks.
-    pub(super) fn is_data_file_lost(&self) -> io::Result<bool> {
+    pub(crate) fn is_data_file_lost(&self) -> io::Result<bool> {
         let open = self.file.metadata()?;
         match self.dir.database().join(DATA_FILE).metadata() {
             Ok(named) => Ok((named.dev(), named.ino()) != (open.dev(), open.ino())),
@@ -150,12 +151,12 @@ impl DurableDb {
     ///
     /// Never retry after an error: the content of the disk is unknown, because the kernel may have dropped the pages
     /// that it failed to write.
-    pub(super) fn barrier(&self) -> Result<(), DbError> {
+    pub(crate) fn barrier(&self) -> Result<(), DbError> {
         self.tables.sync(&self.file)
     }
 
     /// Closes the database and unlocks the directory. Blocks.
-    pub(super) fn close(self) -> Result<(), DbError> {
+    pub(crate) fn close(self) -> Result<(), DbError> {
         let (_dir, released) = self.release();
         released
     }
@@ -188,20 +189,20 @@ impl Tables {
     }
 
     /// Opens the state table with the given generation number, creating it if necessary.
-    pub(super) fn state(&self, generation: u64) -> Result<Table, DbError> {
+    pub(crate) fn state(&self, generation: u64) -> Result<Table, DbError> {
         let name = format!("{STATE_TABLE_PREFIX}{generation}");
         let tree = self.db.open_tree(&name)?;
         Ok(Table::new(&name, tree))
     }
 
     /// Removes the state table with the given generation number.
-    pub(super) fn drop_state(&self, generation: u64) -> Result<(), DbError> {
+    pub(crate) fn drop_state(&self, generation: u64) -> Result<(), DbError> {
         self.db
             .drop_tree(&format!("{STATE_TABLE_PREFIX}{generation}"))
     }
 
     /// Returns the generation numbers of all existing state tables.
-    pub(super) fn state_generations(&self) -> Vec<u64> {
+    pub(crate) fn state_generations(&self) -> Vec<u64> {
         let names = self.db.tree_names().into_iter();
         names
             .filter_map(|name| name.strip_prefix(STATE_TABLE_PREFIX)?.parse().ok())
@@ -210,7 +211,7 @@ impl Tables {
 }
 
 /// Creates the database's directory, and writes again what the page cache has but the disk lacks. Blocks.
-pub(super) fn make_files_durable(dir: &DataDir) -> Result<(), OpenError> {
+pub(crate) fn make_files_durable(dir: &DataDir) -> Result<(), OpenError> {
     let path = dir.database();
     dir::create_directory(&path)?;
     let written =

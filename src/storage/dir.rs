@@ -24,21 +24,21 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use keswick_crypto::random;
+use keswick_machine::MinimumRelease;
+use keswick_machine::level::Level;
 use serde::{Deserialize, Serialize};
 
 use self::version::{VersionError, VersionFile};
-use super::types::NodeId;
-use crate::crypto::random;
-use crate::machine::MinimumRelease;
-use crate::machine::level::Level;
+use crate::types::NodeId;
 
 const LOCK: &str = "LOCK";
-pub(super) const VERSION: &str = "VERSION";
-pub(super) const IDENTITY: &str = "node.json";
-pub(super) const WITNESS: &str = "witness";
-pub(super) const DATABASE: &str = "db";
-pub(super) const SNAPSHOTS: &str = "snapshots";
-pub(super) const QUARANTINE: &str = "quarantine";
+pub(crate) const VERSION: &str = "VERSION";
+pub(crate) const IDENTITY: &str = "node.json";
+pub(crate) const WITNESS: &str = "witness";
+pub(crate) const DATABASE: &str = "db";
+pub(crate) const SNAPSHOTS: &str = "snapshots";
+pub(crate) const QUARANTINE: &str = "quarantine";
 /// Name of a scratch file until it is unlinked. Directory checks ignore files with the `.tmp` suffix.
 const SCRATCH: &str = "scratch.tmp";
 
@@ -49,7 +49,7 @@ const IDENTITY_FORMAT: u32 = 1;
 const SMALL_FILE_BYTES_MAX: u64 = 4096;
 
 /// Advice in error messages on how to recover a node whose data directory is unusable.
-pub(super) const RECOVERY_ADVICE: &str = "move the data directory away and start the node with an empty \
+pub(crate) const RECOVERY_ADVICE: &str = "move the data directory away and start the node with an empty \
      one; then remove the old member from the cluster and add the node as a new member, which the \
      cluster brings up to date";
 
@@ -100,7 +100,7 @@ pub enum DirError {
         "the data in '{}' requires '{needed}', but this is version {}; start such a version. The data is \
          not corrupted; keep the directory where it is",
         path.display(),
-        crate::base::version::VERSION
+        keswick_base::version::VERSION
     )]
     Newer {
         /// Path of the data directory.
@@ -215,13 +215,13 @@ impl DataDir {
     }
 
     /// Returns whether the feature level in the `VERSION` file is lower than the required level.
-    pub(super) fn is_below_level(&self, required: &MinimumRelease) -> bool {
+    pub(crate) fn is_below_level(&self, required: &MinimumRelease) -> bool {
         self.level.load(Ordering::Acquire) < required.level
     }
 
     /// Durably raises the feature level in `VERSION` to `required`, so that older programs reject the directory.
     /// Blocks.
-    pub(super) fn raise_level(&self, required: &MinimumRelease) -> Result<(), DirError> {
+    pub(crate) fn raise_level(&self, required: &MinimumRelease) -> Result<(), DirError> {
         if self.is_below_level(required) {
             self.version_file.write(required)?;
             self.level.fetch_max(required.level, Ordering::AcqRel);
@@ -229,25 +229,25 @@ impl DataDir {
         Ok(())
     }
 
-    pub(super) fn database(&self) -> PathBuf {
+    pub(crate) fn database(&self) -> PathBuf {
         self.path.join(DATABASE)
     }
 
-    pub(super) fn snapshots(&self) -> PathBuf {
+    pub(crate) fn snapshots(&self) -> PathBuf {
         self.path.join(SNAPSHOTS)
     }
 
-    pub(super) fn quarantine(&self) -> PathBuf {
+    pub(crate) fn quarantine(&self) -> PathBuf {
         self.path.join(QUARANTINE)
     }
 
-    pub(super) fn witness(&self) -> PathBuf {
+    pub(crate) fn witness(&self) -> PathBuf {
         self.path.join(WITNESS)
     }
 
     /// Creates a temporary file that only its owner can read. The file is unlinked, so it disappears when its last
     /// handle is closed, even after a crash.
-    pub(super) fn scratch_file(&self) -> io::Result<File> {
+    pub(crate) fn scratch_file(&self) -> io::Result<File> {
         let path = self.path.join(SCRATCH);
         // The file exists if a process was killed between creating and unlinking it.
         remove_if_exists(&path)?;
@@ -262,7 +262,7 @@ impl DataDir {
     }
 
     /// Durably moves corrupted files into `quarantine/`. The server never reads or removes them again.
-    pub(super) fn move_to_quarantine(&self, files: &[PathBuf]) -> Result<(), DirError> {
+    pub(crate) fn move_to_quarantine(&self, files: &[PathBuf]) -> Result<(), DirError> {
         let quarantine = self.quarantine();
         create_directory(&quarantine)?;
         for file in files {
@@ -282,7 +282,7 @@ impl DataDir {
 
 /// Replaces `VERSION` and `node.json` in the data directory at `path` if they are unreadable. The node may then have
 /// another ID, so this is only for a copy whose data is read.
-pub(super) fn replace_unreadable_files(path: &Path) -> Result<(), DirError> {
+pub(crate) fn replace_unreadable_files(path: &Path) -> Result<(), DirError> {
     let found = entries(path)?;
     if read_feature_level(path, &found).is_err() {
         replace_file(&path.join(VERSION), version::LEVEL_0_CONTENT.as_bytes())?;
@@ -301,7 +301,7 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
 }
 
 /// Creates the directory and its parents, durably.
-pub(super) fn create_directory(path: &Path) -> Result<(), DirError> {
+pub(crate) fn create_directory(path: &Path) -> Result<(), DirError> {
     let mut missing = Vec::new();
     let mut place = path;
     while !place.as_os_str().is_empty() && !place.exists() {
@@ -319,7 +319,7 @@ pub(super) fn create_directory(path: &Path) -> Result<(), DirError> {
     Ok(())
 }
 
-pub(super) fn parent_of(path: &Path) -> &Path {
+pub(crate) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
@@ -327,7 +327,7 @@ pub(super) fn parent_of(path: &Path) -> &Path {
 }
 
 /// Syncs a directory, so that file creations, renames and removals in it are durable.
-pub(super) fn sync_directory(path: &Path) -> Result<(), DirError> {
+pub(crate) fn sync_directory(path: &Path) -> Result<(), DirError> {
     File::open(path)
         .and_then(|directory| directory.sync_all())
         .map_err(to_dir_error("sync directory", path))
@@ -362,7 +362,7 @@ fn temporary_path(path: &Path) -> PathBuf {
     PathBuf::from(temporary)
 }
 
-pub(super) fn to_dir_error(
+pub(crate) fn to_dir_error(
     action: &'static str,
     path: &Path,
 ) -> impl FnOnce(io::Error) -> DirError {
@@ -375,7 +375,7 @@ pub(super) fn to_dir_error(
 
 /// Exclusive lock on a data directory, released when it is dropped.
 #[derive(Debug)]
-pub(super) struct DirectoryLock(File);
+pub(crate) struct DirectoryLock(File);
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
@@ -385,7 +385,7 @@ impl Drop for DirectoryLock {
     }
 }
 
-pub(super) fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
+pub(crate) fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
     let file = path.join(LOCK);
     let opened = OpenOptions::new()
         .write(true)

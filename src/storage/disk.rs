@@ -9,18 +9,18 @@
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use keswick_machine::MinimumRelease;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::change_recorder::ChangeRecorder;
-use super::db::{DurableDb, Tables};
-use super::error::{DbError, catch_panic};
-use super::executor::{BlockingJobs, DiskOperation};
-use super::hooks::{DiskFile, DiskHooks, Step};
-use super::log_mirror::LogMirror;
-use super::space::DiskSpace;
-use super::stats::DiskMetrics;
-use crate::machine::MinimumRelease;
+use crate::change_recorder::ChangeRecorder;
+use crate::db::{DurableDb, Tables};
+use crate::error::{DbError, catch_panic};
+use crate::executor::{BlockingJobs, DiskOperation};
+use crate::hooks::{DiskFile, DiskHooks, Step};
+use crate::log_mirror::LogMirror;
+use crate::space::DiskSpace;
+use crate::stats::DiskMetrics;
 
 /// Maximum number of jobs queued for the disk thread.
 const DISK_QUEUE: usize = 256;
@@ -35,7 +35,7 @@ type DbWriteFn = Box<dyn FnOnce(&Tables) -> Result<(), DbError> + Send>;
 type DurableCallback = Box<dyn FnOnce(Result<(), DbError>) + Send>;
 
 /// Reason why the storage failed, or `None` while it is healthy.
-pub(super) type FailureReason = Option<Arc<str>>;
+pub(crate) type FailureReason = Option<Arc<str>>;
 
 /// Closure that runs on the state thread.
 type StateThreadJob = Box<dyn FnOnce() + Send>;
@@ -51,7 +51,7 @@ struct Job {
 
 /// Handle to the disk thread and the state thread. The threads exit when the last clone is dropped.
 #[derive(Clone)]
-pub(super) struct Disk {
+pub(crate) struct Disk {
     shared: Arc<Shared>,
     jobs: mpsc::Sender<Job>,
     aside: mpsc::Sender<StateThreadJob>,
@@ -71,7 +71,7 @@ struct Shared {
 
 impl Disk {
     /// Starts the disk thread and the state thread.
-    pub(super) fn start(
+    pub(crate) fn start(
         db: DurableDb,
         mirror: LogMirror,
         hooks: Arc<dyn DiskHooks>,
@@ -104,7 +104,7 @@ impl Disk {
 
     /// Runs `work` on the disk thread, and returns as soon as its changes can be read. They become durable with the
     /// next fsync.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
     ) -> Result<(), DbError> {
@@ -113,7 +113,7 @@ impl Disk {
 
     /// Runs `work` on the disk thread, and returns as soon as its changes can be read. Calls `durable` once they are
     /// durable or have failed, possibly before returning.
-    pub(super) async fn write_then(
+    pub(crate) async fn write_then(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
         durable: impl FnOnce(Result<(), DbError>) + Send + 'static,
@@ -122,7 +122,7 @@ impl Disk {
     }
 
     /// Runs `work` on the disk thread, and returns when its changes are durable.
-    pub(super) async fn write_durably(
+    pub(crate) async fn write_durably(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
     ) -> Result<(), DbError> {
@@ -131,7 +131,7 @@ impl Disk {
 
     /// Runs `work` on the disk thread. Once the changes are durable or have failed, calls `then` on the same thread and
     /// returns its result.
-    pub(super) async fn write_durably_then(
+    pub(crate) async fn write_durably_then(
         &self,
         work: impl FnOnce(&Tables) -> Result<(), DbError> + Send + 'static,
         then: impl FnOnce(Result<(), DbError>) -> Result<(), DbError> + Send + 'static,
@@ -146,13 +146,13 @@ impl Disk {
     }
 
     /// Waits until all previous writes are durable.
-    pub(super) async fn barrier(&self) -> Result<(), DbError> {
+    pub(crate) async fn barrier(&self) -> Result<(), DbError> {
         self.write_durably(|_| Ok(())).await
     }
 
     /// Runs a write on the thread that persists the applied state. It is not ordered with respect to log or vote
     /// writes.
-    pub(super) async fn write_on_state_thread<T: Send + 'static>(
+    pub(crate) async fn write_on_state_thread<T: Send + 'static>(
         &self,
         action: &'static str,
         work: impl FnOnce(&Tables) -> Result<T, DbError> + Send + 'static,
@@ -163,7 +163,7 @@ impl Disk {
     }
 
     /// Runs a read on the thread that writes the applied state, so that it never overlaps such a write.
-    pub(super) async fn read_on_state_thread<T: Send + 'static>(
+    pub(crate) async fn read_on_state_thread<T: Send + 'static>(
         &self,
         action: &'static str,
         work: impl FnOnce(&Tables) -> Result<T, DbError> + Send + 'static,
@@ -174,7 +174,7 @@ impl Disk {
     }
 
     /// Runs `work` on the thread that writes the applied state, so that it never overlaps such a write.
-    pub(super) async fn run_on_state_thread<T: Send + 'static>(
+    pub(crate) async fn run_on_state_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, DbError> + Send + 'static,
     ) -> Result<T, DbError> {
@@ -188,7 +188,7 @@ impl Disk {
     }
 
     /// Reads from the database on a blocking thread.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(crate) async fn read<T: Send + 'static>(
         &self,
         action: &'static str,
         work: impl FnOnce(&Tables) -> Result<T, DbError> + Send + 'static,
@@ -203,7 +203,7 @@ impl Disk {
 
     /// Durably marks the data directory so that older programs reject it. Call this before writing data that they can't
     /// read.
-    pub(super) async fn raise_level(&self, required: MinimumRelease) -> Result<(), DbError> {
+    pub(crate) async fn raise_level(&self, required: MinimumRelease) -> Result<(), DbError> {
         let disk = self.clone();
         let action = "record which release the data directory requires";
         self.blocking()
@@ -212,7 +212,7 @@ impl Disk {
     }
 
     /// Marks the data directory so that older programs reject it. Blocking version of [`Self::raise_level`].
-    pub(super) fn raise_level_blocking(&self, required: &MinimumRelease) -> Result<(), DbError> {
+    pub(crate) fn raise_level_blocking(&self, required: &MinimumRelease) -> Result<(), DbError> {
         let action = "record which release the data directory requires";
         let written = self.with_db(action, |db| {
             let written = db.dir().raise_level(required);
@@ -222,7 +222,7 @@ impl Disk {
     }
 
     /// Runs a short operation on the calling thread. If it returns an error, the storage is marked as failed.
-    pub(super) fn run_or_fail_storage<T>(
+    pub(crate) fn run_or_fail_storage<T>(
         &self,
         action: &'static str,
         work: impl FnOnce() -> Result<T, DbError>,
@@ -232,7 +232,7 @@ impl Disk {
     }
 
     /// Runs `work` with the open database on the calling thread.
-    pub(super) fn with_db<T>(
+    pub(crate) fn with_db<T>(
         &self,
         action: &'static str,
         work: impl FnOnce(&DurableDb) -> Result<T, DbError>,
@@ -242,7 +242,7 @@ impl Disk {
 
     /// Replaces the database. `work` runs on the calling thread, takes ownership of the current database, and returns
     /// the new one. An error marks the storage as failed.
-    pub(super) fn replace_db<T>(
+    pub(crate) fn replace_db<T>(
         &self,
         action: &'static str,
         work: impl FnOnce(DurableDb) -> Result<(DurableDb, T), DbError>,
@@ -261,7 +261,7 @@ impl Disk {
     }
 
     /// Returns an error if the storage is closed or has failed. Called before writing to a replacement database.
-    pub(super) fn ensure_writable(&self) -> Result<(), DbError> {
+    pub(crate) fn ensure_writable(&self) -> Result<(), DbError> {
         self.ensure_healthy()?;
         let action = "write to a new database";
         self.with_db(action, |_| {
@@ -271,59 +271,59 @@ impl Disk {
     }
 
     /// Returns the recorder that tracks state changes while the database is being copied.
-    pub(super) fn change_recorder(&self) -> &ChangeRecorder {
+    pub(crate) fn change_recorder(&self) -> &ChangeRecorder {
         &self.shared.later_changes
     }
 
     /// Marks the storage as failed.
-    pub(super) fn fail(&self, error: &DbError) {
+    pub(crate) fn fail(&self, error: &DbError) {
         self.shared.fail(error);
     }
 
     /// Returns a receiver that gets the reason when the storage fails.
-    pub(super) fn watch_failure(&self) -> watch::Receiver<FailureReason> {
+    pub(crate) fn watch_failure(&self) -> watch::Receiver<FailureReason> {
         self.shared.failed.subscribe()
     }
 
     /// Returns an error if the storage has failed.
-    pub(super) fn ensure_healthy(&self) -> Result<(), DbError> {
+    pub(crate) fn ensure_healthy(&self) -> Result<(), DbError> {
         self.shared.ensure_healthy()
     }
 
-    pub(super) fn mirror(&self) -> &LogMirror {
+    pub(crate) fn mirror(&self) -> &LogMirror {
         &self.shared.mirror
     }
 
-    pub(super) fn blocking(&self) -> &BlockingJobs {
+    pub(crate) fn blocking(&self) -> &BlockingJobs {
         &self.shared.blocking
     }
 
-    pub(super) fn figures(&self) -> &DiskMetrics {
+    pub(crate) fn figures(&self) -> &DiskMetrics {
         &self.shared.figures
     }
 
     /// Returns why the storage failed, or `None` if it is healthy.
-    pub(super) fn failure(&self) -> FailureReason {
+    pub(crate) fn failure(&self) -> FailureReason {
         self.shared.failed.borrow().clone()
     }
 
-    pub(super) fn space(&self) -> &DiskSpace {
+    pub(crate) fn space(&self) -> &DiskSpace {
         &self.shared.space
     }
 
     /// Returns the free space to assume when the file system reports `actual`. Only test hooks change the value.
-    pub(super) fn free_bytes(&self, actual: u64) -> u64 {
+    pub(crate) fn free_bytes(&self, actual: u64) -> u64 {
         self.shared.hooks.free_bytes(actual)
     }
 
     /// Notifies the test hooks that `step` is complete.
-    pub(super) fn reached(&self, step: Step) {
+    pub(crate) fn reached(&self, step: Step) {
         self.shared.hooks.reached(step);
     }
 
     /// Makes all writes durable, then closes the database and unlocks the directory. Later operations fail with
     /// [`DbError::Closed`]. Closing twice is harmless.
-    pub(super) async fn close(&self) -> Result<(), DbError> {
+    pub(crate) async fn close(&self) -> Result<(), DbError> {
         let synced = match self.barrier().await {
             Err(DbError::Closed) => return Ok(()),
             synced => synced,

@@ -7,10 +7,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::error::DbError;
+use crate::error::DbError;
 
 /// A key and its value.
-pub type KeyValuePair = (Vec<u8>, Vec<u8>);
+pub(crate) type KeyValuePair = (Vec<u8>, Vec<u8>);
 
 /// A key and its new value. `None` removes the key.
 pub type TreeChange = (Vec<u8>, Option<Vec<u8>>);

@@ -5,14 +5,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
+use keswick_base::version::VERSION;
+use keswick_machine::MinimumRelease;
+use keswick_machine::codec::{CodecError, DecodeErrorCause};
+use keswick_machine::image::ImageError;
 use openraft::{AnyError, StorageIOError};
 
-use super::dir::{DirError, RECOVERY_ADVICE};
-use super::types::StorageError;
-use crate::base::version::VERSION;
-use crate::machine::MinimumRelease;
-use crate::machine::codec::{CodecError, DecodeErrorCause};
-use crate::machine::image::ImageError;
+use crate::dir::{DirError, RECOVERY_ADVICE};
+use crate::types::StorageError;
 
 /// Advice in error messages about a corrupted database, for a node that has the only copy of the keys.
 const LAST_COPY_ADVICE: &str = "If no other members have the keys, keep the directory instead: 'kes cluster \
@@ -146,7 +146,7 @@ impl OpenError {
     }
 
     /// Returns the error for a failed I/O operation in the data directory at `path`.
-    pub(super) fn io(path: &Path, reason: &dyn std::fmt::Display) -> Self {
+    pub(crate) fn io(path: &Path, reason: &dyn std::fmt::Display) -> Self {
         Self::Io {
             path: path.display().to_string(),
             reason: reason.to_string(),
@@ -154,7 +154,7 @@ impl OpenError {
     }
 
     /// Converts an error from reading the database at `path` into the matching `OpenError`.
-    pub(super) fn from_read_error(path: &Path, error: &DbError) -> Self {
+    pub(crate) fn from_read_error(path: &Path, error: &DbError) -> Self {
         let (path, reason) = (path.display().to_string(), error.to_string());
         match error {
             DbError::Io { .. } => Self::Io { path, reason },
@@ -182,7 +182,7 @@ impl From<ImageError> for DbError {
 }
 
 /// Runs `work` and converts a panic into an error, because sled panics on some kinds of corruption.
-pub(super) fn catch_panic<T>(
+pub(crate) fn catch_panic<T>(
     action: &'static str,
     work: impl FnOnce() -> Result<T, DbError>,
 ) -> Result<T, DbError> {
@@ -204,14 +204,14 @@ impl DbError {
         }
     }
 
-    pub(super) fn io(action: &'static str) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(action: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io {
             action,
             source: Arc::new(source),
         }
     }
 
-    pub(super) fn codec(what: &'static str) -> impl FnOnce(CodecError) -> Self {
+    pub(crate) fn codec(what: &'static str) -> impl FnOnce(CodecError) -> Self {
         move |source| Self::Codec {
             what,
             source: Arc::new(source),
@@ -221,7 +221,7 @@ impl DbError {
 
 /// Operation that Raft was performing when the storage failed.
 #[derive(Clone, Copy)]
-pub(super) enum RaftOperation {
+pub(crate) enum RaftOperation {
     ReadLog,
     WriteLog,
     WriteVote,
@@ -231,7 +231,7 @@ pub(super) enum RaftOperation {
 
 impl RaftOperation {
     /// Returns a function that converts a `DbError` into openraft's error for this operation.
-    pub(super) fn error_mapper(self) -> impl FnOnce(DbError) -> StorageError {
+    pub(crate) fn error_mapper(self) -> impl FnOnce(DbError) -> StorageError {
         move |error| {
             let source = AnyError::new(&error);
             let failure = match self {

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use keswick_base::{background, task};
 use tokio::sync::oneshot;
 
-use super::error::{DbError, catch_panic};
-use crate::base::{background, task};
+use crate::error::{DbError, catch_panic};
 
 /// Kind of blocking job, which selects the thread that runs it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,7 +82,7 @@ fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<
 
 /// Handle for running blocking jobs and waiting for their results. The default runs them on threads.
 #[derive(Clone)]
-pub struct BlockingJobs(pub(super) Arc<dyn DiskExecutor>);
+pub struct BlockingJobs(pub(crate) Arc<dyn DiskExecutor>);
 
 impl Default for BlockingJobs {
     fn default() -> Self {
@@ -105,7 +105,7 @@ impl BlockingJobs {
     }
 
     /// Runs `work` like [`Self::run`], but on the thread that `kind` selects.
-    pub(super) async fn run_as<T: Send + 'static>(
+    pub(crate) async fn run_as<T: Send + 'static>(
         &self,
         kind: JobKind,
         action: &'static str,

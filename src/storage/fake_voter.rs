@@ -7,20 +7,20 @@ use openraft::raft::{
 };
 use tokio::sync::watch;
 
-use super::{Member, NodeId, Snapshot, TypeConfig, Vote};
+use crate::{Member, NodeId, Snapshot, TypeConfig, Vote};
 
 type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
 
 /// Mock voter that grants every vote and acknowledges heartbeats immediately.
 #[derive(Clone)]
-pub(crate) struct FakeVoter {
+pub struct FakeVoter {
     /// Whether the voter accepts entries. Until it does, the leader can't tell what is committed.
     takes_entries: watch::Receiver<bool>,
 }
 
 impl FakeVoter {
     /// Creates the voter, and a sender that controls whether it accepts entries.
-    pub(crate) fn new(takes_entries: bool) -> (watch::Sender<bool>, Self) {
+    pub fn new(takes_entries: bool) -> (watch::Sender<bool>, Self) {
         let (sender, takes_entries) = watch::channel(takes_entries);
         (sender, Self { takes_entries })
     }

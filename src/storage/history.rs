@@ -11,14 +11,14 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_machine::{KeyLocation, State};
 use openraft::EntryPayload;
 use sha2::{Digest, Sha256};
 
-use super::leaders::LeaderHistory;
-use super::log_table::next_index;
-use super::types::{Entry, LogId, Vote};
-use crate::crypto::version_mark::FIRST_VERSION;
-use crate::machine::{KeyLocation, State};
+use crate::leaders::LeaderHistory;
+use crate::log_table::next_index;
+use crate::types::{Entry, LogId, Vote};
 
 /// Maximum number of entry fingerprints that a node keeps in memory to compare its log with the leader's. This is more
 /// than the log normally holds between Raft snapshots.
@@ -33,7 +33,7 @@ const HISTORY_FINGERPRINTS_SENT: usize = 8;
 pub type EntryFingerprint = u64;
 
 /// Returns the fingerprint of an entry. All blank entries have the same one.
-pub(super) fn fingerprint_of(entry: &Entry) -> EntryFingerprint {
+pub(crate) fn fingerprint_of(entry: &Entry) -> EntryFingerprint {
     let mut hash = Sha256::new();
     match &entry.payload {
         EntryPayload::Blank => hash.update([0]),
@@ -66,7 +66,7 @@ pub struct Contradiction {
 
 /// Returns whether the snapshot state `later` could have evolved from this node's state `own`. Both states count key
 /// deletions, so the number of missing keys must not exceed the deletions in between.
-pub(super) fn is_possible_successor(own: &State, later: &State) -> bool {
+pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     let is_here = |state: &State| state.key_location() == KeyLocation::InCluster;
     if !is_here(own) || !is_here(later) {
         return true;
@@ -126,7 +126,7 @@ struct HistoryState {
 
 impl LogHistory {
     /// Records appended entries. After a gap, the fingerprints of earlier entries are dropped.
-    pub(super) fn record_appended(
+    pub(crate) fn record_appended(
         &self,
         entries: impl IntoIterator<Item = (LogId, EntryFingerprint)>,
     ) {
@@ -145,17 +145,17 @@ impl LogHistory {
     }
 
     /// Drops the entry at `index` and all later entries.
-    pub(super) fn truncate_from(&self, index: u64) {
+    pub(crate) fn truncate_from(&self, index: u64) {
         self.lock_state().remove_from(index);
     }
 
     /// Sets the leader history for the purged part of the log. Call this before recording the remaining entries.
-    pub(super) fn set_purged_leaders(&self, leaders: LeaderHistory) {
+    pub(crate) fn set_purged_leaders(&self, leaders: LeaderHistory) {
         self.lock_state().leaders = leaders;
     }
 
     /// Drops all entries, because a Raft snapshot up to `last` has replaced them.
-    pub(super) fn reset_to_snapshot(&self, last: LogId) {
+    pub(crate) fn reset_to_snapshot(&self, last: LogId) {
         let mut known = self.lock_state();
         let is_own = known.last() == Some(last);
         known.leaders = match known.accepted.take() {
@@ -172,7 +172,7 @@ impl LogHistory {
     }
 
     /// Records that the entries up to `log_id` are committed.
-    pub(super) fn record_committed(&self, log_id: Option<LogId>) {
+    pub(crate) fn record_committed(&self, log_id: Option<LogId>) {
         let mut known = self.lock_state();
         if next_index(log_id) > next_index(known.committed) {
             known.committed = log_id;
@@ -180,7 +180,7 @@ impl LogHistory {
     }
 
     /// Records the vote of this node.
-    pub(super) fn record_vote(&self, vote: Vote) {
+    pub(crate) fn record_vote(&self, vote: Vote) {
         self.lock_state().vote = Some(vote);
     }
 

@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use super::applied::AppliedState;
-use super::dir::{self, DataDir, DirError};
-use super::error::DbError;
-use super::hooks::{DiskFile, DiskHooks, Step};
-use super::log_table::next_index;
-use super::snapshot_file::SnapshotFile;
-use super::types::{LogId, Snapshot, SnapshotMeta};
+use crate::applied::AppliedState;
+use crate::dir::{self, DataDir, DirError};
+use crate::error::DbError;
+use crate::hooks::{DiskFile, DiskHooks, Step};
+use crate::log_table::next_index;
+use crate::snapshot_file::SnapshotFile;
+use crate::types::{LogId, Snapshot, SnapshotMeta};
 
 const EXTENSION: &str = "snap";
 const TEMPORARY_EXTENSION: &str = "tmp";
@@ -26,7 +26,7 @@ const TEMPORARY_EXTENSION: &str = "tmp";
 const SNAPSHOTS_KEPT: usize = 2;
 
 /// The Raft snapshots of a node.
-pub(super) struct RaftSnapshotStore {
+pub(crate) struct RaftSnapshotStore {
     path: PathBuf,
     hooks: Arc<dyn DiskHooks>,
     /// The newest snapshot.
@@ -47,7 +47,7 @@ impl RaftSnapshotStore {
     ///
     /// An interrupted installation or a power loss can leave a snapshot that is ahead of the state. Such a snapshot is
     /// removed. The leader sends it again, or this node rebuilds it.
-    pub(super) fn open(
+    pub(crate) fn open(
         dir: &DataDir,
         hooks: Arc<dyn DiskHooks>,
         applied: Option<LogId>,
@@ -66,14 +66,14 @@ impl RaftSnapshotStore {
     }
 
     /// Returns the newest Raft snapshot, if there is one.
-    pub(super) fn current(&self) -> Option<Snapshot> {
+    pub(crate) fn current(&self) -> Option<Snapshot> {
         let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         current.as_ref().map(StoredSnapshot::snapshot)
     }
 
     /// Removes all Raft snapshots older than the current one. Does nothing and returns `false` if the current snapshot
     /// doesn't include the log entry `position`. Blocks.
-    pub(super) fn remove_replaced(&self, position: Option<LogId>) -> Result<bool, DbError> {
+    pub(crate) fn remove_replaced(&self, position: Option<LogId>) -> Result<bool, DbError> {
         let current = self.current();
         let covers =
             |current: &Snapshot| next_index(current.meta.last_log_id) >= next_index(position);
@@ -92,7 +92,7 @@ impl RaftSnapshotStore {
     }
 
     /// Writes the applied state to a new Raft snapshot. Blocks.
-    pub(super) fn build(&self, applied: &AppliedState) -> Result<Snapshot, DbError> {
+    pub(crate) fn build(&self, applied: &AppliedState) -> Result<Snapshot, DbError> {
         let meta = SnapshotMeta {
             last_log_id: applied.last_applied,
             last_membership: applied.membership.clone(),
@@ -109,13 +109,13 @@ impl RaftSnapshotStore {
     }
 
     /// Creates a temporary file for receiving a Raft snapshot. Blocks.
-    pub(super) fn receive(&self) -> Result<SnapshotFile, DbError> {
+    pub(crate) fn receive(&self) -> Result<SnapshotFile, DbError> {
         self.before_write()?;
         self.create_temporary()
     }
 
     /// Stores the verified Raft snapshot `file` under its final name, without making it the current one. Blocks.
-    pub(super) fn adopt(
+    pub(crate) fn adopt(
         &self,
         file: &SnapshotFile,
         meta: &SnapshotMeta,
@@ -132,13 +132,13 @@ impl RaftSnapshotStore {
     }
 
     /// Makes the stored Raft snapshot `adopted` the current one, and removes all others. Blocks.
-    pub(super) fn replace_all(&self, adopted: &UninstalledSnapshot) -> Result<(), DbError> {
+    pub(crate) fn replace_all(&self, adopted: &UninstalledSnapshot) -> Result<(), DbError> {
         self.make_current(&adopted.0);
         self.remove_old(1)
     }
 
     /// Returns the total size of the files in the snapshot directory.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let entries = std::fs::read_dir(&self.path)
             .into_iter()
             .flatten()
@@ -149,7 +149,7 @@ impl RaftSnapshotStore {
     }
 
     /// Returns the Unix time at which the newest Raft snapshot was written, if there is one.
-    pub(super) fn newest_write_time(&self) -> Option<i64> {
+    pub(crate) fn newest_write_time(&self) -> Option<i64> {
         let file = self.current()?.snapshot;
         let written = std::fs::metadata(file.path()).ok()?.modified().ok()?;
         let since = written.duration_since(SystemTime::UNIX_EPOCH).ok()?;
@@ -224,7 +224,7 @@ fn removal_failed(error: DirError) -> DbError {
 }
 
 /// A Raft snapshot that is stored under its final name, but whose state is not installed yet.
-pub(super) struct UninstalledSnapshot(StoredSnapshot);
+pub(crate) struct UninstalledSnapshot(StoredSnapshot);
 
 impl StoredSnapshot {
     fn snapshot(&self) -> Snapshot {
@@ -291,7 +291,7 @@ fn newest_usable(
 
 /// Returns the state in the newest intact Raft snapshot of `dir`, or `None` if there is no such snapshot. Changes
 /// nothing. Blocks.
-pub(super) fn newest_intact_state(dir: &DataDir) -> Option<AppliedState> {
+pub(crate) fn newest_intact_state(dir: &DataDir) -> Option<AppliedState> {
     let files = list_newest_first(&dir.snapshots()).ok()?;
     files.iter().find_map(|file| {
         let StoredSnapshot { meta, file } = check_file(file).ok()?;

@@ -6,7 +6,7 @@
 use openraft::CommittedLeaderId;
 use serde::{Deserialize, Serialize};
 
-use super::types::{LogId, NodeId};
+use crate::types::{LogId, NodeId};
 
 /// Maximum number of past leaders that a node remembers for comparing its log with the current leader's.
 const HISTORY_LEADERS_MAX: usize = 1024;
@@ -18,7 +18,7 @@ pub struct LeaderHistory(Vec<LogId>);
 
 impl LeaderHistory {
     /// Creates the leader history for a log whose only known entry is `last`.
-    pub(super) fn starting_at(last: LogId) -> Self {
+    pub(crate) fn starting_at(last: LogId) -> Self {
         Self(vec![last])
     }
 
@@ -39,7 +39,7 @@ impl LeaderHistory {
     }
 
     /// Records an entry that was appended to the log.
-    pub(super) fn record_appended(&mut self, entry: LogId) {
+    pub(crate) fn record_appended(&mut self, entry: LogId) {
         if self.0.last().map(|first| first.leader_id) == Some(entry.leader_id) {
             return;
         }
@@ -50,13 +50,13 @@ impl LeaderHistory {
     }
 
     /// Drops the leaders whose first entry is at `index` or later.
-    pub(super) fn truncate_from(&mut self, index: u64) {
+    pub(crate) fn truncate_from(&mut self, index: u64) {
         let kept = self.0.partition_point(|first| first.index < index);
         self.0.truncate(kept);
     }
 
     /// Returns the leader history up to the log entry `last`.
-    pub(super) fn up_to(&self, last: LogId) -> Self {
+    pub(crate) fn up_to(&self, last: LogId) -> Self {
         let mut leaders = self.clone();
         leaders.truncate_from(last.index.saturating_add(1));
         match leaders.0.last() {
@@ -67,7 +67,7 @@ impl LeaderHistory {
 
     /// Returns whether this log contains an entry from another node's log, or `None` if that is unknown. `last` is the
     /// end of this log, and `others` is the other log's leader history.
-    pub(super) fn contains_entry(&self, entry: LogId, others: &Self, last: LogId) -> Option<bool> {
+    pub(crate) fn contains_entry(&self, entry: LogId, others: &Self, last: LogId) -> Option<bool> {
         let oldest = self.0.first()?;
         let Some(place) = self.position_of(entry.leader_id) else {
             let is_older = entry.leader_id < oldest.leader_id && entry.index < oldest.index;

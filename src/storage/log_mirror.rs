@@ -24,20 +24,21 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::dir::sync_directory;
-use super::engine::KeyValuePair;
-use super::error::DbError;
-use super::log_table::parse_index;
-use super::types::Vote;
-use crate::base::limits::DB_BATCH_BYTES;
-pub(super) use content::MirrorContent;
-pub(super) use record::MirrorRecords;
+use keswick_base::limits::DB_BATCH_BYTES;
+
+use crate::dir::sync_directory;
+use crate::engine::KeyValuePair;
+use crate::error::DbError;
+use crate::log_table::parse_index;
+use crate::types::Vote;
+pub(crate) use content::MirrorContent;
+pub(crate) use record::MirrorRecords;
 
 /// Name prefix of the mirror's files. Their number is appended to it.
 const FILE_PREFIX: &str = "mirror-";
 
 /// Writes the mirror. A failed write doesn't stop the node: the mirror is then removed until the next start.
-pub(super) struct LogMirror {
+pub(crate) struct LogMirror {
     /// Directory of the database.
     directory: PathBuf,
     boot_id: Option<String>,
@@ -62,7 +63,7 @@ struct MirrorFile {
 
 impl LogMirror {
     /// Creates a mirror for the database in `directory`. It writes nothing until [`Self::rewrite`] is called.
-    pub(super) fn new(directory: PathBuf, boot_id: Option<String>) -> Self {
+    pub(crate) fn new(directory: PathBuf, boot_id: Option<String>) -> Self {
         Self {
             directory,
             boot_id,
@@ -71,7 +72,7 @@ impl LogMirror {
     }
 
     /// Replaces the mirror with `vote` and the entries of `log`, which are keys and values of the log table. Blocks.
-    pub(super) fn rewrite(
+    pub(crate) fn rewrite(
         &self,
         vote: Option<Vote>,
         log: impl Iterator<Item = Result<KeyValuePair, DbError>>,
@@ -111,12 +112,12 @@ impl LogMirror {
     }
 
     /// Adds log entries that are durable in the database. Blocks.
-    pub(super) fn append(&self, entries: &MirrorRecords) {
+    pub(crate) fn append(&self, entries: &MirrorRecords) {
         self.change(|files| files.current.append(entries));
     }
 
     /// Adds a vote that is durable in the database. Blocks.
-    pub(super) fn record_vote(&self, vote: Vote) {
+    pub(crate) fn record_vote(&self, vote: Vote) {
         self.change(|files| {
             files.vote = Some(vote);
             let mut records = MirrorRecords::default();
@@ -126,7 +127,7 @@ impl LogMirror {
     }
 
     /// Records that the entries from index `start` on are about to be removed. Blocks.
-    pub(super) fn truncate_from(&self, start: u64) {
+    pub(crate) fn truncate_from(&self, start: u64) {
         let mut records = MirrorRecords::default();
         records.push_truncation(start);
         self.append(&records);
@@ -135,7 +136,7 @@ impl LogMirror {
     /// Begins a new file, and removes the files that have no entries after index `end`, except for the newest of them.
     /// That file continues the previous Raft snapshot, which may be the only intact one, or the only one in a copy of
     /// the data directory that is being made. Blocks.
-    pub(super) fn purge_up_to(&self, end: u64) {
+    pub(crate) fn purge_up_to(&self, end: u64) {
         self.change(|files| {
             let mut next = self.create_file(files.current.number + 1)?;
             let mut records = MirrorRecords::default();
@@ -154,7 +155,7 @@ impl LogMirror {
     }
 
     /// Makes the mirror durable, and marks it as complete even after a reboot. Later changes are ignored. Blocks.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.change(|files| {
             for earlier in &files.earlier {
                 earlier.file.sync_data()?;
@@ -231,7 +232,7 @@ impl MirrorFile {
 }
 
 /// Returns whether `path` is a file of a mirror.
-pub(super) fn is_mirror_file(path: &Path) -> bool {
+pub(crate) fn is_mirror_file(path: &Path) -> bool {
     file_number(path).is_some()
 }
 

@@ -11,34 +11,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use keswick_base::limits::APPEND_BYTES_MAX;
+use keswick_base::task;
+use keswick_crypto::at_rest::Epoch;
+use keswick_machine::MinimumRelease;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::clean_mark::DiskCleanupTracker;
-use super::db::Tables;
-use super::disk::Disk;
-use super::error::{DbError, RaftOperation};
-use super::history::{LogHistory, fingerprint_of};
-use super::hooks::Step;
-use super::log_mirror::{LogMirror, MirrorRecords};
-use super::log_table::{
+use crate::clean_mark::DiskCleanupTracker;
+use crate::db::Tables;
+use crate::disk::Disk;
+use crate::error::{DbError, RaftOperation};
+use crate::history::{LogHistory, fingerprint_of};
+use crate::hooks::Step;
+use crate::log_mirror::{LogMirror, MirrorRecords};
+use crate::log_table::{
     LEADERS, LogPositions, PURGED, VOTE, check_consecutive, encode, encode_entry, next_index,
     parse_entry, parse_index, put, remove_newest, remove_oldest,
 };
-use super::recent_entries::RecentEntries;
-use super::state_store::AppliedWatch;
-use super::state_writer::StateWriter;
-use super::table::Batch;
-use super::traced::TracedProposals;
-use super::types::{Entry, LogId, NodeId, StorageError, TypeConfig, Vote};
-use super::witness::WitnessFile;
-use super::write_delay::WriteDelay;
-use crate::base::limits::APPEND_BYTES_MAX;
-use crate::base::task;
-use crate::crypto::at_rest::Epoch;
-use crate::machine::MinimumRelease;
+use crate::recent_entries::RecentEntries;
+use crate::state_store::AppliedWatch;
+use crate::state_writer::StateWriter;
+use crate::table::Batch;
+use crate::traced::TracedProposals;
+use crate::types::{Entry, LogId, NodeId, StorageError, TypeConfig, Vote};
+use crate::witness::WitnessFile;
+use crate::write_delay::WriteDelay;
 
 /// Number of purged log entries that one disk job deletes. That takes about a millisecond, so other writes barely wait.
 const LOG_FREE_BATCH: usize = 16;
@@ -76,7 +76,7 @@ pub struct LogReader {
 }
 
 impl LogStore {
-    pub(super) fn new(
+    pub(crate) fn new(
         (node_id, write_delay): (NodeId, WriteDelay),
         disk: Disk,
         witness: WitnessFile,
@@ -104,7 +104,7 @@ impl LogStore {
     }
 
     /// Returns whether the stored vote names this node as the elected leader.
-    pub fn was_leader(&self) -> bool {
+    pub(crate) fn was_leader(&self) -> bool {
         let led = |vote: &Vote| vote.committed && vote.leader_id.node_id == self.node_id;
         self.heads.vote.as_ref().is_some_and(led)
     }
@@ -112,7 +112,7 @@ impl LogStore {
     /// Disables the invariant checks for openraft's test suite, which purges unapplied entries and appends out of
     /// order. Raft itself never does that.
     #[cfg(test)]
-    pub(super) fn lenient(self) -> Self {
+    pub(crate) fn lenient(self) -> Self {
         Self {
             strict: false,
             ..self
@@ -301,7 +301,7 @@ impl LogStore {
 
     /// Waits until the purged entries have been deleted.
     #[cfg(test)]
-    pub(super) async fn wait_for_purged_deletion(&mut self) {
+    pub(crate) async fn wait_for_purged_deletion(&mut self) {
         if let Some(removal) = self.removal.take() {
             // Ignore the error: the task is only aborted when the runtime shuts down.
             let _ = removal.await;
@@ -519,7 +519,7 @@ fn requirement_of(entry: &Entry) -> Option<MinimumRelease> {
 }
 
 /// Returns the oldest root key epoch among the encrypted records in `entry`, or `None` if it has none.
-pub(super) fn oldest_epoch(entry: &Entry) -> Option<Epoch> {
+pub(crate) fn oldest_epoch(entry: &Entry) -> Option<Epoch> {
     match &entry.payload {
         EntryPayload::Normal(command) => command.oldest_epoch(),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,

@@ -7,19 +7,19 @@
 //! * `leaders`: the leader history up to `purged`; missing if an older version wrote the table
 //! * `committed`: written only by older versions; the witness file holds this log ID
 
+use keswick_machine::LoggedCommand;
+use keswick_machine::codec::{self, CodecError};
 use openraft::EntryPayload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::db::Tables;
-use super::error::DbError;
-use super::history::{LogHistory, fingerprint_of};
-use super::leaders::LeaderHistory;
-use super::table::{Batch, Scan, Table};
-use super::types::{Entry, LogId, Vote};
-use super::witness::{WitnessFile, WitnessRecord};
-use crate::machine::LoggedCommand;
-use crate::machine::codec::{self, CodecError};
+use crate::db::Tables;
+use crate::error::DbError;
+use crate::history::{LogHistory, fingerprint_of};
+use crate::leaders::LeaderHistory;
+use crate::table::{Batch, Scan, Table};
+use crate::types::{Entry, LogId, Vote};
+use crate::witness::{WitnessFile, WitnessRecord};
 
 /// Maximum number of log entries that one batch removes.
 const LOG_REMOVE_BATCH: usize = 256;
@@ -28,24 +28,24 @@ const LOG_REMOVE_BATCH: usize = 256;
 /// command.
 const ENCODING_WITH_LEVEL: u8 = 2;
 
-pub(super) const VOTE: &[u8] = b"vote";
-pub(super) const COMMITTED: &[u8] = b"committed";
-pub(super) const PURGED: &[u8] = b"purged";
-pub(super) const LEADERS: &[u8] = b"leaders";
+pub(crate) const VOTE: &[u8] = b"vote";
+pub(crate) const COMMITTED: &[u8] = b"committed";
+pub(crate) const PURGED: &[u8] = b"purged";
+pub(crate) const LEADERS: &[u8] = b"leaders";
 
 /// The vote, and the log IDs that mark the Raft log's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct LogPositions {
-    pub(super) vote: Option<Vote>,
-    pub(super) committed: Option<LogId>,
-    pub(super) purged: Option<LogId>,
+pub(crate) struct LogPositions {
+    pub(crate) vote: Option<Vote>,
+    pub(crate) committed: Option<LogId>,
+    pub(crate) purged: Option<LogId>,
     /// The last entry, or [`Self::purged`] if the log is empty.
-    pub(super) last: Option<LogId>,
+    pub(crate) last: Option<LogId>,
 }
 
 impl LogPositions {
     /// Returns the vote and the last log ID, which the node must never lose.
-    pub(super) fn witness_record(&self) -> WitnessRecord {
+    pub(crate) fn witness_record(&self) -> WitnessRecord {
         WitnessRecord {
             vote: self.vote,
             last: self.last,
@@ -56,7 +56,7 @@ impl LogPositions {
 /// Loads the vote and the log metadata, and fills `history` with the entries. Checks that the metadata, the entries and
 /// the witness file are consistent. `applied` is the last log ID in the stored state. Writes nothing: call
 /// [`finish_purge`] before using the log.
-pub(super) fn load(
+pub(crate) fn load(
     tables: &Tables,
     applied: Option<LogId>,
     witness: &WitnessFile,
@@ -137,12 +137,12 @@ pub(super) fn load(
 }
 
 /// Iterates over the keys and values of the entries that follow `last`.
-pub(super) fn entries_after(tables: &Tables, last: Option<LogId>) -> Result<Scan, DbError> {
+pub(crate) fn entries_after(tables: &Tables, last: Option<LogId>) -> Result<Scan, DbError> {
     tables.log.scan(&next_index(last).to_be_bytes())
 }
 
 /// Returns the ID of the entry with the highest index, or `None` if the table is empty.
-pub(super) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
+pub(crate) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
     let Some(key) = log.last_key()? else {
         return Ok(None);
     };
@@ -151,7 +151,7 @@ pub(super) fn newest_entry(log: &Table) -> Result<Option<LogId>, DbError> {
 }
 
 /// Reads the part of the log that [`finish_purge`] reads. It can be corrupted even if all of its entries are deleted.
-pub(super) fn check_purged_part(tables: &Tables, heads: LogPositions) -> Result<(), DbError> {
+pub(crate) fn check_purged_part(tables: &Tables, heads: LogPositions) -> Result<(), DbError> {
     for stored in tables.log.scan_all() {
         if parse_index(&stored?.0)? >= next_index(heads.purged) {
             break;
@@ -161,7 +161,7 @@ pub(super) fn check_purged_part(tables: &Tables, heads: LogPositions) -> Result<
 }
 
 /// Completes a purge that a crash has interrupted. `heads` is the result of [`load`].
-pub(super) fn finish_purge(
+pub(crate) fn finish_purge(
     tables: &Tables,
     heads: LogPositions,
     witness: &WitnessFile,
@@ -182,7 +182,7 @@ pub(super) fn finish_purge(
 }
 
 /// Checks that `entries` are consecutive and directly follow `last`. An empty log may start at any index.
-pub(super) fn check_consecutive(last: Option<LogId>, entries: &[Entry]) -> Result<(), DbError> {
+pub(crate) fn check_consecutive(last: Option<LogId>, entries: &[Entry]) -> Result<(), DbError> {
     let mut last = last;
     for entry in entries {
         let next = entry.log_id;
@@ -195,7 +195,7 @@ pub(super) fn check_consecutive(last: Option<LogId>, entries: &[Entry]) -> Resul
 }
 
 /// Returns whether `next` may directly follow `last` in a log.
-pub(super) fn follows(last: Option<LogId>, next: LogId) -> bool {
+pub(crate) fn follows(last: Option<LogId>, next: LogId) -> bool {
     last.is_none_or(|last| {
         last.index.checked_add(1) == Some(next.index) && last.leader_id <= next.leader_id
     })
@@ -207,7 +207,7 @@ fn describe_gap(last: Option<LogId>, next: LogId) -> String {
 }
 
 /// Removes up to `at_most` of the oldest entries, but none after `end`. Returns whether it removed any.
-pub(super) fn remove_oldest(log: &Table, end: u64, at_most: usize) -> Result<bool, DbError> {
+pub(crate) fn remove_oldest(log: &Table, end: u64, at_most: usize) -> Result<bool, DbError> {
     let mut batch = Batch::default();
     let mut any = false;
     for stored in log.scan_all().take(at_most) {
@@ -223,7 +223,7 @@ pub(super) fn remove_oldest(log: &Table, end: u64, at_most: usize) -> Result<boo
 }
 
 /// Removes the entries from `start` to `newest`, the newest first.
-pub(super) fn remove_newest(log: &Table, start: u64, newest: u64) -> Result<(), DbError> {
+pub(crate) fn remove_newest(log: &Table, start: u64, newest: u64) -> Result<(), DbError> {
     let mut batch = Batch::default();
     let mut removed = 0;
     for index in (start..=newest).rev() {
@@ -237,18 +237,18 @@ pub(super) fn remove_newest(log: &Table, start: u64, newest: u64) -> Result<(), 
     log.apply(batch)
 }
 
-pub(super) fn next_index(log_id: Option<LogId>) -> u64 {
+pub(crate) fn next_index(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |log_id| log_id.index.saturating_add(1))
 }
 
-pub(super) fn parse_index(key: &[u8]) -> Result<u64, DbError> {
+pub(crate) fn parse_index(key: &[u8]) -> Result<u64, DbError> {
     let index = key.try_into().map(u64::from_be_bytes);
     index.map_err(|_| DbError::Damaged("an entry of the log has no index".to_owned()))
 }
 
 /// Encodes a log entry for the database. Entries that only need feature level 0 stay readable by releases that predate
 /// feature levels.
-pub(super) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, DbError> {
+pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, DbError> {
     let encoded = match &entry.payload {
         EntryPayload::Normal(command) if command.level() > 0 => command
             .encode()
@@ -267,7 +267,7 @@ fn decode_entry(value: &[u8]) -> Result<Entry, CodecError> {
     Ok(Entry { log_id, payload })
 }
 
-pub(super) fn parse_entry(key: &[u8], value: &[u8]) -> Result<Entry, DbError> {
+pub(crate) fn parse_entry(key: &[u8], value: &[u8]) -> Result<Entry, DbError> {
     let entry = decode_entry(value).map_err(DbError::codec("a log entry"))?;
     match entry.log_id.index == parse_index(key)? {
         true => Ok(entry),
@@ -278,11 +278,11 @@ pub(super) fn parse_entry(key: &[u8], value: &[u8]) -> Result<Entry, DbError> {
     }
 }
 
-pub(super) fn encode<T: Serialize>(what: &'static str, value: &T) -> Result<Vec<u8>, DbError> {
+pub(crate) fn encode<T: Serialize>(what: &'static str, value: &T) -> Result<Vec<u8>, DbError> {
     codec::encode(value).map_err(DbError::codec(what))
 }
 
-pub(super) fn get<T: DeserializeOwned>(
+pub(crate) fn get<T: DeserializeOwned>(
     table: &Table,
     key: &[u8],
     what: &'static str,
@@ -292,7 +292,7 @@ pub(super) fn get<T: DeserializeOwned>(
     value.map_err(DbError::codec(what))
 }
 
-pub(super) fn put(table: &Table, key: &[u8], value: &[u8]) -> Result<(), DbError> {
+pub(crate) fn put(table: &Table, key: &[u8], value: &[u8]) -> Result<(), DbError> {
     let mut batch = Batch::default();
     batch.put(table, key, value)?;
     table.apply(batch)

@@ -2,14 +2,14 @@
 
 /// Records and their IDs, concatenated in one buffer. Unlike one allocation per record, this doesn't fragment the heap.
 #[derive(Default)]
-pub(super) struct PackedRecords {
+pub(crate) struct PackedRecords {
     bytes: Vec<u8>,
     /// End offsets in `bytes`, alternating between ID and value.
     ends: Vec<usize>,
 }
 
 impl PackedRecords {
-    pub(super) fn push(&mut self, id: &[u8], value: &[u8]) {
+    pub(crate) fn push(&mut self, id: &[u8], value: &[u8]) {
         for part in [id, value] {
             self.bytes.extend_from_slice(part);
             self.ends.push(self.bytes.len());
@@ -17,7 +17,7 @@ impl PackedRecords {
     }
 
     /// Iterates over IDs and values in insertion order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut start = 0;
         self.ends.chunks_exact(2).map(move |ends| {
             let (id, value) = (start..ends[0], ends[0]..ends[1]);

@@ -6,9 +6,8 @@
 
 use std::time::Duration;
 
+use keswick_base::limits::RAFT_CALL_TIMEOUT;
 use openraft::{AsyncRuntime, TokioRuntime};
-
-use crate::base::limits::RAFT_CALL_TIMEOUT;
 
 /// Shortest timeout that openraft gets. It exceeds [`RAFT_CALL_TIMEOUT`], so that the transport ends each call.
 const TIMEOUT_MIN: Duration = RAFT_CALL_TIMEOUT.saturating_add(Duration::from_millis(100));

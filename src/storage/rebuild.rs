@@ -11,20 +11,20 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::applied::AppliedState;
-use super::db::{ReplacementDb, Tables, read_copy};
-use super::dir::DataDir;
-use super::engine::{Engine, KeyValuePair};
-use super::error::{DbError, OpenError, catch_panic};
-use super::log_mirror::MirrorContent;
-use super::log_table::{self, PURGED, VOTE, encode, follows, next_index, parse_entry, put};
-use super::types::{LogId, Vote};
-use super::witness::{WitnessFile, WitnessRecord};
-use super::working_copy::{ScratchDir, replace_database};
-use super::{image_store, state_table};
+use crate::applied::AppliedState;
+use crate::db::{ReplacementDb, Tables, read_copy};
+use crate::dir::DataDir;
+use crate::engine::{Engine, KeyValuePair};
+use crate::error::{DbError, OpenError, catch_panic};
+use crate::log_mirror::MirrorContent;
+use crate::log_table::{self, PURGED, VOTE, encode, follows, next_index, parse_entry, put};
+use crate::types::{LogId, Vote};
+use crate::witness::{WitnessFile, WitnessRecord};
+use crate::working_copy::{ScratchDir, replace_database};
+use crate::{image_store, state_table};
 
 /// The intact data of a node whose database is corrupted.
-pub(super) struct IntactData {
+pub(crate) struct IntactData {
     vote: Option<Vote>,
     /// The newest state that is stored completely.
     base: AppliedState,
@@ -38,7 +38,7 @@ pub(super) struct IntactData {
 
 impl IntactData {
     /// Collects the data that is stored outside the database. Blocks.
-    pub(super) fn collect(dir: &DataDir, witness: &WitnessFile, boot_id: Option<&str>) -> Self {
+    pub(crate) fn collect(dir: &DataDir, witness: &WitnessFile, boot_id: Option<&str>) -> Self {
         let mirror = MirrorContent::read(&dir.database(), boot_id);
         let mut data = Self {
             // The witness file is never ahead of the database, so its vote is one that the node has cast.
@@ -60,7 +60,7 @@ impl IntactData {
     }
 
     /// Adds what is readable in the corrupted database. Blocks.
-    pub(super) fn add_from_database(&mut self, engine: &dyn Engine, dir: &DataDir) {
+    pub(crate) fn add_from_database(&mut self, engine: &dyn Engine, dir: &DataDir) {
         // Ignore the error: a database that can't be opened adds nothing.
         let _ = read_copy(engine, dir, |tables| {
             self.add_from_tables(tables);
@@ -111,13 +111,13 @@ impl IntactData {
     }
 
     /// Returns the ID of the last usable log entry, or `None` if nothing is usable.
-    pub(super) fn last(&self) -> Option<LogId> {
+    pub(crate) fn last(&self) -> Option<LogId> {
         let last = self.log().last().map(|(log_id, _)| *log_id);
         last.or(self.base.last_applied)
     }
 
     /// Describes what is or may be missing, or returns `None` if the data has everything that the node acknowledged.
-    pub(super) fn missing(&self) -> Option<String> {
+    pub(crate) fn missing(&self) -> Option<String> {
         let (last, required) = (self.last(), self.required.last);
         let first = next_index(last);
         let gap = required.filter(|_| last < required).map(|required| {
@@ -135,7 +135,7 @@ impl IntactData {
 
     /// Writes a new database, and durably replaces the database of `dir` with it. Returns the new path of the corrupted
     /// database. A crash leaves one of the two in place. Blocks.
-    pub(super) fn rebuild(
+    pub(crate) fn rebuild(
         &self,
         engine: Arc<dyn Engine>,
         dir: &DataDir,

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::types::Entry;
+use crate::types::Entry;
 
 /// Approximate cache size. A small cache is enough, because entries are replicated and applied soon after they are
 /// written.
@@ -11,7 +11,7 @@ const LOG_RECENT_BYTES: usize = 4 << 20;
 
 /// Cache of the newest Raft log entries, without gaps. Clones share the cache.
 #[derive(Clone, Default)]
-pub(super) struct RecentEntries(Arc<Mutex<EntryCache>>);
+pub(crate) struct RecentEntries(Arc<Mutex<EntryCache>>);
 
 #[derive(Default)]
 struct EntryCache {
@@ -28,7 +28,7 @@ struct CachedEntry {
 
 impl RecentEntries {
     /// Adds entries that were just written to the log, each with its encoded size.
-    pub(super) fn record_appended(&self, entries: impl IntoIterator<Item = (Entry, usize)>) {
+    pub(crate) fn record_appended(&self, entries: impl IntoIterator<Item = (Entry, usize)>) {
         let mut recent = self.lock_cache();
         for (entry, bytes) in entries {
             let last = recent.entries.back();
@@ -49,7 +49,7 @@ impl RecentEntries {
     }
 
     /// Drops the cached entries from `index` onwards. Call this before truncating the log.
-    pub(super) fn truncate_from(&self, index: u64) {
+    pub(crate) fn truncate_from(&self, index: u64) {
         let mut recent = self.lock_cache();
         while recent
             .entries
@@ -63,7 +63,7 @@ impl RecentEntries {
 
     /// Returns the entries in `start..end`, stopping after the entry that exceeds `bytes_max`. Returns `None` if
     /// `start` is not cached.
-    pub(super) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub(crate) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let recent = self.lock_cache();
         let first = recent.entries.front()?.index();
         let place = usize::try_from(start.checked_sub(first)?).ok()?;
@@ -100,8 +100,8 @@ impl CachedEntry {
 mod tests {
     use openraft::{CommittedLeaderId, EntryPayload};
 
-    use super::super::types::LogId;
     use super::*;
+    use crate::types::LogId;
 
     fn entry(index: u64) -> Entry {
         Entry {

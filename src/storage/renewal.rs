@@ -14,27 +14,27 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use keswick_base::limits::{DB_BATCH_BYTES, DISK_FREE_BYTES_MIN};
+use keswick_machine::RootKeyInfo;
 use tokio::time::Instant;
 
-use super::StorageHandle;
-use super::applied::AppliedState;
-use super::change_recorder::{ChangeSubscription, Changes};
-use super::checksum::StateChecksum;
-use super::clean_mark::{LastCleanupRecord, write as write_mark};
-use super::db::{DurableDb, ReplacementDb, Tables};
-use super::dir::{DataDir, QUARANTINE, sync_directory};
-use super::error::{DbError, catch_panic};
-use super::executor::JobKind;
-use super::hooks::Step;
-use super::log_store::oldest_epoch;
-use super::log_table::{PURGED, VOTE, entries_after, get, next_index, parse_entry};
-use super::state_table::{change_record, position, put_position};
-use super::state_writer::LastWrittenStateInfo;
-use super::table::Batch;
-use super::types::LogId;
-use super::working_copy::{COPY_DIR, REPLACED_DIR, check_exchange, remove_leftover};
-use crate::base::limits::{DB_BATCH_BYTES, DISK_FREE_BYTES_MIN};
-use crate::machine::RootKeyInfo;
+use crate::StorageHandle;
+use crate::applied::AppliedState;
+use crate::change_recorder::{ChangeSubscription, Changes};
+use crate::checksum::StateChecksum;
+use crate::clean_mark::{LastCleanupRecord, write as write_mark};
+use crate::db::{DurableDb, ReplacementDb, Tables};
+use crate::dir::{DataDir, QUARANTINE, sync_directory};
+use crate::error::{DbError, catch_panic};
+use crate::executor::JobKind;
+use crate::hooks::Step;
+use crate::log_store::oldest_epoch;
+use crate::log_table::{PURGED, VOTE, entries_after, get, next_index, parse_entry};
+use crate::state_table::{change_record, position, put_position};
+use crate::state_writer::LastWrittenStateInfo;
+use crate::table::Batch;
+use crate::types::LogId;
+use crate::working_copy::{COPY_DIR, REPLACED_DIR, check_exchange, remove_leftover};
 
 /// Bytes to read or write before the new database is reopened. Reopening frees memory, because sled caches every page
 /// it touches. The limit is much lower in debug builds, so that tests reach it.

@@ -6,17 +6,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::backoff::exponential_backoff;
+use keswick_base::published::Published;
 use openraft::RaftSnapshotBuilder;
 use tokio::time::Instant;
 
-use super::applied::AppliedState;
-use super::disk::Disk;
-use super::error::{DbError, RaftOperation};
-use super::executor::JobKind;
-use super::image_store::RaftSnapshotStore;
-use super::types::{Snapshot, StorageError, TypeConfig};
-use crate::base::backoff::exponential_backoff;
-use crate::base::published::Published;
+use crate::applied::AppliedState;
+use crate::disk::Disk;
+use crate::error::{DbError, RaftOperation};
+use crate::executor::JobKind;
+use crate::image_store::RaftSnapshotStore;
+use crate::types::{Snapshot, StorageError, TypeConfig};
 
 const ACTION: &str = "write a snapshot";
 
@@ -25,11 +25,11 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Writes one Raft snapshot.
 pub struct SnapshotBuilder {
-    pub(super) disk: Disk,
-    pub(super) images: Arc<RaftSnapshotStore>,
+    pub(crate) disk: Disk,
+    pub(crate) images: Arc<RaftSnapshotStore>,
     /// The state to write, at first as it was when the builder was created.
-    pub(super) applied: Arc<AppliedState>,
-    pub(super) latest: Published<AppliedState>,
+    pub(crate) applied: Arc<AppliedState>,
+    pub(crate) latest: Published<AppliedState>,
 }
 
 impl SnapshotBuilder {

@@ -15,14 +15,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use keswick_machine::{State, codec, image};
 use sha2::{Digest, Sha256};
 
-use super::applied::AppliedState;
-use super::error::DbError;
-use super::history::is_possible_successor;
-use super::log_table::next_index;
-use super::types::SnapshotMeta;
-use crate::machine::{State, codec, image};
+use crate::applied::AppliedState;
+use crate::error::DbError;
+use crate::history::is_possible_successor;
+use crate::log_table::next_index;
+use crate::types::SnapshotMeta;
 
 /// Bytes to write to a Raft snapshot between fsyncs. One large fsync at the end would stall the Raft log's fsyncs,
 /// which share the file system journal.
@@ -164,7 +164,7 @@ impl SnapshotFile {
     }
 
     /// Checks the digests without decoding the state. Returns the metadata.
-    pub(super) fn check_digests(&self) -> Result<SnapshotMeta, DbError> {
+    pub(crate) fn check_digests(&self) -> Result<SnapshotMeta, DbError> {
         let mut reader = self.reader();
         let (meta, head_bytes) = read_meta(&mut reader)?;
         let content = self.bytes().checked_sub((head_bytes + DIGEST_BYTES) as u64);
@@ -181,14 +181,14 @@ impl SnapshotFile {
     }
 
     /// Checks that the snapshot matches `meta`, and decodes the state that it contains.
-    pub(super) fn load(&self, meta: &SnapshotMeta) -> Result<State, DbError> {
+    pub(crate) fn load(&self, meta: &SnapshotMeta) -> Result<State, DbError> {
         let mut reader = self.reader();
         expect_meta(&read_meta(&mut reader)?.0, meta)?;
         Ok(image::read(&mut reader)?)
     }
 
     /// Creates an empty temporary file. It is deleted when the last handle is dropped, unless `keep` is called.
-    pub(super) fn create(path: PathBuf) -> io::Result<Self> {
+    pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -200,7 +200,7 @@ impl SnapshotFile {
     }
 
     /// Writes a snapshot of `state` into the empty file.
-    pub(super) fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<(), DbError> {
+    pub(crate) fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<(), DbError> {
         let mut writer = BufWriter::with_capacity(BUFFER_BYTES, SyncingWriter::new(&self.0.file));
         writer
             .write_all(&encode_header(meta)?)
@@ -210,24 +210,24 @@ impl SnapshotFile {
     }
 
     /// Writes the content of `source` into the empty file.
-    pub(super) fn copy_from(&self, source: &Self) -> io::Result<()> {
+    pub(crate) fn copy_from(&self, source: &Self) -> io::Result<()> {
         let bytes = io::copy(&mut source.reader(), &mut &self.0.file)?;
         self.0.bytes.store(bytes, Ordering::Release);
         Ok(())
     }
 
     /// Syncs the file.
-    pub(super) fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         self.0.file.sync_all()
     }
 
     /// Prevents the file from being deleted when the last handle is dropped.
-    pub(super) fn keep(&self) {
+    pub(crate) fn keep(&self) {
         self.0.temporary.store(false, Ordering::Release);
     }
 
     /// Opens a complete Raft snapshot.
-    pub(super) fn open(path: PathBuf) -> io::Result<Self> {
+    pub(crate) fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::open(&path)?;
         let bytes = file.metadata()?.len();
         Ok(Self::new(path, file, bytes, false))

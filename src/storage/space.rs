@@ -7,20 +7,21 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::db::DurableDb;
-use super::error::DbError;
-use super::stats::DiskStats;
-use crate::base::published::Published;
+use keswick_base::published::Published;
+
+use crate::db::DurableDb;
+use crate::error::DbError;
+use crate::stats::DiskStats;
 
 /// Result of the last measurement of disk space.
-pub(super) struct DiskSpace {
+pub(crate) struct DiskSpace {
     is_nearly_full: AtomicBool,
     is_directory_lost: AtomicBool,
     seen: Published<DiskStats>,
 }
 
 impl DiskSpace {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             is_nearly_full: AtomicBool::new(false),
             is_directory_lost: AtomicBool::new(false),
@@ -29,20 +30,20 @@ impl DiskSpace {
     }
 
     /// Returns the last measurement, without accessing the disk.
-    pub(super) fn last_measurement(&self) -> DiskStats {
+    pub(crate) fn last_measurement(&self) -> DiskStats {
         **self.seen.load()
     }
 
-    pub(super) fn is_nearly_full(&self) -> bool {
+    pub(crate) fn is_nearly_full(&self) -> bool {
         self.is_nearly_full.load(Ordering::Relaxed) || self.is_directory_lost()
     }
 
-    pub(super) fn is_directory_lost(&self) -> bool {
+    pub(crate) fn is_directory_lost(&self) -> bool {
         self.is_directory_lost.load(Ordering::Relaxed)
     }
 
     /// Checks that a restart would find the database, and logs when that changes. Blocks.
-    pub(super) fn check_directory(&self, db: &DurableDb) -> Result<(), DbError> {
+    pub(crate) fn check_directory(&self, db: &DurableDb) -> Result<(), DbError> {
         let is_lost = db
             .is_data_file_lost()
             .map_err(DbError::io("look up the database"))?;
@@ -66,7 +67,7 @@ impl DiskSpace {
     }
 
     /// Stores a measurement of the disk with `directory`, and logs when the disk becomes nearly full or recovers.
-    pub(super) fn record_measurement(&self, directory: &Path, figures: DiskStats) {
+    pub(crate) fn record_measurement(&self, directory: &Path, figures: DiskStats) {
         self.seen.publish(figures);
         let (free_bytes, needed) = (figures.free_bytes, figures.needed_bytes());
         let is_nearly_full = free_bytes < needed;
@@ -88,8 +89,9 @@ impl DiskSpace {
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::limits::DISK_FREE_BYTES_MIN;
+
     use super::*;
-    use crate::base::limits::DISK_FREE_BYTES_MIN;
 
     #[test]
     fn a_disk_is_nearly_full_until_a_second_copy_of_the_database_fits() {

@@ -2,41 +2,41 @@
 
 use std::sync::Arc;
 
-use super::db::{self, DurableDb, Tables};
-use super::dir::DataDir;
-use super::engine::Engine;
-use super::error::{DbError, OpenError, catch_panic};
-use super::history::LogHistory;
-use super::log_mirror::{LogMirror, MirrorContent};
-use super::log_table::{self, LogPositions};
-use super::rebuild::IntactData;
-use super::state_table::{self, LoadedState, UndecodedState};
-use super::witness::WitnessFile;
-use super::working_copy;
+use crate::db::{self, DurableDb, Tables};
+use crate::dir::DataDir;
+use crate::engine::Engine;
+use crate::error::{DbError, OpenError, catch_panic};
+use crate::history::LogHistory;
+use crate::log_mirror::{LogMirror, MirrorContent};
+use crate::log_table::{self, LogPositions};
+use crate::rebuild::IntactData;
+use crate::state_table::{self, LoadedState, UndecodedState};
+use crate::witness::WitnessFile;
+use crate::working_copy;
 
 /// Describes the failed operation in error messages about reading the data at startup.
 const READ_ACTION: &str = "read the stored data";
 
 /// What to do if the database is corrupted and can't be rebuilt completely.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnDataLoss {
+pub(crate) enum OnDataLoss {
     Refuse,
     /// Continue with the data that is readable. The node must never rejoin its former cluster afterwards.
     Continue,
 }
 
 /// An open database with its verified content.
-pub(super) struct OpenedDb {
-    pub(super) db: DurableDb,
-    pub(super) witness: WitnessFile,
-    pub(super) mirror: LogMirror,
-    pub(super) heads: LogPositions,
-    pub(super) history: LogHistory,
-    pub(super) loaded: LoadedState,
+pub(crate) struct OpenedDb {
+    pub(crate) db: DurableDb,
+    pub(crate) witness: WitnessFile,
+    pub(crate) mirror: LogMirror,
+    pub(crate) heads: LogPositions,
+    pub(crate) history: LogHistory,
+    pub(crate) loaded: LoadedState,
     /// Description of the corruption and of its effect, or `None` if the database was intact.
-    pub(super) damage: Option<String>,
+    pub(crate) damage: Option<String>,
     /// Whether a release without a log mirror has used the directory last.
-    pub(super) was_used_by_older_release: bool,
+    pub(crate) was_used_by_older_release: bool,
 }
 
 /// The verified content of a database.
@@ -49,7 +49,7 @@ struct Verified {
 }
 
 /// Opens the database of `dir`. `boot_id` identifies the machine's current boot. Blocks.
-pub(super) fn open(
+pub(crate) fn open(
     engine: Arc<dyn Engine>,
     dir: DataDir,
     boot_id: Option<&str>,

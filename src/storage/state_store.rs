@@ -3,40 +3,40 @@
 
 use std::sync::Arc;
 
+use keswick_base::published::Published;
+use keswick_base::version::VERSION;
+use keswick_machine::{
+    LoggedCommand, MinimumRelease, Op, PolicyChanges, Proposal, Reply, VersionChanges,
+};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
-use super::applied::{AppliedState, RecordChanges};
-use super::disk::{Disk, FailureReason};
-use super::error::{DbError, RaftOperation};
-use super::hooks::Step;
-use super::image_store::RaftSnapshotStore;
-use super::log_table::next_index;
-use super::snapshot_builder::SnapshotBuilder;
-use super::snapshot_file::SnapshotFile;
-use super::state_table::LoadedState;
-use super::state_writer::StateWriter;
-use super::traced::TracedProposals;
-use super::types::{
+use crate::applied::{AppliedState, RecordChanges};
+use crate::disk::{Disk, FailureReason};
+use crate::error::{DbError, RaftOperation};
+use crate::hooks::Step;
+use crate::image_store::RaftSnapshotStore;
+use crate::log_table::next_index;
+use crate::snapshot_builder::SnapshotBuilder;
+use crate::snapshot_file::SnapshotFile;
+use crate::state_table::LoadedState;
+use crate::state_writer::StateWriter;
+use crate::traced::TracedProposals;
+use crate::types::{
     Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
-};
-use crate::base::published::Published;
-use crate::base::version::VERSION;
-use crate::machine::{
-    LoggedCommand, MinimumRelease, Op, PolicyChanges, Proposal, Reply, VersionChanges,
 };
 
 /// Maximum number of log entries applied before yielding to other tasks.
 const ENTRIES_APPLIED_MAX: usize = 8;
 
 /// The release required to apply the next log entry, or `None` if no upgrade is needed.
-pub(super) type RequiredRelease = Option<MinimumRelease>;
+pub(crate) type RequiredRelease = Option<MinimumRelease>;
 
 /// Handle for waiting until entries are applied.
 #[derive(Clone)]
-pub(super) struct AppliedWatch {
+pub(crate) struct AppliedWatch {
     /// Index of the next log entry to apply.
     next: watch::Receiver<u64>,
     halted: watch::Receiver<RequiredRelease>,
@@ -46,7 +46,7 @@ pub(super) struct AppliedWatch {
 impl AppliedWatch {
     /// Waits until the state machine halts at a log entry that requires a newer release (see
     /// [`Self::required_update`]).
-    pub(super) async fn until_halted(&self) {
+    pub(crate) async fn until_halted(&self) {
         let mut halted = self.halted.clone();
         if halted.wait_for(Option::is_some).await.is_err() {
             // Raft has stopped.
@@ -54,17 +54,17 @@ impl AppliedWatch {
         }
     }
 
-    pub(super) fn is_halted(&self) -> bool {
+    pub(crate) fn is_halted(&self) -> bool {
         self.halted.borrow().is_some()
     }
 
     /// Returns the release required to apply the next log entry, or `None` if no upgrade is needed.
-    pub(super) fn required_update(&self) -> RequiredRelease {
+    pub(crate) fn required_update(&self) -> RequiredRelease {
         self.halted.borrow().clone()
     }
 
     /// Waits until the log entry at `index` is applied and visible to readers.
-    pub(super) async fn wait(&self, index: u64) -> Result<(), DbError> {
+    pub(crate) async fn wait(&self, index: u64) -> Result<(), DbError> {
         let (mut next, mut failed) = (self.next.clone(), self.failed.clone());
         let mut halted = self.halted.clone();
         tokio::select! {
@@ -117,7 +117,7 @@ pub struct StateStore {
 }
 
 impl StateStore {
-    pub(super) fn new(
+    pub(crate) fn new(
         disk: Disk,
         images: Arc<RaftSnapshotStore>,
         loaded: LoadedState,
@@ -142,18 +142,18 @@ impl StateStore {
 
     /// Disables the check for consecutive entries. openraft's test suite skips entries, which Raft itself never does.
     #[cfg(test)]
-    pub(super) fn lenient(self) -> Self {
+    pub(crate) fn lenient(self) -> Self {
         Self {
             strict: false,
             ..self
         }
     }
 
-    pub(super) fn published(&self) -> Published<AppliedState> {
+    pub(crate) fn published(&self) -> Published<AppliedState> {
         self.publisher.published.clone()
     }
 
-    pub(super) fn watch(&self) -> AppliedWatch {
+    pub(crate) fn watch(&self) -> AppliedWatch {
         AppliedWatch {
             next: self.publisher.next.subscribe(),
             halted: self.publisher.halted.subscribe(),
@@ -162,11 +162,11 @@ impl StateStore {
     }
 
     /// Returns the writer that persists the state.
-    pub(super) fn writer(&self) -> StateWriter {
+    pub(crate) fn writer(&self) -> StateWriter {
         self.writer.clone()
     }
 
-    pub(super) fn watch_policies(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_policies(&self) -> watch::Receiver<u64> {
         self.publisher.policies.subscribe()
     }
 

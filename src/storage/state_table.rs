@@ -1,22 +1,22 @@
 //! Storage format of the applied state, and the checks made when it is read. `storage::state_writer` decides which
 //! table is written, and when.
 
+use keswick_base::limits::DB_BATCH_BYTES;
+use keswick_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
-use super::applied::AppliedState;
-use super::checksum::StateChecksum;
-use super::db::Tables;
-use super::error::DbError;
-use super::log_table::{encode, entries_after, get, next_index, parse_entry};
-use super::packed_records::PackedRecords;
-use super::table::{Batch, Table, required_part_count};
-use super::types::{LogId, StoredMembership};
-use crate::base::limits::DB_BATCH_BYTES;
-use crate::machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
+use crate::applied::AppliedState;
+use crate::checksum::StateChecksum;
+use crate::db::Tables;
+use crate::error::DbError;
+use crate::log_table::{encode, entries_after, get, next_index, parse_entry};
+use crate::packed_records::PackedRecords;
+use crate::table::{Batch, Table, required_part_count};
+use crate::types::{LogId, StoredMembership};
 
 /// Key in the `meta` table that stores the generation number of the active state table.
-pub(super) const GENERATION: &[u8] = b"generation";
+pub(crate) const GENERATION: &[u8] = b"generation";
 
 /// Table key under which the `Position` is stored. It can't collide with a record ID, which never starts with a zero
 /// byte.
@@ -24,28 +24,28 @@ const POSITION: &[u8] = &[0];
 
 /// Metadata stored with the state: last applied log ID, membership and checksum.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Position {
-    pub(super) last_applied: Option<LogId>,
-    pub(super) membership: StoredMembership,
+pub(crate) struct Position {
+    pub(crate) last_applied: Option<LogId>,
+    pub(crate) membership: StoredMembership,
     /// Checksum of the records, which detects lost or outdated ones.
-    pub(super) tally: StateChecksum,
+    pub(crate) tally: StateChecksum,
 }
 
 /// The decoded state, and the generation number of the table it came from.
-pub(super) struct LoadedState {
-    pub(super) applied: AppliedState,
-    pub(super) generation: u64,
+pub(crate) struct LoadedState {
+    pub(crate) applied: AppliedState,
+    pub(crate) generation: u64,
 }
 
 /// The state as read from disk: undecoded records, log position and table generation.
-pub(super) struct UndecodedState {
+pub(crate) struct UndecodedState {
     position: Position,
     generation: u64,
     records: PackedRecords,
 }
 
 /// Reads the active state table and checks that it is complete.
-pub(super) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
+pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
     let generation = get(&tables.meta, GENERATION, "the generation of the state")?.unwrap_or(0);
     let mut position = Position::default();
     let mut records = PackedRecords::default();
@@ -54,7 +54,7 @@ pub(super) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
     for stored in table.scan_all() {
         let (id, value) = stored?;
         if id == POSITION {
-            let decoded = crate::machine::codec::decode(&value);
+            let decoded = keswick_machine::codec::decode(&value);
             position = decoded.map_err(DbError::codec("the position of the state"))?;
         } else {
             tally.add(&id, &value);
@@ -80,17 +80,17 @@ pub(super) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
 
 impl UndecodedState {
     /// Returns the ID of the last log entry applied to the stored state.
-    pub(super) fn last_applied(&self) -> Option<LogId> {
+    pub(crate) fn last_applied(&self) -> Option<LogId> {
         self.position.last_applied
     }
 
     /// Returns whether the active state table of `tables` has the same log position and checksum as this state.
-    pub(super) fn is_position_of(&self, tables: &Tables) -> Result<bool, DbError> {
+    pub(crate) fn is_position_of(&self, tables: &Tables) -> Result<bool, DbError> {
         Ok(position(&tables.state(self.generation)?)? == self.position)
     }
 
     /// Removes the state tables that an interrupted installation of a Raft snapshot has left.
-    pub(super) fn remove_other_tables(&self, tables: &Tables) -> Result<(), DbError> {
+    pub(crate) fn remove_other_tables(&self, tables: &Tables) -> Result<(), DbError> {
         let mut others = tables.state_generations();
         others.retain(|other| *other != self.generation);
         let mut others = others.into_iter();
@@ -101,7 +101,7 @@ impl UndecodedState {
     ///
     /// The stored state can lag behind the log after a crash. Replaying ensures that it is current even before Raft
     /// starts.
-    pub(super) fn load_up_to(
+    pub(crate) fn load_up_to(
         self,
         committed: Option<LogId>,
         tables: &Tables,
@@ -123,7 +123,7 @@ impl UndecodedState {
     }
 
     /// Decodes the records.
-    pub(super) fn load(self) -> Result<LoadedState, DbError> {
+    pub(crate) fn load(self) -> Result<LoadedState, DbError> {
         let mut state = State::default();
         for (id, value) in self.records.iter() {
             let loaded = state.load(id, value);
@@ -144,13 +144,13 @@ impl UndecodedState {
 }
 
 /// Reads the last applied log ID, membership and checksum from a state table.
-pub(super) fn position(table: &Table) -> Result<Position, DbError> {
+pub(crate) fn position(table: &Table) -> Result<Position, DbError> {
     let stored = get(table, POSITION, "the position of the state")?;
     Ok(stored.unwrap_or_default())
 }
 
 /// Sets or removes a record, and updates the checksum `tally`.
-pub(super) fn change_record(
+pub(crate) fn change_record(
     batch: &mut Batch,
     table: &Table,
     tally: &mut StateChecksum,
@@ -173,7 +173,7 @@ pub(super) fn change_record(
 }
 
 /// Writes the whole applied state to an empty table. The log position is written last.
-pub(super) fn store_all(table: &Table, applied: &AppliedState) -> Result<(), DbError> {
+pub(crate) fn store_all(table: &Table, applied: &AppliedState) -> Result<(), DbError> {
     let mut batch = Batch::default();
     let mut tally = StateChecksum::default();
     for (id, value) in applied.state.records() {
@@ -189,7 +189,7 @@ pub(super) fn store_all(table: &Table, applied: &AppliedState) -> Result<(), DbE
 }
 
 /// Atomically writes the changed records and the new log position.
-pub(super) fn store_changes(
+pub(crate) fn store_changes(
     table: &Table,
     records: &[(Vec<u8>, Option<Vec<u8>>)],
     applied: &AppliedState,
@@ -205,7 +205,7 @@ pub(super) fn store_changes(
 }
 
 /// Adds the state's metadata to `batch`: last applied log ID, membership and checksum.
-pub(super) fn put_position(
+pub(crate) fn put_position(
     batch: &mut Batch,
     table: &Table,
     applied: &AppliedState,

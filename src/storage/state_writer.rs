@@ -13,19 +13,20 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::applied::{AppliedState, RecordChanges};
-use super::db::Tables;
-use super::disk::Disk;
-use super::error::DbError;
-use super::hooks::Step;
-use super::log_table::{encode, next_index, put};
-use super::state_table::{GENERATION, LoadedState, store_all, store_changes};
-use crate::base::limits::STATE_WRITE_PAUSE;
-use crate::base::task;
+use keswick_base::limits::STATE_WRITE_PAUSE;
+use keswick_base::task;
+
+use crate::applied::{AppliedState, RecordChanges};
+use crate::db::Tables;
+use crate::disk::Disk;
+use crate::error::DbError;
+use crate::hooks::Step;
+use crate::log_table::{encode, next_index, put};
+use crate::state_table::{GENERATION, LoadedState, store_all, store_changes};
 
 /// Writes the applied state to the database. Clones share the writer.
 #[derive(Clone)]
-pub(super) struct StateWriter(Arc<Shared>);
+pub(crate) struct StateWriter(Arc<Shared>);
 
 struct Shared {
     disk: Disk,
@@ -36,13 +37,13 @@ struct Shared {
 
 /// Describes the state that was last written to the database.
 #[derive(Clone)]
-pub(super) struct LastWrittenStateInfo {
-    pub(super) generation: u64,
-    pub(super) applied: AppliedState,
+pub(crate) struct LastWrittenStateInfo {
+    pub(crate) generation: u64,
+    pub(crate) applied: AppliedState,
 }
 
 impl StateWriter {
-    pub(super) fn new(disk: Disk, loaded: &LoadedState) -> Self {
+    pub(crate) fn new(disk: Disk, loaded: &LoadedState) -> Self {
         let stored = LastWrittenStateInfo {
             generation: loaded.generation,
             applied: loaded.applied.clone(),
@@ -56,12 +57,12 @@ impl StateWriter {
 
     /// Returns the state last written to the database. All writes run on the state thread, so the result can't go stale
     /// for a caller on that thread.
-    pub(super) fn stored(&self) -> LastWrittenStateInfo {
+    pub(crate) fn stored(&self) -> LastWrittenStateInfo {
         self.0.stored().clone()
     }
 
     /// Queues state changes for a background write. If the queue then holds a full batch, writes it before returning.
-    pub(super) async fn add(
+    pub(crate) async fn add(
         &self,
         changes: RecordChanges,
         applied: &AppliedState,
@@ -85,7 +86,7 @@ impl StateWriter {
     }
 
     /// Waits until all changes added so far can be read from the database.
-    pub(super) async fn store(&self) -> Result<(), DbError> {
+    pub(crate) async fn store(&self) -> Result<(), DbError> {
         let disk = &self.0.disk;
         if self.0.lock_pending().is_none() {
             // Wait for a write that may be in progress on the state thread.
@@ -99,7 +100,7 @@ impl StateWriter {
     /// Waits until all changes up to log entry `index` are in the database. They must already be queued.
     ///
     /// Raft blocks on this call, so it avoids waiting behind other disk work where possible.
-    pub(super) async fn store_up_to(&self, index: u64) -> Result<(), DbError> {
+    pub(crate) async fn store_up_to(&self, index: u64) -> Result<(), DbError> {
         let is_stored = next_index(self.0.stored().applied.last_applied) > index;
         match is_stored {
             true => Ok(()),
@@ -109,7 +110,7 @@ impl StateWriter {
 
     /// Durably writes the whole state to a new table and makes that table active. Returns the old table's generation
     /// number.
-    pub(super) async fn replace_all(&self, applied: &AppliedState) -> Result<u64, DbError> {
+    pub(crate) async fn replace_all(&self, applied: &AppliedState) -> Result<u64, DbError> {
         let disk = &self.0.disk;
         // Flush pending changes to the old table, which stays active until the switch.
         self.store().await?;

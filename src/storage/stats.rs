@@ -3,14 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use keswick_base::limits::{DISK_FREE_BYTES_MIN, RECENT_PERIOD, SLOW_FSYNC};
+use keswick_base::published::Published;
+use keswick_telemetry::metrics::histogram::{Histogram, LATENCY};
 use tokio::time::Instant;
 
-use crate::base::limits::{DISK_FREE_BYTES_MIN, RECENT_PERIOD, SLOW_FSYNC};
-use crate::base::published::Published;
-use crate::telemetry::metrics::histogram::{Histogram, LATENCY};
-
 /// Metrics for fsyncs and for writing Raft snapshots.
-pub(super) struct DiskMetrics {
+pub(crate) struct DiskMetrics {
     sync_times: Histogram,
     snapshot_times: Histogram,
     syncs: AtomicU64,
@@ -46,13 +45,13 @@ pub struct DiskStats {
 
 impl DiskStats {
     /// Returns the free space below which optional writes are rejected.
-    pub(super) fn needed_bytes(&self) -> u64 {
+    pub(crate) fn needed_bytes(&self) -> u64 {
         DISK_FREE_BYTES_MIN.saturating_add(self.database_bytes)
     }
 }
 
 impl DiskMetrics {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             sync_times: Histogram::new(&LATENCY),
             snapshot_times: Histogram::new(&LATENCY),
@@ -66,18 +65,18 @@ impl DiskMetrics {
     }
 
     /// Returns the histogram of fsync durations.
-    pub(super) fn sync_times(&self) -> &Histogram {
+    pub(crate) fn sync_times(&self) -> &Histogram {
         &self.sync_times
     }
 
     /// Returns the histogram of the time taken to write a Raft snapshot.
-    pub(super) fn snapshot_times(&self) -> &Histogram {
+    pub(crate) fn snapshot_times(&self) -> &Histogram {
         &self.snapshot_times
     }
 
     /// Returns the number of slow fsyncs among the last 64, or 0 if none was slow within [`RECENT_PERIOD`]. A node that
     /// only serves reads makes few fsyncs, so slow ones would otherwise count for days.
-    pub(super) fn slow_syncs(&self) -> u32 {
+    pub(crate) fn slow_syncs(&self) -> u32 {
         self.recent_slow_syncs().count_ones()
     }
 
@@ -89,7 +88,7 @@ impl DiskMetrics {
     }
 
     /// Counts an fsync. Called by one thread only.
-    pub(super) fn record_sync(&self, took: Duration) {
+    pub(crate) fn record_sync(&self, took: Duration) {
         self.sync_times.observe_time(took);
         let (earlier, is_slow) = (self.recent_slow_syncs() << 1, took > SLOW_FSYNC);
         self.slow_syncs
@@ -105,7 +104,7 @@ impl DiskMetrics {
     }
 
     /// Returns the fsync statistics. All other fields have their default values.
-    pub(super) fn load(&self) -> DiskStats {
+    pub(crate) fn load(&self) -> DiskStats {
         let duration = |us: &AtomicU64| Duration::from_micros(us.load(Ordering::Relaxed));
         DiskStats {
             syncs: self.syncs.load(Ordering::Relaxed),

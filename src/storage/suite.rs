@@ -5,7 +5,7 @@ use std::sync::Arc;
 use openraft::testing::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
-use super::{LogStore, NoopDiskHooks, StateStore, Storage, StorageError, TypeConfig};
+use crate::{LogStore, NoopDiskHooks, StateStore, Storage, StorageError, TypeConfig};
 
 struct Builder;
 

@@ -13,9 +13,10 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-use super::engine::{KeyValuePair, Tree, TreeChange, TreeRange};
-use super::error::DbError;
-use crate::base::limits::{DB_BATCH_BYTES, DB_VALUE_BYTES_MAX, ENCODED_BYTES_MAX};
+use keswick_base::limits::{DB_BATCH_BYTES, DB_VALUE_BYTES_MAX, ENCODED_BYTES_MAX};
+
+use crate::engine::{KeyValuePair, Tree, TreeChange, TreeRange};
+use crate::error::DbError;
 
 /// Size of the header before the content of each part.
 const PART_HEADER_BYTES: usize = 2;
@@ -25,21 +26,21 @@ const PART_BYTES_MAX: usize = DB_VALUE_BYTES_MAX - PART_HEADER_BYTES;
 
 /// Handle to a table of the database.
 #[derive(Clone)]
-pub(super) struct Table {
+pub(crate) struct Table {
     name: String,
     tree: Arc<dyn Tree>,
 }
 
 /// Atomic set of changes to one table. It may hold at most one change per key.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(crate) struct Batch {
     /// Value parts to write, by sled key. `None` deletes the part.
     changes: Vec<TreeChange>,
     bytes: usize,
 }
 
 impl Table {
-    pub(super) fn new(name: &str, tree: Arc<dyn Tree>) -> Self {
+    pub(crate) fn new(name: &str, tree: Arc<dyn Tree>) -> Self {
         Self {
             name: name.to_owned(),
             tree,
@@ -47,7 +48,7 @@ impl Table {
     }
 
     /// Returns the value of `key`, if there is one.
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
         match self.scan(key)?.next() {
             Some(Ok((found, value))) if found == key => Ok(Some(value)),
             Some(Err(error)) => Err(error),
@@ -56,7 +57,7 @@ impl Table {
     }
 
     /// Iterates over keys and values from `start` on. Keys sort by length first, so shorter keys are skipped.
-    pub(super) fn scan(&self, start: &[u8]) -> Result<Scan, DbError> {
+    pub(crate) fn scan(&self, start: &[u8]) -> Result<Scan, DbError> {
         let start = stored_key(start, 0)?;
         Ok(Scan {
             table: self.name.clone(),
@@ -65,7 +66,7 @@ impl Table {
     }
 
     /// Iterates over all keys and values.
-    pub(super) fn scan_all(&self) -> Scan {
+    pub(crate) fn scan_all(&self) -> Scan {
         Scan {
             table: self.name.clone(),
             parts: self.tree.range(&[]),
@@ -73,7 +74,7 @@ impl Table {
     }
 
     /// Returns the last key, which is the greatest if all keys have the same length. `None` if the table is empty.
-    pub(super) fn last_key(&self) -> Result<Option<Vec<u8>>, DbError> {
+    pub(crate) fn last_key(&self) -> Result<Option<Vec<u8>>, DbError> {
         match self.tree.last_key()? {
             Some(stored) => Ok(Some(parse_key(&self.name, &stored)?.0.to_vec())),
             None => Ok(None),
@@ -81,7 +82,7 @@ impl Table {
     }
 
     /// Applies `batch` atomically.
-    pub(super) fn apply(&self, mut batch: Batch) -> Result<(), DbError> {
+    pub(crate) fn apply(&self, mut batch: Batch) -> Result<(), DbError> {
         // A single change is atomic anyway, and a sled batch costs three writes.
         if batch.changes.len() == 1
             && let Some(change) = batch.changes.pop()
@@ -93,13 +94,13 @@ impl Table {
 
     /// Applies the changes of `batch` one by one, so a crash may leave only some of them. An atomic batch would hold a
     /// sled lock that blocks all databases of the process.
-    pub(super) fn apply_non_atomically(&self, batch: Batch) -> Result<(), DbError> {
+    pub(crate) fn apply_non_atomically(&self, batch: Batch) -> Result<(), DbError> {
         let mut changes = batch.changes.into_iter();
         changes.try_for_each(|change| self.tree.apply(change))
     }
 
     /// Sets many values, in batches of a limited size. A crash may leave only some of them.
-    pub(super) fn put_all(
+    pub(crate) fn put_all(
         &self,
         pairs: impl IntoIterator<Item = impl Borrow<KeyValuePair>>,
     ) -> Result<(), DbError> {
@@ -125,12 +126,12 @@ impl Table {
 
 impl Batch {
     /// Sets the value of `key`.
-    pub(super) fn put(&mut self, table: &Table, key: &[u8], value: &[u8]) -> Result<(), DbError> {
+    pub(crate) fn put(&mut self, table: &Table, key: &[u8], value: &[u8]) -> Result<(), DbError> {
         self.put_without_lookup(table.stored_part_count(key)?, key, value)
     }
 
     /// Sets the value for `key` without reading the table. `known` is the part count of the existing value.
-    pub(super) fn put_without_lookup(
+    pub(crate) fn put_without_lookup(
         &mut self,
         known: u16,
         key: &[u8],
@@ -150,12 +151,12 @@ impl Batch {
     }
 
     /// Removes `key`, if it exists.
-    pub(super) fn remove(&mut self, table: &Table, key: &[u8]) -> Result<(), DbError> {
+    pub(crate) fn remove(&mut self, table: &Table, key: &[u8]) -> Result<(), DbError> {
         self.remove_parts(key, 0..table.stored_part_count(key)?)
     }
 
     /// Returns the approximate number of bytes that the batch will write.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
@@ -169,7 +170,7 @@ impl Batch {
 }
 
 /// Returns the number of parts that `value` is split into.
-pub(super) fn required_part_count(value: &[u8]) -> Result<u16, DbError> {
+pub(crate) fn required_part_count(value: &[u8]) -> Result<u16, DbError> {
     let too_large = || DbError::TooLarge { bytes: value.len() };
     if value.len() > ENCODED_BYTES_MAX {
         return Err(too_large());
@@ -186,7 +187,7 @@ struct Part {
 }
 
 /// Iterator over keys and values in ascending order. Callers must stop at the first error.
-pub(super) struct Scan {
+pub(crate) struct Scan {
     table: String,
     parts: TreeRange,
 }

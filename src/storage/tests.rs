@@ -15,15 +15,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::APPEND_BYTES_MAX;
+use keswick_base::task;
+use keswick_crypto::at_rest::ClusterId;
+use keswick_machine::{Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader};
 
 use super::*;
-use crate::base::clock::Timestamp;
-use crate::base::limits::APPEND_BYTES_MAX;
-use crate::base::task;
-use crate::crypto::at_rest::ClusterId;
-use crate::machine::{Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion};
 
 fn open(path: &Path) -> Storage {
     open_with(path, Arc::new(NoopDiskHooks))

@@ -8,13 +8,13 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use keswick_base::trace::TraceContext;
+use keswick_machine::{LoggedCommand, RequestId};
+use keswick_telemetry::traces::{entry_span, resume};
 use openraft::EntryPayload;
 use tracing::Span;
 
-use super::types::Entry;
-use crate::base::trace::TraceContext;
-use crate::machine::{LoggedCommand, RequestId};
-use crate::telemetry::traces::{entry_span, resume};
+use crate::types::Entry;
 
 /// Maximum number of trace contexts that a node keeps. The oldest is dropped first.
 const TRACED_PROPOSALS_MAX: usize = 256;
@@ -80,7 +80,7 @@ impl TracedProposals {
 
     /// Starts a log append span for each traced proposal in `entries`. The spans end when the returned value is
     /// finished or dropped.
-    pub(super) fn start_append_spans(&self, entries: &[Entry]) -> AppendSpans {
+    pub(crate) fn start_append_spans(&self, entries: &[Entry]) -> AppendSpans {
         let open = |place| resume(Some(place), || entry_span!("raft.append"));
         let requests = self.contexts_of(entries).into_iter();
         AppendSpans {
@@ -91,7 +91,7 @@ impl TracedProposals {
 
     /// Ends the commit span and starts an apply span for each traced proposal in `entries`. Dropping the result ends
     /// the apply spans.
-    pub(super) fn start_apply_spans(&self, entries: &[Entry]) -> Vec<Span> {
+    pub(crate) fn start_apply_spans(&self, entries: &[Entry]) -> Vec<Span> {
         let requests = self.contexts_of(entries).into_iter();
         let spans = requests.map(|(id, place)| {
             drop(self.replace_commit_span(id, Span::none()));
@@ -114,7 +114,7 @@ impl TracedProposals {
 }
 
 /// Spans of entries that are being written to the log.
-pub(super) struct AppendSpans {
+pub(crate) struct AppendSpans {
     traced: TracedProposals,
     spans: Vec<(RequestId, Span)>,
 }
@@ -122,7 +122,7 @@ pub(super) struct AppendSpans {
 impl AppendSpans {
     /// Ends the append spans and starts the commit spans. Call this when the entries are durable, before notifying
     /// Raft.
-    pub(super) fn finish(self) {
+    pub(crate) fn finish(self) {
         for (id, span) in self.spans {
             drop(span);
             let place = self

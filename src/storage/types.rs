@@ -1,10 +1,10 @@
 //! The type configuration of openraft, and short aliases for its types.
 
+use keswick_machine::{LoggedCommand, Reply};
 use serde::{Deserialize, Serialize};
 
-use super::raft_runtime::RaftRuntime;
-use super::snapshot_file::SnapshotFile;
-use crate::machine::{LoggedCommand, Reply};
+use crate::raft_runtime::RaftRuntime;
+use crate::snapshot_file::SnapshotFile;
 
 /// ID of a node. Generated at the first use of its data directory (`storage::dir`), never 0, and never reused.
 pub type NodeId = u64;

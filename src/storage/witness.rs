@@ -21,14 +21,14 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
+use keswick_machine::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::dir::{self, DirError};
-use super::error::DbError;
-use super::types::{LogId, Vote};
-use crate::machine::codec;
+use crate::dir::{self, DirError};
+use crate::error::DbError;
+use crate::types::{LogId, Vote};
 
 /// Size of each of the two parts of the file. Both fit in one sector, which a disk writes atomically.
 const PART_BYTES: usize = 256;
@@ -39,15 +39,15 @@ const DIGEST_BYTES: usize = 32;
 
 /// The vote and the last entry that a node has acknowledged and must not lose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct WitnessRecord {
+pub(crate) struct WitnessRecord {
     /// The node's vote.
-    pub(super) vote: Option<Vote>,
+    pub(crate) vote: Option<Vote>,
     /// ID of the node's last log entry, even if that entry has been applied and purged.
-    pub(super) last: Option<LogId>,
+    pub(crate) last: Option<LogId>,
 }
 
 /// The open witness file.
-pub(super) struct WitnessFile {
+pub(crate) struct WitnessFile {
     file: File,
     /// Vote and last log ID read from the file when it was opened.
     seen: WitnessRecord,
@@ -57,7 +57,7 @@ pub(super) struct WitnessFile {
 
 impl WitnessFile {
     /// Opens the witness file at `path`, or creates an empty one.
-    pub(super) fn open(path: &Path) -> Result<Self, DirError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, DirError> {
         if !path.try_exists().map_err(dir::to_dir_error("open", path))? {
             dir::replace_file(path, &[0; FILE_BYTES])?;
         }
@@ -83,19 +83,19 @@ impl WitnessFile {
     }
 
     /// Returns the vote and the last log ID that the database must have when it is opened.
-    pub(super) fn record(&self) -> WitnessRecord {
+    pub(crate) fn record(&self) -> WitnessRecord {
         self.seen
     }
 
     /// Durably lowers the requirement to `rest`, so that a database that has lost log entries can be opened.
-    pub(super) fn accept_loss(&mut self, rest: WitnessRecord) -> Result<(), DbError> {
+    pub(crate) fn accept_loss(&mut self, rest: WitnessRecord) -> Result<(), DbError> {
         self.seen = rest;
         self.rewind(&rest)
     }
 
     /// Checks that the database has not lost data. Its vote and last log ID must be at least as new as those in the
     /// witness file.
-    pub(super) fn check(&self, found: &WitnessRecord) -> Result<(), DbError> {
+    pub(crate) fn check(&self, found: &WitnessRecord) -> Result<(), DbError> {
         if found.vote < self.seen.vote {
             return Err(DbError::Damaged(
                 "a vote cast by this node is missing".to_owned(),
@@ -112,17 +112,17 @@ impl WitnessFile {
 
     /// Writes the vote and last log ID to the witness file, without syncing. Both must already be durable in the
     /// database.
-    pub(super) fn advance(&self, promise: &WitnessRecord) -> Result<(), DbError> {
+    pub(crate) fn advance(&self, promise: &WitnessRecord) -> Result<(), DbError> {
         self.write(promise, 0)
     }
 
     /// Returns the committed log ID that was read when the witness file was opened.
-    pub(super) fn committed(&self) -> Option<LogId> {
+    pub(crate) fn committed(&self) -> Option<LogId> {
         self.committed
     }
 
     /// Records that the entries up to `log_id` are committed. Doesn't sync.
-    pub(super) fn record_committed(&self, log_id: &LogId) -> Result<(), DbError> {
+    pub(crate) fn record_committed(&self, log_id: &LogId) -> Result<(), DbError> {
         self.write(log_id, PART_BYTES)
     }
 
@@ -146,7 +146,7 @@ impl WitnessFile {
 
     /// Writes and syncs a vote and last log ID that may be older than the current ones. Call this before truncating the
     /// log.
-    pub(super) fn rewind(&self, promise: &WitnessRecord) -> Result<(), DbError> {
+    pub(crate) fn rewind(&self, promise: &WitnessRecord) -> Result<(), DbError> {
         self.advance(promise)?;
         self.file
             .sync_data()

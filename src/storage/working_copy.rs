@@ -18,14 +18,14 @@ use std::time::SystemTime;
 
 use rustix::fs::{CWD, RenameFlags};
 
-use super::dir::{
+use crate::dir::{
     self, DATABASE, DataDir, DirError, DirectoryLock, IDENTITY, SNAPSHOTS, VERSION, WITNESS,
     create_directory, replace_file, sync_directory, to_dir_error,
 };
 
-pub(super) const COPY_DIR: &str = "recovery";
+pub(crate) const COPY_DIR: &str = "recovery";
 const NESTED_COPY_DIR: &str = "copy";
-pub(super) const REPLACED_DIR: &str = "before-recovery";
+pub(crate) const REPLACED_DIR: &str = "before-recovery";
 
 /// A copy of a data directory. The original stays locked while the copy exists.
 pub struct DataDirCopy {
@@ -144,11 +144,11 @@ impl DataDirCopy {
 }
 
 /// An empty directory below `<dir>/recovery/`, which is removed with its content when this value is dropped.
-pub(super) struct ScratchDir(PathBuf);
+pub(crate) struct ScratchDir(PathBuf);
 
 impl ScratchDir {
     /// Creates the directory `name`, and removes what an earlier process has left in it.
-    pub(super) fn create(dir: &DataDir, name: &str) -> Result<Self, DirError> {
+    pub(crate) fn create(dir: &DataDir, name: &str) -> Result<Self, DirError> {
         let path = dir.path().join(COPY_DIR).join(name);
         remove_directory(&path)?;
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
@@ -156,7 +156,7 @@ impl ScratchDir {
         Ok(Self(path))
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.0
     }
 }
@@ -171,7 +171,7 @@ impl Drop for ScratchDir {
 
 /// Durably replaces the database of the data directory `place` with the closed database in the directory `new`. Returns
 /// the new path of the replaced database. A crash at any point leaves one of the two intact and in place.
-pub(super) fn replace_database(place: &Path, new: &Path) -> Result<PathBuf, DirError> {
+pub(crate) fn replace_database(place: &Path, new: &Path) -> Result<PathBuf, DirError> {
     let mut kept = place.join(REPLACED_DIR);
     let mut number = 1;
     while kept.exists() {
@@ -190,26 +190,26 @@ pub(super) fn replace_database(place: &Path, new: &Path) -> Result<PathBuf, DirE
 }
 
 /// Removes the leftovers of an interrupted recovery or renewal, which are as large as the database.
-pub(super) fn remove_leftover(dir: &DataDir) -> Result<(), DirError> {
+pub(crate) fn remove_leftover(dir: &DataDir) -> Result<(), DirError> {
     remove_directory(&dir.path().join(COPY_DIR))
 }
 
 /// Returns whether `recovery/` contains a database left by an interrupted renewal (database rewrite), as opposed to a
 /// recovery. That database may be the only intact copy.
-pub(super) fn has_renewal_database(place: &Path) -> bool {
+pub(crate) fn has_renewal_database(place: &Path) -> bool {
     // `db` is a file in a sled database, but a directory in a data directory.
     place.join(COPY_DIR).join(DATABASE).is_file()
 }
 
 /// Swaps two directories atomically. They should have the same parent, so that one fsync makes the swap durable.
-pub(super) fn exchange(one: &Path, other: &Path) -> Result<(), DirError> {
+pub(crate) fn exchange(one: &Path, other: &Path) -> Result<(), DirError> {
     let exchanged = rustix::fs::renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE);
     exchanged.map_err(|error| to_dir_error("exchange", one)(error.into()))
 }
 
 /// Checks that the database directory can be swapped, before time is spent writing a new database. Rejects symlinks,
 /// because the link target would stay on disk.
-pub(super) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
+pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
     let database = dir.database();
     let found = std::fs::symlink_metadata(&database).map_err(to_dir_error("read", &database))?;
     let place = std::fs::metadata(dir.path()).map_err(to_dir_error("read", dir.path()))?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
 
-use super::metrics::{counter, gauge};
+use crate::metrics::{counter, gauge};
 
 /// Metrics of the audit log.
 pub struct AuditMetrics {
@@ -21,7 +21,7 @@ pub struct AuditMetrics {
 
 impl AuditMetrics {
     /// Registers the metrics with `registry`.
-    pub(super) fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
+    pub(crate) fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         let figures = Self {
             written: counter(
                 registry,

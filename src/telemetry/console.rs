@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use super::slog::{Format, Record, Severity};
-use crate::base::clock::Timestamp;
+use keswick_base::clock::Timestamp;
+
+use crate::slog::{Format, Record, Severity};
 
 /// Maximum number of lines queued for the console.
 const CONSOLE_QUEUE: usize = 8192;
@@ -141,8 +142,9 @@ mod tests {
     use std::sync::Mutex;
     use std::time::{Duration, Instant};
 
+    use keswick_base::polling;
+
     use super::*;
-    use crate::base::polling;
 
     #[derive(Clone, Default)]
     struct Sink(Arc<Mutex<Vec<u8>>>);

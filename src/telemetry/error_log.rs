@@ -8,22 +8,22 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::{LOG_SUBSCRIBER_QUEUE, LOG_SUBSCRIBERS_MAX};
+use keswick_base::printable::truncate;
+use keswick_base::published::Published;
+use keswick_base::recent_events::RecentEvents;
 use tokio::sync::broadcast;
 use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-use super::console::Console;
-use super::levels::{EffectiveLevels, Levels, Module, TemporaryLevel};
-use super::request;
-use super::slog::{Format, Record, Severity};
-use super::traces::TracingState;
-use crate::base::clock::Timestamp;
-use crate::base::limits::{LOG_SUBSCRIBER_QUEUE, LOG_SUBSCRIBERS_MAX};
-use crate::base::printable::truncate;
-use crate::base::published::Published;
-use crate::base::recent_events::RecentEvents;
+use crate::console::Console;
+use crate::levels::{EffectiveLevels, Levels, Module, TemporaryLevel};
+use crate::request;
+use crate::slog::{Format, Record, Severity};
+use crate::traces::TracingState;
 
 const MODULE: &str = "module";
 const REQUEST_ID: &str = "req.id";
@@ -258,43 +258,13 @@ impl Visit for Fields {
     }
 }
 
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
+
 #[cfg(test)]
-pub(crate) mod tests {
-    use std::sync::OnceLock;
-
-    use tracing::subscriber::NoSubscriber;
-    use tracing::{Dispatch, Subscriber};
-
+mod tests {
+    use super::testing::*;
     use super::*;
-
-    /// Runs `run` with its events and spans going to `subscriber`.
-    ///
-    /// `tracing` caches for each callsite whether it is enabled. With only one subscriber registered, it asks the first
-    /// thread that reaches the callsite. That may be another test's thread without a subscriber, which would disable
-    /// the callsite. This function therefore keeps extra subscribers registered.
-    pub(crate) fn run_with_subscriber<T>(
-        subscriber: impl Subscriber + Send + Sync + 'static,
-        run: impl FnOnce() -> T,
-    ) -> T {
-        static OTHERS: OnceLock<[Dispatch; 2]> = OnceLock::new();
-        OTHERS.get_or_init(|| [(); 2].map(|()| Dispatch::new(NoSubscriber::new())));
-        tracing::subscriber::with_default(subscriber, run)
-    }
-
-    /// Returns the lines that `run` logs.
-    pub(crate) fn capture_log_lines(run: impl FnOnce(&ErrorLog)) -> Vec<String> {
-        let log = ErrorLog::new(Console::start("test", std::io::sink()).expect("a thread"));
-        let mut lines = log.subscribe().expect("a subscription");
-        let subscriber = tracing_subscriber::registry().with(EventLayer {
-            log: log.clone(),
-            traces: TracingState::default(),
-        });
-        run_with_subscriber(subscriber, || run(&log));
-        let texts = std::iter::from_fn(|| lines.try_recv().ok());
-        let texts: Vec<String> = texts.map(|line| line.to_string()).collect();
-        assert_eq!(log.events(), texts.len() as u64);
-        texts
-    }
 
     #[test]
     fn an_event_is_logged_even_if_a_thread_without_a_subscriber_hit_it_first() {
@@ -349,7 +319,7 @@ pub(crate) mod tests {
     #[test]
     fn a_record_names_its_request_once() {
         use futures_util::FutureExt as _;
-        let request = crate::base::trace::RequestTrace::begin(None);
+        let request = keswick_base::trace::RequestTrace::begin(None);
         let lines = capture_log_lines(|_| {
             let work = request::for_request(request, async {
                 tracing::error!("deep within");

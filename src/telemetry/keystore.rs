@@ -7,8 +7,8 @@ use std::time::Duration;
 use prometheus::core::Collector;
 use prometheus::{Counter, Gauge, IntCounter, IntGauge, Registry};
 
-use super::metrics::histogram::HistogramView;
-use super::metrics::{MetricFamilyBuilder, counter, gauge};
+use crate::metrics::histogram::HistogramView;
+use crate::metrics::{MetricFamilyBuilder, counter, gauge};
 
 /// Statistics of the keystore and the cache at one point in time.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -58,7 +58,7 @@ pub struct KeystoreCallStats {
 }
 
 /// The registered keystore and cache metrics.
-pub(super) struct KeystoreMetrics {
+pub(crate) struct KeystoreMetrics {
     up: IntGauge,
     circuit_open: IntGauge,
     latency: Gauge,
@@ -75,7 +75,7 @@ pub(super) struct KeystoreMetrics {
 }
 
 impl KeystoreMetrics {
-    pub(super) fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
+    pub(crate) fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         Ok(Self {
             up: gauge(
                 registry,
@@ -150,7 +150,7 @@ impl KeystoreMetrics {
         })
     }
 
-    pub(super) fn refresh(&self, figures: &KeystoreStats) {
+    pub(crate) fn refresh(&self, figures: &KeystoreStats) {
         self.up.set(figures.is_up.into());
         self.circuit_open.set(figures.is_circuit_open.into());
         self.latency.set(figures.latency.as_secs_f64());
@@ -182,7 +182,7 @@ impl KeystoreMetrics {
 
 impl KeystoreStats {
     /// Adds the keystore metrics that are built at scrape time instead of being registered.
-    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
+    pub(crate) fn add_to(&self, families: &mut MetricFamilyBuilder) {
         families.histograms(
             "kes_keystore_call_seconds",
             "Duration of keystore calls, by operation and outcome.",
@@ -232,7 +232,7 @@ mod tests {
     use prometheus::TextEncoder;
 
     use super::*;
-    use crate::telemetry::metrics::histogram::{Histogram, LATENCY};
+    use crate::metrics::histogram::{Histogram, LATENCY};
 
     #[test]
     fn keystore_stats_are_exported_unchanged() {

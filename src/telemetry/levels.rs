@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::slog::Severity;
+use crate::slog::Severity;
 
 /// Modules that have their own log level, named after source folders. The names appear in the configuration.
 const MODULES: [&str; 18] = [
@@ -26,17 +26,19 @@ const MODULES: [&str; 18] = [
     "wire",
 ];
 
-/// Crate prefix in the target of a `tracing` event.
-const CRATE: &str = "keswick::";
-
-/// Returns the module whose log level applies to a source folder. Some folders share the level of another.
-fn module_of(folder: &str) -> &str {
-    match folder {
-        "access" | "keys" => "api",
-        "cluster" | "migration" => "gateway",
+/// Returns the module whose log level applies to a top-level `folder` of the crate `keswick_NAME`. Some crates and folders
+/// share the level of another.
+fn module_of<'a>(name: &'a str, folder: &'a str) -> &'a str {
+    match (name, folder) {
+        ("access", "audit" | "authz") | ("api", "ingress") | ("keys", "cache" | "gateway") => {
+            folder
+        }
+        ("access" | "keys", _) => "api",
+        ("cluster", _) | ("keystore", "migration") => "gateway",
+        ("providers", _) => "keystore",
         // These folders implement commands and log nothing.
-        "diagnosis" | "kubernetes_kms" => "cli",
-        folder => folder,
+        ("client", "diagnosis" | "kubernetes_kms") => "cli",
+        _ => name,
     }
 }
 
@@ -51,9 +53,12 @@ impl Module {
     }
 
     /// Maps a `tracing` target (a Rust module path) to its log module. Returns `None` for third-party crates.
-    pub fn of_target(target: &str) -> Option<Self> {
-        let path = target.strip_prefix(CRATE)?;
-        Self::parse(module_of(path.split("::").next()?))
+    pub(crate) fn of_target(target: &str) -> Option<Self> {
+        let mut path = target.split("::");
+        Self::parse(match (path.next()?, path.next().unwrap_or_default()) {
+            ("keswick", folder) => folder,
+            (name, folder) => module_of(name.strip_prefix("keswick_")?, folder),
+        })
     }
 
     /// Returns the name of the module.
@@ -131,7 +136,7 @@ impl EffectiveLevels {
 
     /// Returns a copy with the temporary level `change` added. Drops expired changes and any earlier change for the
     /// same module.
-    pub(super) fn with_change(&self, change: TemporaryLevel) -> Self {
+    pub(crate) fn with_change(&self, change: TemporaryLevel) -> Self {
         let others = self
             .temporary
             .iter()
@@ -151,24 +156,47 @@ mod tests {
 
     #[test]
     fn the_modules_are_the_folders_of_the_source() {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
-        let entries = std::fs::read_dir(source).expect("the source");
-        let folders = entries.filter_map(|entry| {
-            let entry = entry.expect("an entry");
-            let is_folder = entry.file_type().expect("a type").is_dir();
-            is_folder.then(|| entry.file_name().into_string().expect("a name"))
-        });
-        let folders: Vec<String> = folders.filter(|name| name != "docs").collect();
-        let named: BTreeSet<&str> = folders.iter().map(|name| module_of(name)).collect();
+        let (source, mut named) = (concat!(env!("CARGO_MANIFEST_DIR"), "/.."), BTreeSet::new());
+        let folders = |path: &str| {
+            let entries = std::fs::read_dir(path).expect("a folder").flatten();
+            let folders = entries.filter(|entry| entry.path().is_dir());
+            Vec::from_iter(folders.filter_map(|entry| entry.file_name().into_string().ok()))
+        };
+        for name in folders(source)
+            .iter()
+            .filter(|name| !["docs", "test_services"].contains(&name.as_str()))
+        {
+            let manifest = std::fs::read_to_string(format!("{source}/{name}/Cargo.toml"));
+            let root = match manifest {
+                Ok(text) => text.split('"').nth(1).expect("a name").replace('-', "_"),
+                Err(_) => format!("keswick::{name}"),
+            };
+            for folder in folders(&format!("{source}/{name}"))
+                .into_iter()
+                .chain([String::new()])
+            {
+                let target = format!("{root}::{folder}");
+                named.insert(Module::of_target(&target).expect(&target).name());
+            }
+        }
         assert!(named.into_iter().eq(MODULES));
     }
 
     #[test]
     fn event_targets_map_to_their_modules() {
         let of = |target| Module::of_target(target).map(Module::name);
-        assert_eq!(of("keswick::raft::transport::accept"), Some("raft"));
-        assert_eq!(of("keswick::api"), Some("api"));
-        assert_eq!(of("keswick::access::request"), Some("api"));
+        for (target, module) in [
+            (module_path!(), "telemetry"),
+            ("keswick::node::run", "node"),
+            ("keswick_raft::transport::accept", "raft"),
+            ("keswick_api", "api"),
+            ("keswick_access::request", "api"),
+            ("keswick_access::audit::writer", "audit"),
+            ("keswick_keystore::migration::live", "gateway"),
+            ("keswick_providers::vault", "keystore"),
+        ] {
+            assert_eq!(of(target), Some(module), "{target}");
+        }
         for target in [
             "keswick",
             "keswick::docs",

@@ -19,28 +19,27 @@ mod tls;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::phase::Phase;
+use keswick_base::version::VERSION;
 use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
-#[cfg(test)]
+use crate::audit::AuditMetrics;
+use crate::keystore::{KeystoreMetrics, KeystoreStats};
+use crate::pauses::Pauses;
+use crate::process::{ProcessStats, Uptime, processors, usable_processors};
+use crate::traces::SpanCounters;
+#[cfg(any(test, feature = "test-util"))]
 pub use cluster::ROLES;
 pub use cluster::{BackupStats, ClusterStats, StorageStats};
 pub use export::{MetricExport, MetricExportSettings};
 pub use exposition::{Format, MetricsSnapshot};
 use key_uses::KeyUseCounters;
-pub(super) use prometheus_model::MetricFamilyBuilder;
+pub(crate) use prometheus_model::MetricFamilyBuilder;
 use requests::RequestMetrics;
 pub use requests::{MeasuredRoute, Rejection};
 pub use tls::HandshakeOutcome;
 use tls::TlsMetrics;
-
-use super::audit::AuditMetrics;
-use super::keystore::{KeystoreMetrics, KeystoreStats};
-use super::pauses::Pauses;
-use super::process::{ProcessStats, Uptime, processors, usable_processors};
-use super::traces::SpanCounters;
-use crate::base::clock::Timestamp;
-use crate::base::phase::Phase;
-use crate::base::version::VERSION;
 
 /// Bucket bounds for the MinIO KES response time histogram, in seconds.
 const RESPONSE_TIME_BUCKETS: [f64; 10] = [0.01, 0.05, 0.1, 0.25, 0.5, 1.0, 1.5, 3.0, 5.0, 10.0];
@@ -428,7 +427,7 @@ impl SystemGauges {
     }
 }
 
-pub(super) fn gauge(
+pub(crate) fn gauge(
     registry: &Registry,
     name: &str,
     help: &str,
@@ -438,7 +437,7 @@ pub(super) fn gauge(
     Ok(gauge)
 }
 
-pub(super) fn counter(
+pub(crate) fn counter(
     registry: &Registry,
     name: &str,
     help: &str,

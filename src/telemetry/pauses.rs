@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use keswick_base::limits::{PAUSE_MIN, PAUSES_REPORTED_FROM, RECENT_PERIOD};
+use keswick_base::recent_events::RecentEvents;
 use tokio::time::{Instant, sleep};
 
-use super::metrics::MetricFamilyBuilder;
-use crate::base::limits::{PAUSE_MIN, PAUSES_REPORTED_FROM, RECENT_PERIOD};
-use crate::base::recent_events::RecentEvents;
+use crate::metrics::MetricFamilyBuilder;
 
 /// Interval of the timer whose delay is measured.
 const TICK: Duration = Duration::from_millis(250);
@@ -58,7 +58,7 @@ impl Pauses {
         self.recent.within(RECENT_PERIOD).iter().sum()
     }
 
-    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
+    pub(crate) fn add_to(&self, families: &mut MetricFamilyBuilder) {
         let total = Duration::from_millis(self.total_ms.load(Ordering::Relaxed));
         families.counters(
             "kes_process_paused_seconds_total",

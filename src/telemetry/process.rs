@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::metrics::MetricFamilyBuilder;
+use crate::metrics::MetricFamilyBuilder;
 
 /// Ticks per second of the CPU times in `/proc` (`USER_HZ`). This is independent of the kernel's internal tick rate.
 const TICKS_PER_SECOND: u32 = 100;
@@ -45,7 +45,7 @@ impl ProcessStats {
     }
 
     /// Adds the process metrics that MinIO KES doesn't have.
-    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
+    pub(crate) fn add_to(&self, families: &mut MetricFamilyBuilder) {
         families.gauge(
             "kes_process_open_files",
             "Number of files and sockets that the process has open.",

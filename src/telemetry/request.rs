@@ -5,7 +5,7 @@
 
 use std::future::Future;
 
-use crate::base::trace::RequestTrace;
+use keswick_base::trace::RequestTrace;
 
 tokio::task_local! {
     static CURRENT: RequestTrace;
@@ -34,8 +34,9 @@ pub fn with_current_request<F: Future>(work: F) -> impl Future<Output = F::Outpu
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::task;
+
     use super::*;
-    use crate::base::task;
 
     #[tokio::test]
     async fn the_current_request_reaches_another_task_only_if_propagated() {

@@ -7,11 +7,10 @@ use std::borrow::Cow;
 use std::fmt;
 use std::fmt::Write as _;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::printable::{escape_json_for_display, is_deceptive};
+use keswick_base::redaction::redact_keys;
 use serde_json::{Map, Value};
-
-use crate::base::clock::Timestamp;
-use crate::base::printable::{escape_json_for_display, is_deceptive};
-use crate::base::redaction::redact_keys;
 
 /// Severity of a record, on Go's slog scale: DEBUG -4, INFO 0, WARN 4, ERROR 8.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use keswick_base::base64;
+use keswick_base::secret::SecretBytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::object;
-use crate::base::base64;
-use crate::base::secret::SecretBytes;
+use crate::object;
 
 /// Request body of any AWS KMS operation. Each operation uses only some of the fields.
 #[derive(Deserialize, Default)]

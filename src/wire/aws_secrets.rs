@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::status::reader;
+use crate::status::reader;
 
 /// Path of the route.
 pub const AWS_SECRETS_PATH: &str = "/v1/identity/aws-secrets";

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use serde::de::MapAccess;
 use serde::{Deserialize, Serialize};
 
-use super::go_json;
-use super::object::{self, Members, is_field};
-use super::request::InvalidBody;
-use super::status::reader;
+use crate::go_json;
+use crate::object::{self, Members, is_field};
+use crate::request::InvalidBody;
+use crate::status::reader;
 
 /// Header with which an edge server names the cluster that has its keys. A cluster that stores its keys itself rejects a
 /// request with another ID. If the header is empty, the response to `/v1/ready` has the cluster's ID in the same header.
@@ -432,7 +432,7 @@ impl TruncatedKeyList {
 }
 
 /// Maximum number of key names per category in a [`MergeSummary`].
-pub const MERGED_NAMES_MAX: usize = 10_000;
+pub(crate) const MERGED_NAMES_MAX: usize = 10_000;
 
 /// Response body of `/v1/cluster/snapshot/inspect`. Summarizes a snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -487,7 +487,7 @@ reader!(parse_rotation_summary -> RotationSummary, "/v1/cluster/root-key/rotate"
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::go_json::to_go_json;
+    use crate::go_json::to_go_json;
 
     fn text(value: &impl Serialize) -> String {
         String::from_utf8(to_go_json(value)).expect("UTF-8")

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_base::limits::RECENT_PERIOD;
 use serde::{Deserialize, Serialize};
 
-use super::scheduled_snapshots::ScheduledSnapshots;
-use super::status::{CacheStatus, KeystoreStatus, reader};
-use crate::base::limits::RECENT_PERIOD;
+use crate::scheduled_snapshots::ScheduledSnapshots;
+use crate::status::{CacheStatus, KeystoreStatus, reader};
 
 /// Path of the route that returns a [`Survey`].
 pub const DIAGNOSE_PATH: &str = "/v1/diagnose";

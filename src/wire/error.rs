@@ -1,9 +1,9 @@
 //! Body of an error response, and the error messages that are part of the protocol.
 
+use keswick_base::redaction::redact_keys;
 use serde::Deserialize;
 
-use super::{go_json, lenient};
-use crate::base::redaction::redact_keys;
+use crate::{go_json, lenient};
 
 /// Error message (403) when the client's policy doesn't allow the request.
 pub const NOT_ALLOWED: &str = "not authorized: insufficient permissions";

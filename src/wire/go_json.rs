@@ -16,7 +16,7 @@ pub fn to_go_json(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Encodes `value` without a line break.
-pub fn to_go_json_value(value: &impl Serialize) -> Vec<u8> {
+pub(crate) fn to_go_json_value(value: &impl Serialize) -> Vec<u8> {
     let mut text = Vec::with_capacity(128);
     let mut serializer = serde_json::Serializer::with_formatter(&mut text, GoFormatter);
     #[expect(

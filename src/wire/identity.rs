@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::lenient::{is_false, zero_time};
-use super::policy::{Patterns, PolicyResponse};
-use super::status::reader;
+use crate::lenient::{is_false, zero_time};
+use crate::policy::{Patterns, PolicyResponse};
+use crate::status::reader;
 
 /// Response body of `/v1/identity/describe/`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -123,7 +123,7 @@ impl From<SelfDescriptionFormats> for SelfDescription {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::go_json::to_go_json;
+    use crate::go_json::to_go_json;
 
     fn app() -> SelfDescription {
         SelfDescription {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::lenient::{or_default, zero_time};
-use super::status::reader;
+use crate::lenient::{or_default, zero_time};
+use crate::status::reader;
 
 /// Response body of `/v1/key/describe/`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -260,7 +260,7 @@ fn algorithm<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::go_json::to_go_json;
+    use crate::go_json::to_go_json;
 
     #[test]
     fn a_description_is_written_as_documented() {

@@ -1,14 +1,13 @@
 //! Lenient response parsing for the client. `null` is read as the default value, and integers may have a fractional
 //! part.
 
+use keswick_base::clock::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::base::clock::Timestamp;
-
 /// Deserializes a value, treating `null` as the default.
-pub(super) fn or_default<'de, T, D>(value: D) -> Result<T, D::Error>
+pub(crate) fn or_default<'de, T, D>(value: D) -> Result<T, D::Error>
 where
     T: Default + Deserialize<'de>,
     D: Deserializer<'de>,
@@ -17,7 +16,7 @@ where
 }
 
 /// Deserializes an integer. Some servers send a fraction, which is truncated.
-pub(super) fn truncated_integer<'de, D: Deserializer<'de>>(value: D) -> Result<u64, D::Error> {
+pub(crate) fn truncated_integer<'de, D: Deserializer<'de>>(value: D) -> Result<u64, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Number {
@@ -34,17 +33,17 @@ pub(super) fn truncated_integer<'de, D: Deserializer<'de>>(value: D) -> Result<u
 }
 
 /// Returns Go's zero time, which stands for an unknown time.
-pub(super) fn zero_time() -> String {
+pub(crate) fn zero_time() -> String {
     Timestamp::ZERO.to_rfc3339()
 }
 
 /// Predicate for `skip_serializing_if` that omits a zero.
-pub(super) fn is_zero(number: &u64) -> bool {
+pub(crate) fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
 /// Predicate for `skip_serializing_if` that omits `false`.
-pub(super) fn is_false(flag: &bool) -> bool {
+pub(crate) fn is_false(flag: &bool) -> bool {
     !*flag
 }
 
@@ -53,7 +52,7 @@ pub(super) fn is_false(flag: &bool) -> bool {
 /// # Errors
 ///
 /// If `body` does not begin with JSON of the expected shape.
-pub(super) fn read<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, serde_json::Error> {
+pub(crate) fn read<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, serde_json::Error> {
     T::deserialize(&mut serde_json::Deserializer::from_slice(body))
 }
 
@@ -63,7 +62,7 @@ pub(super) fn read<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, serde
 /// # Errors
 ///
 /// If `body` does not begin with JSON of the expected shape.
-pub(super) fn read_without_nulls<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
+pub(crate) fn read_without_nulls<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
     let mut value = read(body)?;
     remove_nulls(&mut value);
     T::deserialize(value)

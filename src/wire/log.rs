@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::go_json::to_go_json;
-use super::lenient::{or_default, zero_time};
+use crate::go_json::to_go_json;
+use crate::lenient::{or_default, zero_time};
 
 /// An audit event: a request and its response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

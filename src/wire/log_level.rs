@@ -3,10 +3,10 @@
 use serde::de::MapAccess;
 use serde::{Deserialize, Serialize};
 
-use super::go_json;
-use super::object::{self, Members, is_field};
-use super::request::InvalidBody;
-use super::status::reader;
+use crate::go_json;
+use crate::object::{self, Members, is_field};
+use crate::request::InvalidBody;
+use crate::status::reader;
 
 /// Request body of `/v1/log/level`, which temporarily changes the log level of one module.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]

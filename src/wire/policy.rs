@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::lenient::zero_time;
-use super::status::reader;
+use crate::lenient::zero_time;
+use crate::status::reader;
 
 /// A policy's path patterns. Encoded as a JSON object that maps each pattern to `{}`, in sorted order. The parser also
 /// accepts a string array, which servers sent before 2023-10.
@@ -108,7 +108,7 @@ struct Rule {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::go_json::to_go_json;
+    use crate::go_json::to_go_json;
 
     fn policy() -> PolicyResponse {
         PolicyResponse {

@@ -1,14 +1,14 @@
 //! Request bodies of `/v1/policy/write/` and `/v1/policy/assign/`: parsers for the server and encoders for the client.
-//! The parsers are as lenient as those of [`super::request`], because clients from before 2023-10 capitalize field
+//! The parsers are as lenient as those of [`crate::request`], because clients from before 2023-10 capitalize field
 //! names.
 
 use serde::Serialize;
 use serde::de::MapAccess;
 
-use super::go_json::to_go_json;
-use super::object::{self, Members, is_field};
-use super::policy::Patterns;
-use super::request::InvalidBody;
+use crate::go_json::to_go_json;
+use crate::object::{self, Members, is_field};
+use crate::policy::Patterns;
+use crate::request::InvalidBody;
 
 /// Query parameter of `/v1/policy/delete/` that makes the deletion fail if the policy is still assigned to an identity.
 pub const ONLY_UNUSED: &str = "unused";

@@ -3,11 +3,11 @@
 //! The parsers must accept exactly what Go's decoder accepts (see `object.rs`). In particular, an empty body is an
 //! error, because a known client bug sends one instead of the intended context.
 
+use keswick_base::secret::SecretBytes;
 use serde::de::MapAccess;
 
-use super::object::{self, Members, is_field};
-use super::response;
-use crate::base::secret::SecretBytes;
+use crate::object::{self, Members, is_field};
+use crate::response;
 
 /// The body is not the JSON that the route expects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -96,7 +96,7 @@ parser!(
 /// Encodes the request body of `/v1/key/import/`.
 pub fn import(key: &[u8], cipher: &str) -> Vec<u8> {
     // Escape the cipher separately, so that the key only passes through the encoder for secrets.
-    let cipher = super::go_json::string(cipher);
+    let cipher = crate::go_json::string(cipher);
     let mut body = response::encode_base64_fields(&[("key", key)], cipher.len() + 10);
     body.truncate(body.len() - 2);
     body.extend_from_slice(b",\"cipher\":");

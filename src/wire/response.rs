@@ -3,11 +3,11 @@
 //! Hot path: each encoder fills one buffer of exactly the right size, so that no reallocation leaves a copy of a
 //! plaintext behind. The caller is responsible for wiping the buffer.
 
+use keswick_base::base64;
+use keswick_base::secret::SecretBytes;
 use serde::de::MapAccess;
 
-use super::object::{self, Members, is_field};
-use crate::base::base64;
-use crate::base::secret::SecretBytes;
+use crate::object::{self, Members, is_field};
 
 /// Encodes the response body of `/v1/key/generate/`.
 pub fn data_key(plaintext: &[u8], ciphertext: &[u8]) -> Vec<u8> {
@@ -30,7 +30,7 @@ pub fn hmac(hmac: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes an object of base64 fields, followed by a line break. Reserves `spare` extra bytes of capacity.
-pub(super) fn encode_base64_fields(members: &[(&str, &[u8])], spare: usize) -> Vec<u8> {
+pub(crate) fn encode_base64_fields(members: &[(&str, &[u8])], spare: usize) -> Vec<u8> {
     let size = |&(name, bytes): &(&str, &[u8])| name.len() + bytes.len().div_ceil(3) * 4 + 6;
     let total = members.iter().map(size).sum::<usize>() + 2 + spare;
     let mut text = String::with_capacity(total);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::lenient::{is_false, is_zero, truncated_integer};
+use crate::lenient::{is_false, is_zero, truncated_integer};
 
 /// Response body of `/version`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -191,11 +191,11 @@ macro_rules! reader {
         ///
         /// If `body` does not begin with JSON of that shape.
         pub fn $name(body: &[u8]) -> Result<$answer, serde_json::Error> {
-            super::lenient::read_without_nulls(body)
+            crate::lenient::read_without_nulls(body)
         }
     };
 }
-pub(super) use reader;
+pub(crate) use reader;
 
 reader!(parse_version -> VersionResponse, "/version");
 reader!(parse_status -> StatusResponse, "/v1/status");
@@ -204,7 +204,7 @@ reader!(parse_api_routes -> Vec<ApiRoute>, "/v1/api");
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::go_json::to_go_json;
+    use crate::go_json::to_go_json;
 
     fn text(value: &impl Serialize) -> String {
         String::from_utf8(to_go_json(value)).expect("UTF-8")

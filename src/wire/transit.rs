@@ -9,17 +9,17 @@ pub mod weak;
 
 use std::fmt::{Display, Write as _};
 
+use keswick_base::base64;
+use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
+use keswick_base::secret::{SecretBytes, SecretString};
 use serde::Deserialize;
 use serde::de::MapAccess;
 use serde_json::Value;
 
 pub use self::batch::{BatchItem, BatchResult, batch_response};
 pub use self::settings::{TokenSettings, TransitKeySettings, parse_settings};
-use super::object::{self, Members, is_field};
-use super::request::InvalidBody;
-use crate::base::base64;
-use crate::base::limits::TRANSIT_BATCH_ITEMS_MAX;
-use crate::base::secret::{SecretBytes, SecretString};
+use crate::object::{self, Members, is_field};
+use crate::request::InvalidBody;
 
 /// Prefix of a Vault ciphertext. The key version follows.
 const PREFIX: &str = "vault:v";

@@ -8,7 +8,9 @@ use std::cell::RefCell;
 use std::fmt;
 use std::rc::Rc;
 
-use keswick::internals::{KeyName, KeyStore as _, SecretBytes, StoreError};
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::{KeyStore as _, StoreError};
 
 use crate::cluster::Cluster;
 use crate::invariants::Invariant;
@@ -151,7 +153,7 @@ fn describe(cluster: &Cluster) -> String {
         let Some(server) = node.server() else {
             return format!("    node{}: not running", node.index);
         };
-        let view = server.raft.view();
+        let view = server.raft.local().view();
         let members = view.members.iter().map(|member| {
             let role = if member.is_voter { "" } else { " (learner)" };
             format!("{}{role}", member.member.name)

@@ -2,9 +2,10 @@
 
 use std::rc::Rc;
 
-use keswick::internals::{
-    Change, Deleted, KeyCommand, KeyName, KeyRecord, KeyStore as _, PurgePrecondition,
-};
+use keswick_base::name::KeyName;
+use keswick_keystore::KeyStore as _;
+use keswick_keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition};
+use keswick_machine::KeyRecord;
 
 use super::{Operator, PROCEDURE_LIMIT, log_result, outcome, repeat};
 use crate::clients::VALUE_PREFIX;
@@ -128,8 +129,10 @@ fn check_clean(cluster: &Cluster, node: usize) -> Result<(), String> {
     let is_clean = server.is_some_and(|server| {
         server
             .raft
+            .local()
             .with_state(|state| state.purge_count() == latest.purge_count())
-            && Some(server.raft.clean_epoch()) == latest.current_root().map(|root| root.epoch)
+            && Some(server.raft.old_records().clean_epoch())
+                == latest.current_root().map(|root| root.epoch)
     });
     is_clean
         .then_some(())

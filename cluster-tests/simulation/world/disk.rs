@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use keswick::internals::{
+use keswick_storage::{
     DiskEnvironment, DiskExecutor, DiskFile, DiskHooks, DiskOperation, JobKind, Step,
 };
 

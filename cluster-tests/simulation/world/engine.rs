@@ -11,9 +11,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bincode::config::standard;
-use keswick::internals::{
-    Database, DbError, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange,
-};
+use keswick_storage::{Database, DbError, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
 
 use super::disk;
 use super::timeline::{self, ProcessId};

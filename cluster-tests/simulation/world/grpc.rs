@@ -15,9 +15,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt as _, Full};
-use keswick::internals::{
-    Channel, ClusterTls, Connection, Connector, DialError, Listener, NodeId, Peer, Services,
+use keswick_raft::transport::channel::{
+    Channel, Connection, Connector, DialError, Listener, Services,
 };
+use keswick_raft::transport::tls::{ClusterTls, Peer};
+use keswick_storage::NodeId;
 use tokio::sync::{Notify, oneshot};
 use tonic::Status;
 use tonic::body::Body;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use keswick::internals::Clock;
+use keswick_base::clock::Clock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
 use tokio::time::{Instant, advance, sleep_until};
@@ -187,7 +187,7 @@ impl Drop for Process {
 /// Makes the program act as a release that supports the feature level `level`.
 fn act_as_release(level: u32) {
     #[cfg(debug_assertions)]
-    keswick::internals::override_supported(level);
+    keswick_machine::level::override_supported(level);
     #[cfg(not(debug_assertions))]
     panic!("only a build with debug assertions can simulate feature level {level}");
 }

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use keswick::internals::{RootKey, SecretString};
+use keswick_base::secret::SecretString;
+use keswick_crypto::at_rest::RootKey;
 use serde_json::Value;
 
 use crate::Failure;

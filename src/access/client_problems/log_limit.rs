@@ -6,9 +6,10 @@ use std::hash::BuildHasher as _;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
+use keswick_base::identity::Identity;
+use keswick_wire::diagnosis::ClientProblemKind;
+
 use super::{ClientProblem, entry_of};
-use crate::base::identity::Identity;
-use crate::wire::diagnosis::ClientProblemKind;
 
 /// Period in which each topic is logged once, and to which the limits apply.
 pub(super) const PERIOD: Duration = Duration::from_secs(60 * 60);

@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use keswick_base::printable::truncate;
+use keswick_base::redaction::redact_keys;
+use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
+
 use super::{ClientProblem, entry_of};
-use crate::base::printable::truncate;
-use crate::base::redaction::redact_keys;
-use crate::wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 
 /// Time without a repetition after which a problem is dropped.
 const RETENTION: Duration = Duration::from_secs(60 * 60);

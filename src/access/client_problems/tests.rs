@@ -2,10 +2,11 @@
 
 use std::net::Ipv6Addr;
 
+use keswick_telemetry::error_log::testing::capture_log_lines;
+
 use super::log_limit::{LINES_PER_ADDRESS_MAX, LINES_PER_IDENTITY_MAX, PERIOD};
 use super::recent::CLIENTS_PER_KIND_MAX;
 use super::*;
-use crate::telemetry::error_log::tests::capture_log_lines;
 
 fn identity(number: usize) -> Identity {
     Identity::from_spki(&number.to_be_bytes())

@@ -5,14 +5,15 @@
 
 use std::borrow::Cow;
 
+use keswick_base::identity::Identity;
+use keswick_keys::{AliasChange, ChangeAlias, KeyError, Operation, Permission};
+use keswick_wire::aws_kms::AwsRequest;
+
 use super::arn::{ALIAS_PREFIX, alias_name, key_name};
 use super::call::AwsOperation;
-use crate::api::context::Api;
-use crate::api::error::ApiError;
-use crate::api::routed_request::RoutedRequest;
-use crate::base::identity::Identity;
-use crate::keys::{AliasChange, ChangeAlias, KeyError, Operation, Permission};
-use crate::wire::aws_kms::AwsRequest;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::routed_request::RoutedRequest;
 
 /// Returns the name of the key that the key ID `id` refers to when `client` calls `call`.
 pub(super) async fn resolve_for<'a>(

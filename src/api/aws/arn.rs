@@ -2,8 +2,8 @@
 
 use std::sync::Once;
 
-use crate::api::context::Api;
-use crate::api::settings::AwsSettings;
+use crate::context::Api;
+use crate::settings::AwsSettings;
 
 /// Start of every alias in a request or response.
 pub(super) const ALIAS_PREFIX: &str = "alias/";

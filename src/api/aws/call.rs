@@ -1,7 +1,7 @@
 //! AWS KMS operations, and their mapping to operations and paths of the KES API.
 
-use crate::keys::Operation;
-use crate::wire::aws_kms::AwsRequest;
+use keswick_keys::Operation;
+use keswick_wire::aws_kms::AwsRequest;
 
 use super::arn::ALIAS_PREFIX;
 use super::blob;
@@ -158,7 +158,7 @@ impl AwsOperation {
 
 /// Generates a random key name. In AWS KMS, the server chooses the name of a new key.
 fn new_name() -> String {
-    match crate::crypto::random::array::<16>() {
+    match keswick_crypto::random::array::<16>() {
         Ok(random) => format!("{:032x}", u128::from_be_bytes(random)),
         // This name is invalid, so the request fails.
         Err(_) => format!("{NEW_KEY}-"),

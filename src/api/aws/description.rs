@@ -2,20 +2,20 @@
 //!
 //! Tools call these before they use a key. A key has no grants, and has the alias `alias/NAME` besides the stored ones.
 
+use keswick_base::clock::Timestamp;
+use keswick_keys::{Describe, List, Permission};
+use keswick_keystore::Freshness;
+use keswick_wire::aws_kms::AwsRequest;
+use keswick_wire::key::KeyDescription;
 use serde_json::{Value, json};
 
 use super::arn::{ALIAS_PREFIX, ArnScope, key_arn};
 use super::call::AwsOperation;
 use super::json;
-use crate::api::context::Api;
-use crate::api::error::ApiError;
-use crate::api::reply::Reply;
-use crate::api::routed_request::RoutedRequest;
-use crate::base::clock::Timestamp;
-use crate::keys::{Describe, List, Permission};
-use crate::keystore::Freshness;
-use crate::wire::aws_kms::AwsRequest;
-use crate::wire::key::KeyDescription;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
 
 /// Default number of keys per page of `ListKeys`.
 const LIST_PAGE: usize = 100;

@@ -2,14 +2,15 @@
 
 use std::borrow::Cow;
 
+use keswick_access::{AuthenticationError, Refusal};
+use keswick_keys::KeyError;
+use keswick_keystore::StoreError;
+use keswick_wire::aws_kms::AwsError;
+
 use super::aws_json_reply;
-use crate::access::{AuthenticationError, Refusal};
-use crate::api::error::ApiError;
-use crate::api::error_reply::status_and_message;
-use crate::api::reply::Reply;
-use crate::keys::KeyError;
-use crate::keystore::StoreError;
-use crate::wire::aws_kms::AwsError;
+use crate::error::ApiError;
+use crate::error_reply::status_and_message;
+use crate::reply::Reply;
 
 /// Returns the AWS KMS response for `error`.
 pub(super) fn error_reply(error: &ApiError) -> Reply {
@@ -90,8 +91,9 @@ fn final_exception_type(error: &ApiError) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use keswick_keys::gateway::StoreCall;
+
     use super::*;
-    use crate::gateway::StoreCall;
 
     #[test]
     fn only_definite_errors_map_to_final_exceptions() {

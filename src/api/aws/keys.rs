@@ -2,28 +2,28 @@
 
 use std::collections::BTreeMap;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::cipher::Cipher;
+use keswick_crypto::random;
+use keswick_keys::{
+    CreateWith, DataKey, Decrypt, Delete, Disable, Edit, Enable, Encrypt, Generate, KeyError,
+    Permission, Restore, Rotate, Schedule,
+};
+use keswick_machine::KeyEdit;
+use keswick_wire::aws_kms::{AwsCryptoResponse, AwsRequest};
+use keswick_wire::key::KeyDescription;
 use serde_json::json;
 
 use super::arn::{ArnScope, encrypting_key_arn, key_arn};
 use super::call::AwsOperation;
 use super::description::{describe, list_aliases, list_keys, metadata};
 use super::{aliases, blob, json, key_result_reply};
-use crate::api::context::Api;
-use crate::api::error::ApiError;
-use crate::api::reply::Reply;
-use crate::api::routed_request::RoutedRequest;
-use crate::base::clock::Timestamp;
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::crypto::cipher::Cipher;
-use crate::crypto::random;
-use crate::keys::{
-    CreateWith, DataKey, Decrypt, Delete, Disable, Edit, Enable, Encrypt, Generate, KeyError,
-    Permission, Restore, Rotate, Schedule,
-};
-use crate::machine::KeyEdit;
-use crate::wire::aws_kms::{AwsCryptoResponse, AwsRequest};
-use crate::wire::key::KeyDescription;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
 
 const PLAINTEXT_BYTES_MAX: usize = 4096;
 const DATA_KEY_BYTES_MAX: u64 = 1024;

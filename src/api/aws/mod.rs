@@ -13,34 +13,33 @@ mod error;
 mod keys;
 mod signature;
 
-#[cfg(test)]
-pub(super) use signature::sign_request;
-
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use keswick_access::audit::Detail;
+use keswick_access::{Access, AuthenticationError, Peer};
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::limits::REQUEST_BODY_TIMEOUT;
+use keswick_base::name::KeyName;
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_crypto::signing_secret::{SecretAge, is_created_by_server, secret_of};
+use keswick_keys::{Hmac, HmacWithCreator, KeyError, MacWithCreator};
+use keswick_telemetry::metrics::Rejection;
+use keswick_wire::aws_kms::{AwsCryptoResponse, AwsRequest};
 
 use self::call::{AwsOperation, OPERATIONS, Target};
 use self::signature::{Authorization, SignedRequest};
-use super::context::Api;
-use super::dispatch::{FrontEndOperation, dispatch, log_failure, refuse};
-use super::error::ApiError;
-use super::incoming::{Body, BodyReceiver, Client, ReceivedBody, RequestHead};
-use super::reply::Reply;
-use super::route::{Operation, Route, index_of};
-use super::route_list::{FrontEnd, ListedRoute};
-use super::routed_request::RoutedRequest;
-use crate::access::{Access, AuthenticationError, Peer};
-use crate::audit::Detail;
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::base::limits::REQUEST_BODY_TIMEOUT;
-use crate::base::name::KeyName;
-use crate::base::secret::{SecretBytes, SecretString};
-use crate::crypto::signing_secret::{SecretAge, is_created_by_server, secret_of};
-use crate::keys::{Hmac, HmacWithCreator, KeyError, MacWithCreator};
-use crate::telemetry::metrics::Rejection;
-use crate::wire::aws_kms::{AwsCryptoResponse, AwsRequest};
+use crate::context::Api;
+use crate::dispatch::{FrontEndOperation, dispatch, log_failure, refuse};
+use crate::error::ApiError;
+use crate::incoming::{Body, BodyReceiver, Client, ReceivedBody, RequestHead};
+use crate::reply::Reply;
+use crate::route::{Operation, Route, index_of};
+use crate::route_list::{FrontEnd, ListedRoute};
+use crate::routed_request::RoutedRequest;
+#[cfg(test)]
+pub(crate) use signature::sign_request;
 
 /// Maximum size of a request body. A ciphertext may have up to 6144 bytes before base64 encoding.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -49,12 +48,12 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const TARGET: &str = "x-amz-target";
 
 /// Returns whether `head` may belong to an AWS KMS request.
-pub(super) fn is_aws_request(api: &Api, head: &RequestHead<'_>) -> bool {
+pub(crate) fn is_aws_request(api: &Api, head: &RequestHead<'_>) -> bool {
     head.path == "/" && head.method == "POST" && api.routes.load().aws().is_some()
 }
 
 /// Describes all operations of the AWS KMS API.
-pub(super) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
+pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
     OPERATIONS.iter().map(|(name, call)| ListedRoute {
         front_end: FrontEnd::Aws,
         method: "POST",
@@ -65,13 +64,13 @@ pub(super) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
 }
 
 /// Rejects a request that has arrived at the port of another API.
-pub(super) fn wrong_port(api: &Api) -> Reply {
+pub(crate) fn wrong_port(api: &Api) -> Reply {
     api.metrics.count_rejection(Rejection::Route);
     error::error_reply(&ApiError::WrongPort)
 }
 
 /// Responds to an AWS KMS request.
-pub(super) async fn respond(
+pub(crate) async fn respond(
     api: &Api,
     head: &RequestHead<'_>,
     client: &Client<'_>,

@@ -1,12 +1,11 @@
 //! Verifies AWS Signature Version 4, which proves the sender and the integrity of a request. See
 //! <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html>.
 
+use keswick_base::clock::Timestamp;
+use keswick_base::secret::SecretString;
+use keswick_crypto::hmac::sum_with;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
-
-use crate::base::clock::Timestamp;
-use crate::base::secret::SecretString;
-use crate::crypto::hmac::sum_with;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
@@ -117,7 +116,7 @@ fn signature_of(
 
 /// Returns the headers of a request signed by `client` at the current time.
 #[cfg(test)]
-pub(in crate::api) fn sign_request(
+pub(crate) fn sign_request(
     client: &str,
     secret: &str,
     operation: &str,
@@ -196,7 +195,6 @@ fn hex(bytes: &[u8]) -> String {
     text
 }
 
-#[cfg(feature = "aws")]
 #[cfg(test)]
 mod tests {
     use std::time::{Duration, UNIX_EPOCH};

@@ -1,7 +1,8 @@
 //! Tests of which clients can sign AWS KMS requests.
 
+use keswick_keystore::memory::MemoryStore;
+
 use super::*;
-use crate::keystore::memory::MemoryStore;
 
 const ENABLED: fn() -> AwsSettings = || AwsSettings {
     is_enabled: true,

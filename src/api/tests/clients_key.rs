@@ -1,10 +1,11 @@
 //! Tests of the key from which the secrets of AWS KMS clients are derived.
 
+use keswick_base::name::KeyName;
+use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
+use keswick_keys::gateway::{KeyCreationSettings, ensure_keys};
+use keswick_keystore::memory::MemoryStore;
+
 use super::*;
-use crate::base::name::KeyName;
-use crate::cluster::{InMemoryKeyStore, KeyLifecycleSettings};
-use crate::gateway::{KeyCreationSettings, ensure_keys};
-use crate::keystore::memory::MemoryStore;
 
 const ANY: &[&str] = &[
     "/v1/key/*",

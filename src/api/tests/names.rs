@@ -1,8 +1,9 @@
 //! Tests of key names in a case-insensitive keystore.
 
+use keswick_keystore::fault_store::FaultStore;
+use keswick_keystore::memory::MemoryStore;
+
 use super::*;
-use crate::keystore::fault_store::FaultStore;
-use crate::keystore::memory::MemoryStore;
 
 const ANY: &[&str] = &["/v1/key/*"];
 

@@ -1,18 +1,19 @@
 //! Serves Vault transit requests with `batch_input`, which have one result for each item.
 
+use keswick_access::audit::Detail;
+use keswick_base::limits::{INLINE_BODY_BYTES_MAX, TRANSIT_BATCH_ITEMS_MAX};
+use keswick_keys::{KeyError, offload_if_large};
+use keswick_keystore::StoreError;
+use keswick_wire::transit::{BatchItem, BatchResult, TransitRequest, batch_response};
+
 use super::error::status_and_text;
 use super::route::TransitOperation;
 use super::{invalid_request, secret_reply};
-use crate::api::context::Api;
-use crate::api::dispatch::log_failure;
-use crate::api::error::ApiError;
-use crate::api::reply::Reply;
-use crate::api::routed_request::RoutedRequest;
-use crate::audit::Detail;
-use crate::base::limits::{INLINE_BODY_BYTES_MAX, TRANSIT_BATCH_ITEMS_MAX};
-use crate::keys::{KeyError, offload_if_large};
-use crate::keystore::StoreError;
-use crate::wire::transit::{BatchItem, BatchResult, TransitRequest, batch_response};
+use crate::context::Api;
+use crate::dispatch::log_failure;
+use crate::error::ApiError;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
 
 /// Number of bytes that take about as long to encrypt as the fixed work for one item.
 const ITEM_COST_BYTES: usize = 1024;

@@ -1,27 +1,28 @@
-//! Handlers of the Vault transit API that use a key. Each parses the request, calls [`Keys`](crate::keys::Keys), and
+//! Handlers of the Vault transit API that use a key. Each parses the request, calls [`Keys`](keswick_keys::Keys), and
 //! writes the response.
 //!
 //! Hot path: a request for a single item never waits if the key is cached.
 
-use super::route::TransitOperation;
-use super::{batch, invalid_request, secret_reply};
-use crate::api::context::Api;
-use crate::api::error::ApiError;
-use crate::api::incoming::Body;
-use crate::api::key::parse_body;
-use crate::api::reply::Reply;
-use crate::api::routed_request::RoutedRequest;
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::crypto::random;
-use crate::crypto::version_mark::version_of;
-use crate::keys::{
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::random;
+use keswick_crypto::version_mark::version_of;
+use keswick_keys::{
     Decrypt, Encrypt, Generate, KeyError, KeyRequest, Permission, Rewrap, UseRequest,
     offload_if_large,
 };
-use crate::wire::transit::{
+use keswick_wire::transit::{
     BatchResult, TransitRequest, ciphertext_response, parse_crypto_request, plaintext_response,
 };
+
+use super::route::TransitOperation;
+use super::{batch, invalid_request, secret_reply};
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::Body;
+use crate::key::parse_body;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
 
 /// Prefix for a KES context that combines Vault's `context` and `associated_data`. Chosen so that no client sends it by
 /// accident.

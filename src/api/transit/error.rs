@@ -3,14 +3,14 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use keswick_access::Refusal;
+use keswick_keys::KeyError;
+use keswick_wire::transit::error_response;
 
 use super::route::TransitOperation;
-use crate::access::Refusal;
-use crate::api::error::ApiError;
-use crate::api::error_reply::status_and_message;
-use crate::api::reply::Reply;
-use crate::keys::KeyError;
-use crate::wire::transit::error_response;
+use crate::error::ApiError;
+use crate::error_reply::status_and_message;
+use crate::reply::Reply;
 
 /// Returns the Vault response for `error`.
 pub(super) fn error_reply(call: TransitOperation, error: &ApiError) -> Reply {
@@ -72,9 +72,10 @@ fn missing_key_error(call: TransitOperation) -> (u16, Cow<'static, str>) {
 
 #[cfg(test)]
 mod tests {
+    use keswick_keys::gateway::StoreCall;
+    use keswick_keystore::StoreError;
+
     use super::*;
-    use crate::gateway::StoreCall;
-    use crate::keystore::StoreError;
 
     #[test]
     fn a_missing_key_is_reported_as_in_vault() {

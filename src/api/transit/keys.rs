@@ -1,22 +1,22 @@
 //! Handlers of the Vault transit API that read and change keys.
 
+use keswick_access::audit::Detail;
+use keswick_base::clock::Timestamp;
+use keswick_crypto::cipher::Cipher;
+use keswick_keys::{Configure, CreateWith, Delete, Describe, KeyError, List, Permission, Rotate};
+use keswick_keystore::StoreError;
+use keswick_machine::KeyEdit;
+use keswick_wire::key::KeyDescription;
+use keswick_wire::transit::{TransitKeySettings, data_response};
 use serde_json::{Value, json};
 
 use super::route::parameter;
 use super::{data_reply, invalid_request, no_content, settings};
-use crate::api::context::Api;
-use crate::api::error::ApiError;
-use crate::api::incoming::Body;
-use crate::api::reply::Reply;
-use crate::api::routed_request::RoutedRequest;
-use crate::audit::Detail;
-use crate::base::clock::Timestamp;
-use crate::crypto::cipher::Cipher;
-use crate::keys::{Configure, CreateWith, Delete, Describe, KeyError, List, Permission, Rotate};
-use crate::keystore::StoreError;
-use crate::machine::KeyEdit;
-use crate::wire::key::KeyDescription;
-use crate::wire::transit::{TransitKeySettings, data_response};
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::Body;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
 
 const SECONDS_PER_HOUR: u64 = 3600;
 
@@ -177,7 +177,9 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
         }
     }
     if names.is_empty() {
-        return Err(KeyError::store(crate::gateway::StoreCall::List, StoreError::NotFound).into());
+        return Err(
+            KeyError::store(keswick_keys::gateway::StoreCall::List, StoreError::NotFound).into(),
+        );
     }
     Ok(data_reply(request, &json!({ "keys": names })))
 }
@@ -271,7 +273,7 @@ mod tests {
         let versions =
             json!([{ "version": 1, "state": "disabled" }, { "version": 2 }, { "version": 3 }]);
         let description = json!({ "name": "k", "versions": versions }).to_string();
-        let description = crate::wire::key::parse_key_description(description.as_bytes());
+        let description = keswick_wire::key::parse_key_description(description.as_bytes());
         let data = key_data(&description.expect("a description"));
         assert_eq!(data["min_decryption_version"], 2);
         assert_eq!(data["latest_version"], 3);

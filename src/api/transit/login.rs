@@ -1,18 +1,19 @@
 //! Vault login and token endpoints. A token is an API key, a [`ChildToken`] that an API key has signed, or a placeholder
 //! for the connection's client certificate. The server therefore stores no tokens, and only child tokens expire.
 
+use keswick_access::Refusal;
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::child_token::ChildToken;
+use keswick_wire::transit::{AppRoleLogin, TokenSettings, login_response, token_lookup_response};
+
 use super::{invalid_request, secret_reply, settings};
-use crate::access::Refusal;
-use crate::api::context::Api;
-use crate::api::error::ApiError;
-use crate::api::incoming::{Body, Headers};
-use crate::api::reply::Reply;
-use crate::api::routed_request::RoutedRequest;
-use crate::base::clock::Timestamp;
-use crate::base::identity::Identity;
-use crate::crypto::api_key::ApiKey;
-use crate::crypto::child_token::ChildToken;
-use crate::wire::transit::{AppRoleLogin, TokenSettings, login_response, token_lookup_response};
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::incoming::{Body, Headers};
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
 
 /// Default and maximum lifetime of a child token, in seconds. Logins report this lifetime too, and clients then log in
 /// again, although their tokens never expire.

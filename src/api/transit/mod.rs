@@ -14,22 +14,23 @@ mod system;
 
 use std::borrow::Cow;
 
+use keswick_access::{Access, Peer};
+use keswick_base::limits::TRANSIT_BODY_BYTES_MAX;
+use keswick_telemetry::metrics::Rejection;
+use keswick_wire::transit::{data_response, parse_settings, weak};
 use serde::de::DeserializeOwned;
 
-pub(super) use self::route::listed_routes;
+pub(crate) use self::route::listed_routes;
 use self::route::{TransitOperation, TransitRoute};
-use super::context::Api;
-use super::dispatch::{FrontEndOperation, dispatch};
-use super::error::ApiError;
-use super::incoming::{Body, BodyReceiver, Client, RequestHead};
-use super::key::secret_reply;
-use super::reply::Reply;
-use super::route::{self as kes_route, Route, RouteMatch, index_of};
-use super::routed_request::RoutedRequest;
-use crate::access::{Access, Peer};
-use crate::base::limits::TRANSIT_BODY_BYTES_MAX;
-use crate::telemetry::metrics::Rejection;
-use crate::wire::transit::{data_response, parse_settings, weak};
+use crate::context::Api;
+use crate::dispatch::{FrontEndOperation, dispatch};
+use crate::error::ApiError;
+use crate::incoming::{Body, BodyReceiver, Client, RequestHead};
+use crate::key::secret_reply;
+use crate::reply::Reply;
+use crate::route as kes_route;
+use crate::route::{Route, RouteMatch, index_of};
+use crate::routed_request::RoutedRequest;
 
 /// Maximum body size of key settings and logins.
 const SETTINGS_BYTES_MAX: usize = 4096;
@@ -39,7 +40,7 @@ const CIPHERTEXT_EXTRA_BYTES: usize = 4096;
 
 /// Finds the Vault route for a request. Returns `None` if the path belongs to another API, and `Some(None)` for an
 /// unsupported Vault path.
-pub(super) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<TransitRoute<'a>>> {
+pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<TransitRoute<'a>>> {
     let routes = api.routes.load();
     let settings = routes
         .transit()
@@ -61,13 +62,13 @@ fn is_for_another_engine(api: &Api, head: &RequestHead<'_>) -> bool {
 }
 
 /// Rejects a request that has arrived at the port of another API.
-pub(super) fn wrong_port(api: &Api) -> Reply {
+pub(crate) fn wrong_port(api: &Api) -> Reply {
     api.metrics.count_rejection(Rejection::Route);
     TransitOperation::Unsupported.error_reply(&ApiError::WrongPort)
 }
 
 /// Responds to a Vault API request. `found` is the route that [`find`] returned.
-pub(super) async fn respond(
+pub(crate) async fn respond(
     api: &Api,
     found: Option<TransitRoute<'_>>,
     head: &RequestHead<'_>,

@@ -2,14 +2,14 @@
 
 use std::borrow::Cow;
 
-use crate::access::Access;
-use crate::api::incoming::RequestHead;
-use crate::api::path;
-use crate::api::route::{Operation, ROUTES, index_of};
-use crate::api::route_list::{FrontEnd, ListedRoute};
-use crate::api::settings::TransitSettings;
-use crate::keys;
-use crate::wire::transit::weak;
+use keswick_access::Access;
+use keswick_wire::transit::weak;
+
+use crate::incoming::RequestHead;
+use crate::path;
+use crate::route::{Operation, ROUTES, index_of};
+use crate::route_list::{FrontEnd, ListedRoute};
+use crate::settings::TransitSettings;
 
 /// An operation of the Vault API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,7 +87,7 @@ const fn data_key(with_plaintext: bool) -> TransitOperation {
 }
 
 /// Describes all routes of the Vault API, with the default mount.
-pub(in crate::api) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
+pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
     let of_server = SERVER_ROUTES.map(|(method, path, call)| (method, format!("/v1/{path}"), call));
     let of_keys = KEY_ROUTES.map(|(method, before, after, call)| {
         (method, format!("/v1/transit/{before}NAME{after}"), call)
@@ -111,7 +111,7 @@ pub(in crate::api) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
 }
 
 /// A Vault request, translated to the KES API.
-pub(in crate::api) struct TransitRoute<'a> {
+pub(crate) struct TransitRoute<'a> {
     pub(super) call: TransitOperation,
     /// The equivalent operation of the KES API.
     pub(super) operation: Operation,
@@ -123,16 +123,16 @@ impl TransitOperation {
     /// Returns the equivalent KES operation. The Vault request shares its policies, limits and metrics.
     fn operation(self) -> Operation {
         Operation::Key(match self {
-            Self::Encrypt => keys::Operation::Encrypt,
-            Self::Decrypt => keys::Operation::Decrypt,
-            Self::Rewrap => keys::Operation::Rewrap,
-            Self::DataKey { .. } => keys::Operation::Generate,
-            Self::ReadKey => keys::Operation::Describe,
-            Self::CreateKey => keys::Operation::Create,
-            Self::DeleteKey => keys::Operation::Delete,
-            Self::RotateKey => keys::Operation::Rotate,
-            Self::ConfigureKey => keys::Operation::Schedule,
-            Self::ListKeys => keys::Operation::List,
+            Self::Encrypt => keswick_keys::Operation::Encrypt,
+            Self::Decrypt => keswick_keys::Operation::Decrypt,
+            Self::Rewrap => keswick_keys::Operation::Rewrap,
+            Self::DataKey { .. } => keswick_keys::Operation::Generate,
+            Self::ReadKey => keswick_keys::Operation::Describe,
+            Self::CreateKey => keswick_keys::Operation::Create,
+            Self::DeleteKey => keswick_keys::Operation::Delete,
+            Self::RotateKey => keswick_keys::Operation::Rotate,
+            Self::ConfigureKey => keswick_keys::Operation::Schedule,
+            Self::ListKeys => keswick_keys::Operation::List,
             Self::Health | Self::SealStatus | Self::InitStatus | Self::Leader => {
                 return Operation::Ready;
             }

@@ -1,17 +1,17 @@
 //! The routes below `sys/`, with which Vault's tools inspect a server before they use it.
 
+use keswick_base::clock::Timestamp;
+use keswick_base::phase::Phase;
+use keswick_base::version::VERSION;
 use serde_json::{Value, json};
 
 use super::data_reply;
 use super::login::require_known_identity;
-use crate::api::context::Api;
-use crate::api::error::ApiError;
-use crate::api::phase;
-use crate::api::reply::Reply;
-use crate::api::routed_request::RoutedRequest;
-use crate::base::clock::Timestamp;
-use crate::base::phase::Phase;
-use crate::base::version::VERSION;
+use crate::context::Api;
+use crate::error::ApiError;
+use crate::phase;
+use crate::reply::Reply;
+use crate::routed_request::RoutedRequest;
 
 /// Handles `sys/health`, which tells load balancers whether this node can serve clients.
 pub(super) fn health(api: &Api) -> Reply {

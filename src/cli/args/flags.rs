@@ -4,8 +4,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
+use keswick_base::duration::GoDuration;
 
-use crate::base::duration::GoDuration;
 use crate::cli::duration;
 
 /// The `--insecure` flag, which disables server certificate verification.

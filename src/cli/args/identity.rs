@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use keswick_base::duration::GoDuration;
+use keswick_base::user_input;
 
 use super::flags::{DescribeArgs, InsecureFlag, ListArgs, NamesArgs};
-use crate::base::duration::GoDuration;
-use crate::base::user_input;
 use crate::cli::duration;
 
 /// Create API keys, and compute and inspect identities

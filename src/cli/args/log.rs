@@ -1,9 +1,9 @@
 //! Arguments of `kes log` and its `level` subcommand.
 
 use clap::{Args, Subcommand};
+use keswick_base::duration::GoDuration;
 
 use super::flags::{InsecureFlag, parse_bool};
-use crate::base::duration::GoDuration;
 use crate::cli::duration;
 
 /// The commands under `kes log`.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
+use keswick_base::duration::GoDuration;
 
 use super::flags::InsecureFlag;
-use crate::base::duration::GoDuration;
 use crate::cli::duration;
 
 /// Watch the metrics of a server

@@ -44,7 +44,7 @@ pub(super) use man::ManArgs;
 pub(super) use metric::MetricArgs;
 pub(super) use migrate::MigrateArgs;
 pub(super) use policy::{PolicyCommand, PolicyShowArgs};
-pub use server::ServerArgs;
+pub(crate) use server::ServerArgs;
 pub(super) use status::{Check, StatusArgs};
 pub(super) use update::UpdateArgs;
 

@@ -11,7 +11,7 @@ use clap::Args;
     after_help = "Examples:\n    $ kes server --config /etc/kes/config.yml\n    \
                   $ kes server --config /etc/kes/config.yml --check\n    $ kes server --dev"
 )]
-pub struct ServerArgs {
+pub(crate) struct ServerArgs {
     /// Address to listen on, e.g. 127.0.0.1:7373 or :7373; overrides the configuration
     #[arg(long, value_name = "[IP]:PORT")]
     pub addr: Option<String>,

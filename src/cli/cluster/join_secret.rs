@@ -1,5 +1,6 @@
 //! `kes cluster join-secret`, which creates the secret that cluster nodes use to authenticate each other.
 
+use keswick_crypto::at_rest::JoinSecret;
 use zeroize::Zeroizing;
 
 use super::args::JoinSecretNewArgs;
@@ -8,7 +9,6 @@ use crate::cli::failure::Failure;
 use crate::cli::files;
 use crate::cli::identity::IdentityError;
 use crate::cli::output::Output;
-use crate::crypto::at_rest::JoinSecret;
 
 /// Runs `kes cluster join-secret new`: prints the secret, or writes it to a new file.
 pub(super) fn create(args: &JoinSecretNewArgs) -> Result<(), Failure> {

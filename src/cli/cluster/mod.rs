@@ -15,6 +15,9 @@ mod status;
 
 use std::path::Path;
 
+use keswick_client::{Client, ClientError};
+use keswick_wire::cluster::JoinRequest;
+
 use super::args::DiagnoseArgs;
 use super::arguments::Arguments;
 use super::connect::{self, ConnectionFlagOverrides};
@@ -23,8 +26,6 @@ use super::output::{Output, print_confirmation, print_labeled_error, quote};
 use super::progress::with_progress;
 use super::watch::watch;
 use super::{block_on, diagnose};
-use crate::client::{Client, ClientError};
-use crate::wire::cluster::JoinRequest;
 use args::{
     ClusterCommand, JoinArgs, JoinSecretCommand, JoinSecretNewArgs, MigrateCommand, RecoverArgs,
     RootKeyCombineArgs, RootKeyCommand, RootKeyNewArgs, RootKeyRotateArgs, RootKeySplitArgs,

@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::os_error;
+use keswick_base::os_error;
+use keswick_client::Client;
+use keswick_storage::{DataDir, NodeId, NoopDiskHooks, OpenError, Storage};
+use keswick_wire::cluster::ClusterHealth;
+
 use crate::cli::failure::Failure;
 use crate::cli::output::print_stderr;
-use crate::client::Client;
-use crate::storage::{DataDir, NodeId, NoopDiskHooks, OpenError, Storage};
-use crate::wire::cluster::ClusterHealth;
 
 /// Timeout for a server to confirm that the node was removed. No server may respond when the whole cluster is starting,
 /// because every node may be running this command.

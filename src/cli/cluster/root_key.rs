@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
+use keswick_base::secret::SecretString;
+use keswick_client::Client;
+use keswick_crypto::at_rest::{RootKey, WrappedRootKey};
 use zeroize::Zeroizing;
 
 use super::args::{RootKeyNewArgs, RootKeyRotateArgs, RootKeyWrapArgs};
 use super::{json_text, required_config, rows, snapshot};
-use crate::base::secret::SecretString;
 use crate::cli::arguments::Arguments;
 use crate::cli::block_on;
 use crate::cli::failure::{Failure, OrFailure};
@@ -14,8 +16,6 @@ use crate::cli::files;
 use crate::cli::identity::IdentityError;
 use crate::cli::output::{Output, Style, print_labeled_error};
 use crate::cli::progress::with_progress;
-use crate::client::Client;
-use crate::crypto::at_rest::{RootKey, WrappedRootKey};
 use crate::node::{RootKeySelection, wrap_root_keys};
 
 /// Runs `kes cluster root-key new`.

@@ -3,6 +3,10 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _};
 
+use keswick_client::ClientError;
+use keswick_crypto::at_rest::key_share::{KeyShare, combine, is_valid_split, split};
+use keswick_crypto::at_rest::{RootKey, WrappedRootKey};
+use keswick_wire::cluster::KeyShareStatus;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -15,11 +19,7 @@ use crate::cli::failure::Failure;
 use crate::cli::identity::IdentityError;
 use crate::cli::output::{Output, print_labeled_error};
 use crate::cli::password;
-use crate::client::ClientError;
-use crate::crypto::at_rest::key_share::{KeyShare, combine, is_valid_split, split};
-use crate::crypto::at_rest::{RootKey, WrappedRootKey};
 use crate::node::{RootKeySelection, read_root_key_file};
-use crate::wire::cluster::KeyShareStatus;
 
 /// Buffer capacity for an input line with a key share and any surrounding text.
 const LINE_BYTES_MAX: usize = 4096;

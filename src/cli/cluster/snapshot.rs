@@ -3,14 +3,15 @@
 use std::io::IsTerminal as _;
 use std::path::Path;
 
+use keswick_client::{Client, SavedSnapshot};
+use keswick_cluster::MergeConflict;
+use keswick_wire::cluster::{SnapshotSummary, TruncatedKeyList};
+
 use super::{json_text, rows};
 use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::output::{Output, print_labeled_error};
 use crate::cli::progress::with_progress;
 use crate::cli::units::size;
-use crate::client::{Client, SavedSnapshot};
-use crate::cluster::MergeConflict;
-use crate::wire::cluster::{SnapshotSummary, TruncatedKeyList};
 
 /// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal.
 pub(super) async fn save(

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use keswick_base::clock::Timestamp;
+use keswick_crypto::at_rest::{Keyring, RootKeyId};
+use keswick_machine::{State, WholeKey};
 use serde::Serialize;
 
 use super::args::SnapshotShowArgs;
 use super::{file, json_text, rows};
-use crate::base::clock::Timestamp;
 use crate::cli::arguments::Arguments;
 use crate::cli::block_on;
 use crate::cli::failure::Failure;
 use crate::cli::output::Output;
-use crate::crypto::at_rest::{Keyring, RootKeyId};
-use crate::machine::{State, WholeKey};
 use crate::node::{configured_root_keys, open_snapshot_file, read_root_key_file};
 
 /// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe to print.

@@ -1,11 +1,12 @@
 //! `kes cluster status`, which shows the state of a cluster as one member sees it.
 
+use keswick_client::Client;
+use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyStatus};
+
 use super::args::StatusArgs;
 use super::{json_text, rows};
 use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::output::{Output, Style, json};
-use crate::client::Client;
-use crate::wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyStatus};
 
 const GOOD: Style = Style::rgb(0x0000_f700).bold();
 const WARNING: Style = Style::rgb(0x00fe_de00).bold();

@@ -1,12 +1,13 @@
 //! Tests of the arguments and the output of `kes cluster`, on terminals and pipes, against a mock server.
 
+use keswick_client::test_server::{Server, http_response, json};
+use keswick_client::{ClientConfig, Credentials, TrustedServerCertificates};
+use keswick_storage::DataDir;
+
 use super::*;
 use crate::cli::args::Command;
 use crate::cli::output::ColorSupport;
 use crate::cli::usage;
-use crate::client::tests::server::{Server, http_response, json};
-use crate::client::{ClientConfig, Credentials, TrustedServerCertificates};
-use crate::storage::DataDir;
 
 const PIPE: Output = Output {
     terminal: false,

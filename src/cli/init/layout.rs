@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
+use keswick_base::identity::Identity;
+use keswick_base::user_input;
 use rustls_pki_types::ServerName;
 
-use crate::base::identity::Identity;
-use crate::base::user_input;
 use crate::cli::args::InitArgs;
 use crate::cli::output::quote;
 

@@ -11,6 +11,13 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keswick_base::os_error;
+use keswick_base::secret::SecretString;
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::at_rest::RootKey;
+use keswick_crypto::certificate::{self, CertificateRequest};
+use keswick_crypto::pem;
+
 use self::layout::PlannedNode;
 use super::args::InitArgs;
 use super::arguments::Arguments;
@@ -19,12 +26,6 @@ use super::failure::Failure;
 use super::files;
 use super::identity::IdentityError;
 use super::output::Output;
-use crate::base::os_error;
-use crate::base::secret::SecretString;
-use crate::crypto::api_key::ApiKey;
-use crate::crypto::at_rest::RootKey;
-use crate::crypto::certificate::{self, CertificateRequest};
-use crate::crypto::pem;
 use crate::node::read_root_key_file;
 
 const DEFAULT_DIRECTORY: &str = "kes-cluster";

@@ -3,9 +3,10 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use super::server::{Request, Server, http_response, json};
+use keswick_wire::cluster::{ClusterHealth, JoinRequest, RESTORE_CHUNK_BYTES_MAX};
+
 use super::*;
-use crate::wire::cluster::{ClusterHealth, JoinRequest, RESTORE_CHUNK_BYTES_MAX};
+use crate::test_server::{Request, Server, http_response, json};
 
 const SNAPSHOT: &str = "application/octet-stream";
 

@@ -1,8 +1,9 @@
 //! Tests of the requests that the client sends to change policies.
 
-use super::server::{Server, http_response};
+use keswick_wire::policy_request::WritePolicyRequest;
+
 use super::*;
-use crate::wire::policy_request::WritePolicyRequest;
+use crate::test_server::{Server, http_response};
 
 #[tokio::test]
 async fn changes_are_sent_as_documented() {

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use keswick_base::os_error;
+use keswick_crypto::pem;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
-use crate::base::os_error;
-use crate::client::ClientError;
-use crate::crypto::pem;
+use crate::ClientError;
 
 /// Loads the certificates from a file, or from all files in a directory.
 pub(super) fn load_ca_certificates(

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
+use keswick_base::watched_files::Reloaded;
+use keswick_crypto::server_verifier::TrustedServerVerifier;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
-
-use crate::base::watched_files::Reloaded;
-use crate::crypto::server_verifier::TrustedServerVerifier;
 
 /// Always presents the client certificate, whichever CAs the server asks for. KES servers identify clients by public
 /// key.

@@ -1,9 +1,9 @@
 //! Tests of the client certificate.
 
+use keswick_crypto::pem;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
 
 use super::*;
-use crate::crypto::pem;
 
 #[test]
 fn the_private_key_must_match_the_certificate() {

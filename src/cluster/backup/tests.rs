@@ -1,8 +1,8 @@
 //! Tests of the snapshot stream: truncation is detected, and the writer doesn't run ahead of the reader.
 
 use super::*;
-use crate::cluster::opened_backup::OpenedBackup;
-use crate::cluster::samples::{cluster, seals};
+use crate::opened_backup::OpenedBackup;
+use crate::samples::{cluster, seals};
 
 fn begin(state: State, seals: &RecordSealer, permits: &Arc<Semaphore>) -> BackupStream {
     let sealer = seals.current_sealer(&state).expect("a sealer");

@@ -6,14 +6,14 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use keswick_base::limits::CLAIMS_INTERVAL;
+use keswick_keystore::remote::{RecentlyDeletedNames, WasDeleted};
+use keswick_machine::{PendingKeyChange, RequestId, State};
 use tokio::time::Instant;
 
 use super::CoordinatedKeyStore;
-use crate::base::limits::CLAIMS_INTERVAL;
-use crate::cluster::claims::Claims;
-use crate::cluster::replica::Replica;
-use crate::keystore::remote::{RecentlyDeletedNames, WasDeleted};
-use crate::machine::{PendingKeyChange, RequestId, State};
+use crate::claims::Claims;
+use crate::replica::Replica;
 
 /// Keys that any node has deleted recently.
 pub(super) struct Deletions {
@@ -109,9 +109,10 @@ pub(super) async fn track_deletions<R: Replica>(
 
 #[cfg(test)]
 mod tests {
+    use keswick_machine::{Command, Op, Proposal, Reservation};
+
     use super::*;
-    use crate::cluster::samples;
-    use crate::machine::{Command, Op, Proposal, Reservation};
+    use crate::samples;
 
     /// Test fixture holding the cluster state and the last request ID used.
     struct Log(State, RequestId);
@@ -130,7 +131,7 @@ mod tests {
                 request_id: 0,
                 holder: 0,
                 change,
-                created_at: crate::base::clock::Timestamp::ZERO,
+                created_at: keswick_base::clock::Timestamp::ZERO,
             };
             let name = name.to_owned();
             self.apply(Op::Reserve { name, reservation })

@@ -1,15 +1,16 @@
 //! Restores keys into the external keystore that the cluster has kept as removed keys. These are the keys that the cluster
 //! stored before a migration, and those that were removed before it ended.
 
+use keswick_base::name::KeyName;
+use keswick_keystore::StoreError;
+use keswick_keystore::command::{ChangeOutcome, RestoreMode};
+use keswick_keystore::versions::versions_unsupported;
+use keswick_machine::{KeyLocation, RequestId, State};
+
 use super::CoordinatedKeyStore;
-use crate::base::name::KeyName;
-use crate::cluster::error::{CLUSTER_STORE, unavailable};
-use crate::cluster::keystore::RaftKeyStore;
-use crate::cluster::replica::Replica;
-use crate::keystore::StoreError;
-use crate::keystore::command::{ChangeOutcome, RestoreMode};
-use crate::keystore::versions::versions_unsupported;
-use crate::machine::{KeyLocation, RequestId, State};
+use crate::error::{CLUSTER_STORE, unavailable};
+use crate::keystore::RaftKeyStore;
+use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
     /// Returns the keystore with the removed keys. Fails as the external keystore would if there are none.

@@ -4,15 +4,15 @@
 //! claim, and a key must be created with the client's spelling. To get exclusive access, a node therefore also checks
 //! for claims on the other spellings. Case-sensitive keystores need no such check.
 
+use keswick_base::name::KeyName;
+use keswick_keystore::StoreError;
+use keswick_keystore::migration::rounds::other_spellings;
+use keswick_machine::{PendingKeyChange, State};
 use tokio::time::Instant;
 
 use super::CoordinatedKeyStore;
-use crate::base::name::KeyName;
-use crate::cluster::claims::KeyNameLock;
-use crate::cluster::replica::Replica;
-use crate::keystore::StoreError;
-use crate::machine::{PendingKeyChange, State};
-use crate::migration::rounds::other_spellings;
+use crate::claims::KeyNameLock;
+use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
     /// Waits until no other capitalization of `name` is locked. Takes over abandoned locks and finishes their changes.

@@ -1,16 +1,16 @@
 //! Finishes the changes of keys that another node has begun and abandoned.
 
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::StoreError;
+use keswick_keystore::migration::conflict::{Conflict, is_refusal};
+use keswick_machine::{PendingKeyChange, RequestId, State};
 use tokio::time::Instant;
 
 use super::{CLAIM_KIND, CoordinatedKeyStore, with_deadline};
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::cluster::claims::{KeyNameLock, timeout_error};
-use crate::cluster::error::failed;
-use crate::cluster::replica::Replica;
-use crate::keystore::StoreError;
-use crate::machine::{PendingKeyChange, RequestId, State};
-use crate::migration::conflict::{Conflict, is_refusal};
+use crate::claims::{KeyNameLock, timeout_error};
+use crate::error::failed;
+use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
     /// Waits until a key name is unlocked. If the lock holder takes too long, takes over the lock and finishes the
@@ -41,7 +41,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     /// Takes over an abandoned key name lock, finishes any pending key creation, and releases the lock. Does nothing if
     /// `holder` no longer holds the lock.
-    pub(in crate::cluster) async fn take_over_and_finish(
+    pub(crate) async fn take_over_and_finish(
         &self,
         name: KeyName<'_>,
         holder: RequestId,

@@ -8,18 +8,18 @@ mod spellings;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
+use keswick_base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
+use keswick_base::task;
+use keswick_keystore::contract;
+use keswick_machine::{Op, Outcome};
 use proptest::prelude::*;
 use tokio::task::JoinHandle;
 
 use self::model::{Cluster, Node, Random, Store, StoreBehavior};
 use self::register::{Action, Call, ClientResponse, is_linearizable};
 use super::*;
-use crate::base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
-use crate::base::task;
-use crate::cluster::root_rotation::claims_batch;
-use crate::cluster::samples;
-use crate::keystore::contract;
-use crate::machine::{Op, Outcome};
+use crate::root_rotation::claims_batch;
+use crate::samples;
 
 const QUICK: StoreBehavior = StoreBehavior {
     is_atomic: true,

@@ -10,25 +10,25 @@ mod model_changes;
 use std::collections::BTreeMap;
 
 use futures_util::FutureExt as _;
+use keswick_base::clock::Timestamp;
+use keswick_crypto::cipher::Cipher;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::random;
+use keswick_crypto::versioned_key::VersionedKey;
+use keswick_keystore::command::{Change, Deleted, KeyOrigin, PurgePrecondition, RestoreMode};
+use keswick_keystore::memory::Rotate as _;
+use keswick_keystore::versions::VersionState;
+use keswick_keystore::{StoreError, contract};
+use keswick_machine::image;
 use proptest::prelude::*;
 
 use self::model::{Model, Origin, Step, StepResult, VersionChange};
 use self::model_changes::change_of;
 use super::*;
-use crate::base::clock::Timestamp;
-use crate::cluster::opened_backup::OpenedBackup;
-use crate::cluster::restore::merge_plan;
-use crate::cluster::root_rotation;
-use crate::cluster::samples::{self, backup};
-use crate::crypto::cipher::Cipher;
-use crate::crypto::key_version::KeyVersion;
-use crate::crypto::random;
-use crate::crypto::versioned_key::VersionedKey;
-use crate::keystore::command::{Change, Deleted, KeyOrigin, PurgePrecondition, RestoreMode};
-use crate::keystore::memory::Rotate as _;
-use crate::keystore::versions::VersionState;
-use crate::keystore::{StoreError, contract};
-use crate::machine::image;
+use crate::opened_backup::OpenedBackup;
+use crate::restore::merge_plan;
+use crate::root_rotation;
+use crate::samples::{self, backup};
 
 /// Number of hours for which removed keys are kept.
 const RETENTION_HOURS: u32 = 3;

@@ -7,20 +7,20 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::published::Published;
+use keswick_base::secret::Key256;
+use keswick_base::task;
+use keswick_crypto::at_rest::{Keyring, RootKey};
+use keswick_keystore::KeystoreGuarantees;
+use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::contract;
+use keswick_raft::{ClusterNode, NodeEnvironment, RaftNodeParts, Settings};
+use keswick_storage::{DiskFile, DiskHooks, NoopDiskHooks, Storage};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::base::exit::ActorExitGuard;
-use crate::base::published::Published;
-use crate::base::secret::Key256;
-use crate::base::task;
-use crate::crypto::at_rest::{Keyring, RootKey};
-use crate::keystore::KeystoreGuarantees;
-use crate::keystore::command::{ChangeOutcome, KeyCommand};
-use crate::keystore::contract;
-use crate::raft::{ClusterNode, NodeEnvironment, RaftNodeParts, Settings};
-use crate::storage::{DiskFile, DiskHooks, NoopDiskHooks, Storage};
 
 /// A single-node cluster on its own thread. Dropping it stops the node.
 struct SingleNodeCluster {
@@ -168,7 +168,7 @@ async fn keeps_the_contract() {
     let make = async || {
         let number = count.fetch_add(1, Ordering::Relaxed);
         let cluster = SingleNodeCluster::open(&root.path().join(number.to_string()));
-        crate::cluster::samples::raise_level(&cluster.store.raft).await;
+        crate::samples::raise_level(&cluster.store.raft).await;
         Arc::new(cluster)
     };
     contract::check_with(values, make).await;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use keswick_machine::level::KEPT_AFTER_MIGRATION_LEVEL;
+use keswick_machine::{KeyLocation, Migration, MigrationStep, Op, Rejection, State};
+use keswick_raft::{ClusterError, ProposeError, RaftHandle};
+
 use super::cut_over::{CutOverError, join_truncated};
-use crate::cluster::admin::ClusterAdmin;
-use crate::machine::level::KEPT_AFTER_MIGRATION_LEVEL;
-use crate::machine::{KeyLocation, Migration, MigrationStep, Op, Rejection, State};
-use crate::raft::{ClusterError, ProposeError, RaftHandle};
+use crate::admin::ClusterAdmin;
 
 /// How long a request waits for a migration to end. A migration can't end until all key name locks are released.
 const MIGRATION_STEP_TIMEOUT: Duration = Duration::from_secs(25);

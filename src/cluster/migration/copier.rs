@@ -5,25 +5,25 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use keswick_base::limits::{CLAIMS_INTERVAL, COPY_PAUSE_MAX};
+use keswick_base::name::KeyName;
+use keswick_keystore::attempts::RetrySchedule;
+use keswick_keystore::migration::conflict::ReconcileOutcome;
+use keswick_keystore::migration::progress::CopyProgress;
+use keswick_keystore::migration::rounds::{KeyCopier, compare_all, report_listing_lag};
+use keswick_keystore::{KeyStore, StoreError};
+use keswick_machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
+use keswick_raft::request_id;
 use tokio::time::Instant;
 
 use super::cut_over::{MigrationProgress, cut_over_if_requested};
 use super::pair::MigrationPair;
-use crate::base::limits::{CLAIMS_INTERVAL, COPY_PAUSE_MAX};
-use crate::base::name::KeyName;
-use crate::cluster::coordinated_keystore::CoordinatedKeyStore;
-use crate::cluster::error::{cluster_unavailable, propose_error};
-use crate::cluster::replica::Replica;
-use crate::keystore::attempts::RetrySchedule;
-use crate::keystore::{KeyStore, StoreError};
-use crate::machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
-use crate::migration::conflict::ReconcileOutcome;
-use crate::migration::progress::CopyProgress;
-use crate::migration::rounds::{KeyCopier, compare_all, report_listing_lag};
-use crate::raft::request_id;
+use crate::coordinated_keystore::CoordinatedKeyStore;
+use crate::error::{cluster_unavailable, propose_error};
+use crate::replica::Replica;
 
 /// Copies keys and handles cut-over requests until `store` is closed or dropped.
-pub(in crate::cluster) async fn copy_keys<R: Replica>(
+pub(crate) async fn copy_keys<R: Replica>(
     store: Weak<CoordinatedKeyStore<R>>,
     progress: Arc<MigrationProgress>,
 ) {

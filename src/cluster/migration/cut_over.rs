@@ -3,20 +3,20 @@
 //! The comparison can outlast the request timeout, so it runs in the background on the node that received the request.
 //! The request waits for the result as long as it can.
 
+use keswick_base::clock::Timestamp;
+use keswick_base::task;
+use keswick_keystore::StoreError;
+use keswick_keystore::migration::CopyProgress;
+use keswick_keystore::migration::rounds::{Conflicts, KeyCopier as _, compare_all, compare_some};
+use keswick_machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
+use keswick_raft::request_id;
 use tokio::sync::watch;
 
 use super::copier::ClusterKeyCopier;
 use super::pair::MigrationPair;
-use crate::base::clock::Timestamp;
-use crate::base::task;
-use crate::cluster::coordinated_keystore::CoordinatedKeyStore;
-use crate::cluster::error::{cluster_unavailable, propose_error};
-use crate::cluster::replica::Replica;
-use crate::keystore::StoreError;
-use crate::machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
-use crate::migration::CopyProgress;
-use crate::migration::rounds::{Conflicts, KeyCopier as _, compare_all, compare_some};
-use crate::raft::request_id;
+use crate::coordinated_keystore::CoordinatedKeyStore;
+use crate::error::{cluster_unavailable, propose_error};
+use crate::replica::Replica;
 
 /// Maximum number of key names in an error message.
 const KEY_NAMES_REPORTED_MAX: usize = 20;
@@ -86,7 +86,7 @@ pub(super) fn join_truncated(names: &[String]) -> String {
 
 impl MigrationProgress {
     /// Asks this node to compare all keys and then switch to the new keystore.
-    pub(in crate::cluster) fn request_cut_over(&self, migration: RequestId, force: bool) {
+    pub(crate) fn request_cut_over(&self, migration: RequestId, force: bool) {
         let request = CutOverRequest { migration, force };
         self.cut_over.send_replace(CutOverState::Requested(request));
     }
@@ -110,10 +110,7 @@ impl MigrationProgress {
     }
 
     /// Waits until the migration's cut-over is rejected, and returns the reason.
-    pub(in crate::cluster) async fn wait_for_rejection(
-        &self,
-        migration: RequestId,
-    ) -> CutOverError {
+    pub(crate) async fn wait_for_rejection(&self, migration: RequestId) -> CutOverError {
         let mut cut_over = self.cut_over.subscribe();
         loop {
             if let CutOverState::Rejected(id, reason) = &*cut_over.borrow_and_update()
@@ -284,7 +281,7 @@ fn changed_keys(before: &State, after: &State) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::samples;
+    use crate::samples;
 
     #[test]
     fn created_deleted_and_replaced_keys_have_changed() {

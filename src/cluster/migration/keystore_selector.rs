@@ -4,28 +4,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::pair::{MigrationPair, MigrationSide};
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::cluster::error::{KeyLocationMismatch, cluster_unavailable};
-use crate::cluster::keystore::RaftKeyStore;
-use crate::cluster::replica::Replica;
-use crate::keystore::command::{ChangeOutcome, KeyCommand};
-use crate::keystore::remote::CircuitView;
-use crate::keystore::{
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::remote::CircuitView;
+use keswick_keystore::{
     KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
-use crate::machine::{KeyLocation, MigrationStep, State};
+use keswick_machine::{KeyLocation, MigrationStep, State};
+
+use super::pair::{MigrationPair, MigrationSide};
+use crate::error::{KeyLocationMismatch, cluster_unavailable};
+use crate::keystore::RaftKeyStore;
+use crate::replica::Replica;
 
 /// Chooses between the external keystore and the cluster's own keystore, in a cluster that supports key migration.
-pub(in crate::cluster) struct KeyStoreSelector<R: Replica> {
+pub(crate) struct KeyStoreSelector<R: Replica> {
     replica: R,
     external: Arc<dyn KeyStore>,
     records: RaftKeyStore<R>,
 }
 
 /// The keystores that are currently in use.
-pub(in crate::cluster) enum ActiveKeyStores<'a, R: Replica> {
+pub(crate) enum ActiveKeyStores<'a, R: Replica> {
     /// Only one keystore is in use.
     One(MigrationSide<'a, R>),
     /// Both keystores are in use until the migration ends. `is_complete` is set once all keys have been copied.
@@ -37,7 +38,7 @@ pub(in crate::cluster) enum ActiveKeyStores<'a, R: Replica> {
 
 impl<'a, R: Replica> ActiveKeyStores<'a, R> {
     /// Returns the source and the target, or `None` if only one keystore is in use.
-    pub(in crate::cluster) fn pair(self) -> Option<MigrationPair<'a, R>> {
+    pub(crate) fn pair(self) -> Option<MigrationPair<'a, R>> {
         match self {
             Self::One(_) => None,
             Self::Both { pair, .. } => Some(pair),
@@ -46,7 +47,7 @@ impl<'a, R: Replica> ActiveKeyStores<'a, R> {
 }
 
 impl<R: Replica + Clone> KeyStoreSelector<R> {
-    pub(in crate::cluster) fn new(records: RaftKeyStore<R>, external: Arc<dyn KeyStore>) -> Self {
+    pub(crate) fn new(records: RaftKeyStore<R>, external: Arc<dyn KeyStore>) -> Self {
         Self {
             replica: records.raft.clone(),
             records: records.for_migration(),
@@ -57,14 +58,12 @@ impl<R: Replica + Clone> KeyStoreSelector<R> {
 
 impl<R: Replica> KeyStoreSelector<R> {
     /// Returns the external keystore, whether or not it holds the keys.
-    pub(in crate::cluster) fn external(&self) -> &dyn KeyStore {
+    pub(crate) fn external(&self) -> &dyn KeyStore {
         &*self.external
     }
 
     /// Returns the keystores currently in use. The result can't change while any key name is locked.
-    pub(in crate::cluster) fn active_keystores(
-        &self,
-    ) -> Result<ActiveKeyStores<'_, R>, StoreError> {
+    pub(crate) fn active_keystores(&self) -> Result<ActiveKeyStores<'_, R>, StoreError> {
         let migration = match self.replica.with_state(State::key_location) {
             KeyLocation::Elsewhere => {
                 return Ok(ActiveKeyStores::One(MigrationSide::External(

@@ -6,22 +6,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::cluster::coordinated_keystore::CoordinatedKeyStore;
-use crate::cluster::error::{
-    CLUSTER_STORE, KeyLocationMismatch, cluster_unavailable, is_wrong_key_location, unavailable,
-};
-use crate::cluster::keystore::RaftKeyStore;
-use crate::cluster::replica::Replica;
-use crate::keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
-use crate::keystore::remote::CircuitView;
-use crate::keystore::versions::{DeletedPage, StoredKey, not_restorable, versions_unsupported};
-use crate::keystore::{
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
+use keswick_keystore::remote::CircuitView;
+use keswick_keystore::versions::{DeletedPage, StoredKey, not_restorable, versions_unsupported};
+use keswick_keystore::{
     Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
-use crate::machine::{AliasTarget, KeyLocation, State};
-use crate::raft::RaftHandle;
+use keswick_machine::{AliasTarget, KeyLocation, State};
+use keswick_raft::RaftHandle;
+
+use crate::coordinated_keystore::CoordinatedKeyStore;
+use crate::error::{
+    CLUSTER_STORE, KeyLocationMismatch, cluster_unavailable, is_wrong_key_location, unavailable,
+};
+use crate::keystore::RaftKeyStore;
+use crate::replica::Replica;
 
 /// Maximum number of attempts of a request. An attempt is repeated if the keys moved while it ran.
 const LOCATION_ATTEMPTS_MAX: usize = 8;

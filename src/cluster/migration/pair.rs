@@ -8,18 +8,21 @@
 //!   copy. If the deletion stops there, no client has seen the key disappear.
 //! * A node that takes over an abandoned deletion or copy makes the target match the source.
 
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::cluster::claims::KeyNameLock;
-use crate::cluster::error::cluster_unavailable;
-use crate::cluster::keystore::RaftKeyStore;
-use crate::cluster::replica::Replica;
-use crate::keystore::comparison::{KeyComparison, is_written_value};
-use crate::keystore::{KeyStore, StoreError};
-use crate::migration::conflict::{Conflict, ReconcileOutcome, ReconcileStep, is_refusal};
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::comparison::{KeyComparison, is_written_value};
+use keswick_keystore::migration::conflict::{
+    Conflict, ReconcileOutcome, ReconcileStep, is_refusal,
+};
+use keswick_keystore::{KeyStore, StoreError};
+
+use crate::claims::KeyNameLock;
+use crate::error::cluster_unavailable;
+use crate::keystore::RaftKeyStore;
+use crate::replica::Replica;
 
 /// The source or target keystore of a migration. Changing a key requires a lock on its name.
-pub(in crate::cluster) enum MigrationSide<'a, R: Replica> {
+pub(crate) enum MigrationSide<'a, R: Replica> {
     /// The external keystore.
     External(&'a dyn KeyStore),
     /// The cluster's own keystore. The state machine rejects changes from a node that has lost its lock.
@@ -27,16 +30,16 @@ pub(in crate::cluster) enum MigrationSide<'a, R: Replica> {
 }
 
 /// Source and target of a migration.
-pub(in crate::cluster) struct MigrationPair<'a, R: Replica> {
-    pub(in crate::cluster) from: MigrationSide<'a, R>,
-    pub(in crate::cluster) to: MigrationSide<'a, R>,
+pub(crate) struct MigrationPair<'a, R: Replica> {
+    pub(crate) from: MigrationSide<'a, R>,
+    pub(crate) to: MigrationSide<'a, R>,
     /// Whether every key in the target is known to be a copy from the source.
-    pub(in crate::cluster) target_has_only_copies: bool,
+    pub(crate) target_has_only_copies: bool,
 }
 
 impl<'a, R: Replica> MigrationSide<'a, R> {
     /// Returns the keystore, for reading.
-    pub(in crate::cluster) fn store(&self) -> &'a dyn KeyStore {
+    pub(crate) fn store(&self) -> &'a dyn KeyStore {
         match self {
             Self::External(store) => *store,
             Self::Records(records) => *records,
@@ -67,7 +70,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
     }
 
     /// Deletes a key, and fails if the lock's lease expires first.
-    pub(in crate::cluster) async fn delete(
+    pub(crate) async fn delete(
         &self,
         claim: &KeyNameLock,
         name: KeyName<'_>,
@@ -86,7 +89,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
     ///
     /// Reads the key back if necessary, so that the result is correct even if `create` is not atomic or an earlier
     /// attempt succeeded.
-    pub(in crate::cluster) async fn write(
+    pub(crate) async fn write(
         &self,
         claim: &KeyNameLock,
         name: KeyName<'_>,
@@ -113,7 +116,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
 
 /// Which value is stored under a key name after an attempt to create the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::cluster) enum KeyCreationOutcome {
+pub(crate) enum KeyCreationOutcome {
     /// The requested value is stored.
     Value,
     /// A different value was already stored.
@@ -130,7 +133,7 @@ fn ignore_not_found(answer: Result<(), StoreError>) -> Result<(), StoreError> {
 
 impl<R: Replica> MigrationPair<'_, R> {
     /// Stores `value` in both keystores, unless the source has a different value.
-    pub(in crate::cluster) async fn create(
+    pub(crate) async fn create(
         &self,
         claim: &KeyNameLock,
         name: KeyName<'_>,
@@ -169,7 +172,7 @@ impl<R: Replica> MigrationPair<'_, R> {
 
     /// Abandons a creation by removing `value` from the target. Returns `false` and does nothing if the source has the
     /// key, because a client may have seen it.
-    pub(in crate::cluster) async fn abandon_creation(
+    pub(crate) async fn abandon_creation(
         &self,
         claim: &KeyNameLock,
         name: KeyName<'_>,
@@ -186,7 +189,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     }
 
     /// Deletes the key from both keystores. A key in the target that is not a copy of the source's key is left alone.
-    pub(in crate::cluster) async fn delete(
+    pub(crate) async fn delete(
         &self,
         claim: &KeyNameLock,
         name: KeyName<'_>,
@@ -231,7 +234,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     ///
     /// Never overwrites a key. Removes a key only if it is a known copy and `may_remove` is set, which means that a
     /// deletion was started. Any other difference fails with a [`Conflict`].
-    pub(in crate::cluster) async fn reconcile(
+    pub(crate) async fn reconcile(
         &self,
         claim: &KeyNameLock,
         name: KeyName<'_>,
@@ -259,10 +262,7 @@ impl<R: Replica> MigrationPair<'_, R> {
 
     /// Returns whether both keystores have the same key under `name`. Doesn't lock the name, so it may observe a
     /// partial change.
-    pub(in crate::cluster) async fn has_same_key(
-        &self,
-        name: KeyName<'_>,
-    ) -> Result<bool, StoreError> {
+    pub(crate) async fn has_same_key(&self, name: KeyName<'_>) -> Result<bool, StoreError> {
         let compared = KeyComparison::read(self.from.store(), self.to.store(), name).await?;
         Ok(matches!(compared, KeyComparison::Same))
     }

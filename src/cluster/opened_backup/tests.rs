@@ -1,9 +1,10 @@
 //! Tests of opening snapshot files: only a complete one is accepted, and its operations restore the original state.
 
+use keswick_base::limits::BATCH_BYTES_MAX;
+use keswick_machine::image;
+
 use super::*;
-use crate::base::limits::BATCH_BYTES_MAX;
-use crate::cluster::samples::{apply, backup, cluster, founded, root_key, rotate, sealed, seals};
-use crate::machine::image;
+use crate::samples::{apply, backup, cluster, founded, root_key, rotate, sealed, seals};
 
 #[test]
 fn a_backup_restores_what_was_backed_up() {

@@ -2,9 +2,10 @@
 
 mod follower;
 
+use keswick_crypto::at_rest::ClusterId;
+use keswick_machine::{Command, Outcome, Proposal, RootKeyInfo};
+
 use super::*;
-use crate::crypto::at_rest::ClusterId;
-use crate::machine::{Command, Outcome, Proposal, RootKeyInfo};
 
 fn apply(state: &mut State, request_id: u128, op: Op) {
     let proposal = Proposal { request_id, op };

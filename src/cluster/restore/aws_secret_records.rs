@@ -3,10 +3,11 @@
 //! The record with the highest number decides which secrets are valid. A record from another history would end the
 //! secrets that the clients have, and could make revoked secrets valid again.
 
-use crate::cluster::seals::{RecordSealer, SealError};
-use crate::cluster::versions::decode_first_version;
-use crate::crypto::aws_secret_record::{Salts, name_of, parse_name};
-use crate::machine::State;
+use keswick_crypto::aws_secret_record::{Salts, name_of, parse_name};
+use keswick_machine::State;
+
+use crate::seals::{RecordSealer, SealError};
+use crate::versions::decode_first_version;
 
 /// Returns whether `name` is a record in `snapshot`, and `cluster` has another clients key, or other records up to its
 /// number.

@@ -1,12 +1,13 @@
 //! Decides whether an older snapshot file may hold the only copy of something that the cluster has lost.
 
+use keswick_machine::{DeletedKey, DeletedStage, State};
+
 use super::merge_plan::plan;
-use crate::cluster::seals::{RecordSealer, SealError};
-use crate::machine::{DeletedKey, DeletedStage, State};
+use crate::seals::{RecordSealer, SealError};
 
 /// What only an older snapshot file has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::cluster) enum Loss {
+pub(crate) enum Loss {
     /// Keys or versions that the cluster has lost.
     Keys,
     /// Settings of a key in use: attributes such as aliases, or an older key that `kes key restore --add` made part of it.
@@ -17,7 +18,7 @@ pub(in crate::cluster) enum Loss {
 
 /// Compares the state `old` of a snapshot file with the cluster's state `current`. Returns `None` if the cluster lacks only
 /// keys that were deleted in between, or whose time for a restore is over.
-pub(in crate::cluster) fn loss_since(
+pub(crate) fn loss_since(
     old: &State,
     current: &State,
     seals: &RecordSealer,

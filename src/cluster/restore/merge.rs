@@ -6,16 +6,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use keswick_access::audit::{OwnChange, OwnChangeRecorder};
+use keswick_base::limits::RESEAL_BATCH;
+use keswick_machine::{Outcome, Proposal, Rejection, RestoreId, State};
+use keswick_raft::{ClusterError, ProposeError, request_id};
+
 use super::loss::loss_since;
 use super::merge_plan::{MergeConflict, Plan, Step, plan};
 use super::{RestoreCoordinator, RestoreError};
-use crate::audit::{OwnChange, OwnChangeRecorder};
-use crate::base::limits::RESEAL_BATCH;
-use crate::cluster::keystore::SEAL_ATTEMPTS_MAX;
-use crate::cluster::opened_backup::OpenBackupError;
-use crate::cluster::seals::{RecordSealer, SealError};
-use crate::machine::{Outcome, Proposal, Rejection, RestoreId, State};
-use crate::raft::{ClusterError, ProposeError, request_id};
+use crate::keystore::SEAL_ATTEMPTS_MAX;
+use crate::opened_backup::OpenBackupError;
+use crate::seals::{RecordSealer, SealError};
 
 /// Number of planning rounds needed per key name. The rounds create the key, add its versions, activate them, and
 /// confirm that nothing is left.

@@ -6,20 +6,21 @@
 
 use std::collections::BTreeSet;
 
-use super::aws_secret_records::is_record_of_other_history;
-use crate::base::clock::Timestamp;
-use crate::base::limits::KEY_DELETED_MAX;
-use crate::base::secret::SecretBytes;
-use crate::cluster::seals::{RecordSealer, SealError};
-use crate::cluster::versions::{erased_first_version, open_version, seal_version};
-use crate::crypto::key_version::KeyVersion;
-use crate::crypto::version_mark::FIRST_VERSION;
-use crate::machine::level::{KEY_MERGES_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use crate::machine::{
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_DELETED_MAX;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_machine::level::{KEY_MERGES_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_machine::{
     DeletedKey, DeletedStage, KEY_PREDECESSORS_MAX, KeyRecord, KeySettings, MergedKey,
     MergedRecord, NamedKeys, Op, RemovedKey, RequestId, Schedule, Sealed, SealedVersion, State,
     VersionRecord, VersionStage, WholeKey,
 };
+
+use super::aws_secret_records::is_record_of_other_history;
+use crate::seals::{RecordSealer, SealError};
+use crate::versions::{erased_first_version, open_version, seal_version};
 
 /// Reason why a merge skips all or part of a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
@@ -69,17 +70,17 @@ pub enum MergeConflict {
 
 /// The next changes to apply for one key name.
 #[derive(Default, Debug)]
-pub(in crate::cluster) struct Plan {
-    pub(in crate::cluster) steps: Vec<Step>,
+pub(crate) struct Plan {
+    pub(crate) steps: Vec<Step>,
     /// Whether the snapshot's current key has been deleted in the cluster.
     pub(super) is_deleted: bool,
-    pub(in crate::cluster) conflicts: BTreeSet<MergeConflict>,
+    pub(crate) conflicts: BTreeSet<MergeConflict>,
     /// Whether the snapshot's current key has a secret that the cluster neither has nor remembers to have deleted.
-    pub(in crate::cluster) has_unknown_secret: bool,
+    pub(crate) has_unknown_secret: bool,
     /// Whether a key that is removed, in the snapshot or in the cluster, has a secret that only the snapshot knows.
-    pub(in crate::cluster) has_unknown_removed_secret: bool,
+    pub(crate) has_unknown_removed_secret: bool,
     /// Whether a key that both sides use has attributes or added keys in the snapshot that it never had in the cluster.
-    pub(in crate::cluster) has_unknown_settings: bool,
+    pub(crate) has_unknown_settings: bool,
 }
 
 impl Plan {
@@ -91,11 +92,11 @@ impl Plan {
 
 /// One planned change.
 #[derive(Debug)]
-pub(in crate::cluster) struct Step {
-    pub(in crate::cluster) op: Op,
+pub(crate) struct Step {
+    pub(crate) op: Op,
     /// The original request ID from the snapshot. Set for operations that store their request ID in the record they
     /// create.
-    pub(in crate::cluster) request_id: Option<RequestId>,
+    pub(crate) request_id: Option<RequestId>,
     /// Whether the change applies to the current key rather than a removed key.
     pub(super) is_current: bool,
 }
@@ -133,7 +134,7 @@ impl Entry {
 }
 
 /// Plans the next changes needed to merge one key name from `snapshot` into `cluster`.
-pub(in crate::cluster) fn plan(
+pub(crate) fn plan(
     snapshot: &State,
     cluster: &State,
     seals: &RecordSealer,

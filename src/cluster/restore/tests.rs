@@ -1,7 +1,8 @@
 //! Tests of the idle timeout of uploads.
 
+use keswick_base::task;
+
 use super::*;
-use crate::base::task;
 
 fn slot(id: RestoreId) -> Arc<UploadSlot> {
     let file = tempfile::tempfile().expect("a file");

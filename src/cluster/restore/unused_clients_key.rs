@@ -2,11 +2,12 @@
 //!
 //! That key only derives the secrets of AWS KMS clients. While the cluster has nothing else, no data depends on it.
 
-use crate::cluster::seals::RecordSealer;
-use crate::cluster::versions::decode_first_version;
-use crate::crypto::signing_secret::CLIENTS_KEY_CREATOR;
-use crate::machine::{KeyRecord, Op, Proposal, RecordCounts, State};
-use crate::raft::{ProposeError, new_proposals};
+use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
+use keswick_machine::{KeyRecord, Op, Proposal, RecordCounts, State};
+use keswick_raft::{ProposeError, new_proposals};
+
+use crate::seals::RecordSealer;
+use crate::versions::decode_first_version;
 
 /// The key for the secrets of AWS KMS clients, in a cluster that stores nothing else.
 pub(super) struct UnusedClientsKey {

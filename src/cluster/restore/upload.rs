@@ -4,12 +4,11 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileExt;
 
+use keswick_base::free_space::free_bytes;
+use keswick_base::limits::DATA_DISK_RESERVE_BYTES;
+use keswick_base::limits::RESTORE_BYTES_MAX;
+use keswick_machine::RestoreId;
 use tokio::time::Instant;
-
-use crate::base::free_space::free_bytes;
-use crate::base::limits::DATA_DISK_RESERVE_BYTES;
-use crate::base::limits::RESTORE_BYTES_MAX;
-use crate::machine::RestoreId;
 
 /// A chunk was rejected. The upload is unchanged.
 #[derive(Debug, thiserror::Error)]

@@ -14,17 +14,17 @@ use std::path::{Path, PathBuf};
 
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use keswick_base::free_space::free_bytes;
+use keswick_base::limits::DATA_DISK_RESERVE_BYTES;
+use keswick_base::os_error;
+use keswick_crypto::at_rest::{ClusterId, Keyring};
+use keswick_machine::State;
+use keswick_storage::NodeId;
 
-use crate::base::free_space::free_bytes;
-use crate::base::limits::DATA_DISK_RESERVE_BYTES;
-use crate::base::os_error;
-use crate::cluster::backup::{BackupError, write_backup};
-use crate::cluster::opened_backup::{OpenBackupError, OpenedBackup};
-use crate::cluster::restore::loss::{Loss, loss_since};
-use crate::cluster::seals::RecordSealer;
-use crate::crypto::at_rest::{ClusterId, Keyring};
-use crate::machine::State;
-use crate::storage::NodeId;
+use crate::backup::{BackupError, write_backup};
+use crate::opened_backup::{OpenBackupError, OpenedBackup};
+use crate::restore::loss::{Loss, loss_since};
+use crate::seals::RecordSealer;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const SUFFIX: &str = ".snapshot";

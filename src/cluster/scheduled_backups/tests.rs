@@ -6,16 +6,16 @@ use std::path::Path;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use keswick_base::limits::CLUSTER_RESPONSES_MAX;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_machine::level::supported;
+use keswick_machine::{KeyEdit, KeyRecord, Op, SealedVersion};
 use tempfile::TempDir;
 
 use super::*;
-use crate::base::limits::CLUSTER_RESPONSES_MAX;
-use crate::cluster::opened_backup::read_backup;
-use crate::cluster::samples;
-use crate::cluster::versions::seal_version;
-use crate::crypto::key_version::KeyVersion;
-use crate::machine::level::supported;
-use crate::machine::{KeyEdit, KeyRecord, Op, SealedVersion};
+use crate::opened_backup::read_backup;
+use crate::samples;
+use crate::versions::seal_version;
 
 const INTERVAL: i64 = 6 * 3600;
 const KEEP: usize = 2;

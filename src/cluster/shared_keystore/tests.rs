@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::AtomicU32;
 
+use keswick_keystore::fault_store::{FaultStore, Operation};
+use keswick_keystore::fs::FsStore;
+use keswick_keystore::memory::MemoryStore;
+
 use super::*;
-use crate::keystore::fault_store::{FaultStore, Operation};
-use crate::keystore::fs::FsStore;
-use crate::keystore::memory::MemoryStore;
 
 /// Behavior of another node.
 #[derive(Clone)]

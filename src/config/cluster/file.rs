@@ -1,9 +1,10 @@
 //! Unvalidated values of the `cluster` section. Absent strings are empty. [`super::resolve`] reports missing and
 //! conflicting settings.
 
+use keswick_base::duration::GoDuration;
+use keswick_base::secret::SecretString;
+
 use super::snapshots::RawSnapshotsConfig;
-use crate::base::duration::GoDuration;
-use crate::base::secret::SecretString;
 use crate::config::keystore::RawWrappingKeyConfig;
 use crate::config::reader::Reader;
 use crate::config::section::Section;

@@ -8,11 +8,11 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::str::Utf8Error;
 
+use keswick_base::os_error;
+use keswick_base::secret::SecretString;
+use keswick_base::{text, user_input};
 use zeroize::Zeroizing;
 
-use crate::base::os_error;
-use crate::base::secret::SecretString;
-use crate::base::{text, user_input};
 use crate::config::cluster::{KeySource, SharedSecretKind, SharedSecretLocation};
 use crate::config::error::ConfigError;
 
@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 
 impl KeySource {
     /// Returns a source that reads root keys from the file at `path`.
-    pub fn root_keys_from_file(path: &Path) -> Self {
+    pub(crate) fn root_keys_from_file(path: &Path) -> Self {
         Self {
             kind: SharedSecretKind::RootKey,
             place: SharedSecretLocation::File(path.to_owned()),
@@ -33,7 +33,7 @@ impl KeySource {
     /// # Errors
     ///
     /// [`ConfigError::Cluster`] if there is no key, or the file cannot be read.
-    pub fn read(&self) -> Result<Vec<SecretString>, ConfigError> {
+    pub(crate) fn read(&self) -> Result<Vec<SecretString>, ConfigError> {
         let keys = match &self.place {
             SharedSecretLocation::File(path) => {
                 let content = read_file(path).and_then(|content| {
@@ -52,7 +52,7 @@ impl KeySource {
     }
 
     /// Returns the path of the setting that defines this source, such as `cluster.root_key.file`.
-    pub fn setting_path(&self) -> &'static str {
+    pub(crate) fn setting_path(&self) -> &'static str {
         match (self.kind, &self.place) {
             (SharedSecretKind::RootKey, SharedSecretLocation::File(_)) => "cluster.root_key.file",
             (SharedSecretKind::RootKey, SharedSecretLocation::Value(_)) => "cluster.root_key.value",
@@ -75,7 +75,7 @@ impl KeySource {
 
 impl SharedSecretKind {
     /// Returns a human-readable name for this kind of secret.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::RootKey => "root key",
             Self::JoinSecret => "join secret",

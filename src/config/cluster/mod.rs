@@ -9,15 +9,15 @@ mod snapshots;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::base::secret::SecretString;
-use crate::cluster::BackupSchedule;
-use crate::config::keystore::WrappingKeyConfig;
-use crate::crypto::at_rest::ClusterId;
+use keswick_base::secret::SecretString;
+use keswick_cluster::BackupSchedule;
+use keswick_crypto::at_rest::ClusterId;
 
+use crate::config::keystore::WrappingKeyConfig;
 pub(super) use file::RawClusterConfig;
 
 /// Settings of the `cluster` section. Doesn't implement `Debug`, because it may hold a root key.
-pub struct ClusterConfig {
+pub(crate) struct ClusterConfig {
     /// Validated name of this node.
     pub name: String,
     /// Address on which to listen for other nodes, as `IP:PORT` or `:PORT`. Fully validated only when the node starts.
@@ -63,7 +63,7 @@ pub struct ClusterConfig {
 }
 
 /// Source of secrets that all nodes of a cluster share.
-pub struct KeySource {
+pub(crate) struct KeySource {
     /// Purpose of the secrets.
     pub kind: SharedSecretKind,
     /// Location of the secrets.
@@ -72,7 +72,7 @@ pub struct KeySource {
 
 /// Purpose of a secret that all nodes share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SharedSecretKind {
+pub(crate) enum SharedSecretKind {
     /// `cluster.root_key`: encrypts the stored records.
     RootKey,
     /// `cluster.join_secret`: authenticates the nodes to each other.
@@ -80,7 +80,7 @@ pub enum SharedSecretKind {
 }
 
 /// Location of shared secrets.
-pub enum SharedSecretLocation {
+pub(crate) enum SharedSecretLocation {
     /// A file with one secret per line.
     File(PathBuf),
     /// A comma-separated list in the configuration itself.

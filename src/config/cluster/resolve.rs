@@ -3,17 +3,18 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use crate::base::duration::GoDuration;
-use crate::base::limits::KEEP_DELETED_HOURS;
-use crate::base::name::is_valid_name;
-use crate::base::secret::SecretString;
+use keswick_base::duration::GoDuration;
+use keswick_base::limits::KEEP_DELETED_HOURS;
+use keswick_base::name::is_valid_name;
+use keswick_base::secret::SecretString;
+use keswick_crypto::at_rest::ClusterId;
+
 use crate::config::cluster::address::{https_origin, is_host_port, is_listen_address};
 use crate::config::cluster::{
     ClusterConfig, KeySource, RawClusterConfig, SharedSecretKind, SharedSecretLocation,
 };
 use crate::config::error::ConfigError;
 use crate::config::keystore::{RawWrappingKeyConfig, WrappingKeyConfig};
-use crate::crypto::at_rest::ClusterId;
 
 /// Default cluster port, on all IPv4 and IPv6 addresses of the host.
 const ADDRESS_DEFAULT: &str = ":7374";

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use keswick_base::duration::GoDuration;
+use keswick_cluster::BackupSchedule;
+
 use super::resolve::{NOT_SPECIFIED, duration, invalid, invalid_value};
-use crate::base::duration::GoDuration;
-use crate::cluster::BackupSchedule;
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;
 use crate::config::section::Section;

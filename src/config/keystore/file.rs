@@ -3,8 +3,9 @@
 
 use std::path::PathBuf;
 
-use crate::base::duration::GoDuration;
-use crate::base::secret::SecretString;
+use keswick_base::duration::GoDuration;
+use keswick_base::secret::SecretString;
+
 use crate::config::keystore::{
     AwsConfig, EntrustConfig, FortanixConfig, GcpConfig, KeySecureConfig, Pkcs11Settings,
     VaultTransit,

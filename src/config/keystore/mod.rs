@@ -7,22 +7,21 @@ mod resolve;
 
 use std::path::{Path, PathBuf};
 
-use crate::base::secret::SecretString;
-use crate::config::error::ConfigError;
-
-pub use crate::keystore::azure::{AzureAuthMethod, AzureConfig};
-pub use crate::keystore::entrust::EntrustConfig;
-pub use crate::keystore::fortanix::FortanixConfig;
-pub use crate::keystore::kes::{KesAuthMethod, KesConfig};
-pub use crate::keystore::keysecure::KeySecureConfig;
-pub use crate::keystore::vault::{
+use keswick_base::secret::SecretString;
+pub(crate) use keswick_keystore::kes::{KesAuthMethod, KesConfig};
+pub(crate) use keswick_providers::azure::{AzureAuthMethod, AzureConfig};
+pub(crate) use keswick_providers::entrust::EntrustConfig;
+pub(crate) use keswick_providers::fortanix::FortanixConfig;
+pub(crate) use keswick_providers::keysecure::KeySecureConfig;
+pub(crate) use keswick_providers::vault::{
     KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit,
 };
 
+use crate::config::error::ConfigError;
 pub(super) use file::{RawKeystoreConfig, RawWrappingKeyConfig};
 
 /// The configured keystore.
-pub enum KeystoreConfig {
+pub(crate) enum KeystoreConfig {
     /// A directory with one file for each key.
     Fs(FsConfig),
     /// A directory with one encrypted file for each key.
@@ -49,7 +48,7 @@ pub enum KeystoreConfig {
 
 impl KeystoreConfig {
     /// Returns the directory of the key files, or `None` if the keystore is not a directory.
-    pub fn directory(&self) -> Option<&Path> {
+    pub(crate) fn directory(&self) -> Option<&Path> {
         match self {
             Self::Fs(fs) => Some(&fs.path),
             Self::EncryptedFs(fs) => Some(&fs.path),
@@ -58,7 +57,7 @@ impl KeystoreConfig {
     }
 
     /// Returns the path of this keystore's configuration section, such as `keystore.fs`.
-    pub fn section(&self) -> &'static str {
+    pub(crate) fn section(&self) -> &'static str {
         match self {
             Self::Fs(_) => "keystore.fs",
             Self::EncryptedFs(_) => "keystore.encryptedfs",
@@ -79,7 +78,7 @@ impl KeystoreConfig {
     /// # Errors
     ///
     /// [`ConfigError::KeystoreNotCompiledIn`] if the keystore needs a Cargo feature that is disabled.
-    pub fn check_supported(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check_supported(&self) -> Result<(), ConfigError> {
         match self {
             Self::Fs(_)
             | Self::EncryptedFs(_)
@@ -108,7 +107,7 @@ impl KeystoreConfig {
 
 /// A key in an external service that is used to wrap root keys.
 #[derive(Clone)]
-pub enum WrappingKeyConfig {
+pub(crate) enum WrappingKeyConfig {
     /// A Vault transit key, configured in `transit`. The K/V settings are unused.
     Vault(Box<VaultConfig>),
     /// An AWS KMS key, configured in `kms_key`.
@@ -125,7 +124,7 @@ pub enum WrappingKeyConfig {
 
 /// Settings of the `pkcs11` section.
 #[derive(Clone)]
-pub struct Pkcs11Settings {
+pub(crate) struct Pkcs11Settings {
     /// Path of the HSM vendor's PKCS #11 library.
     pub module: PathBuf,
     /// Label of the token.
@@ -138,7 +137,7 @@ pub struct Pkcs11Settings {
 
 impl WrappingKeyConfig {
     /// Returns the name of this service's configuration subsection, such as `vault`.
-    pub fn section(&self) -> &'static str {
+    pub(crate) fn section(&self) -> &'static str {
         match self {
             Self::Vault(_) => "vault",
             Self::Aws(_) => "aws",
@@ -151,13 +150,13 @@ impl WrappingKeyConfig {
 }
 
 /// Settings of `keystore.fs`.
-pub struct FsConfig {
+pub(crate) struct FsConfig {
     /// Path of the key directory, as configured.
     pub path: PathBuf,
 }
 
 /// Settings of `keystore.encryptedfs`.
-pub struct EncryptedFsConfig {
+pub(crate) struct EncryptedFsConfig {
     /// File that contains the 32-byte master key.
     pub master_key_path: PathBuf,
     /// Cipher name: `AES256`, `ChaCha20` or an alias. It is validated when the keystore is opened.
@@ -168,7 +167,7 @@ pub struct EncryptedFsConfig {
 
 /// Settings of `keystore.gcp.secretmanager`.
 #[derive(Clone)]
-pub struct GcpConfig {
+pub(crate) struct GcpConfig {
     /// Project ID.
     pub project_id: String,
     /// Host, `host:port` or URL of the service. Empty for the public endpoint.
@@ -188,7 +187,7 @@ pub struct GcpConfig {
 
 /// Settings of `keystore.aws.secretsmanager`.
 #[derive(Clone)]
-pub struct AwsConfig {
+pub(crate) struct AwsConfig {
     /// Host or URL of the service.
     pub endpoint: String,
     /// AWS region.

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use keswick_base::duration::GoDuration;
+use keswick_base::user_input;
+use keswick_crypto::api_key::ApiKey;
 use zeroize::Zeroizing;
 
-use crate::base::duration::GoDuration;
-use crate::base::user_input;
 use crate::config::error::ConfigError;
 use crate::config::keystore::file::{
     RawAppRoleConfig, RawAzureConfig, RawEncryptedFsConfig, RawKesConfig, RawKeystoreConfig,
@@ -16,7 +17,6 @@ use crate::config::keystore::{
     FsConfig, GcpConfig, KesAuthMethod, KesConfig, KeySecureConfig, KeystoreConfig,
     KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit, WrappingKeyConfig,
 };
-use crate::crypto::api_key::ApiKey;
 
 const ENCRYPTED_FS: &str = "encryptedfs";
 const VAULT: &str = "vault";

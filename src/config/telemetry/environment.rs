@@ -1,6 +1,7 @@
 //! Reads the OpenTelemetry environment variables for traces and metrics.
 
-use crate::base::secret::SecretString;
+use keswick_base::secret::SecretString;
+
 use crate::config::env::Lookup;
 
 /// The OpenTelemetry environment variables that are set. As the specification requires, an empty variable counts as

@@ -4,15 +4,16 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use keswick_base::limits::METRIC_EXPORT_INTERVAL_MIN;
+use keswick_base::secret::SecretString;
+use keswick_telemetry::otlp::Protocol;
+
 use super::environment::Environment;
 use super::resolve::{parse_endpoint, parse_protocol, parse_ratio};
-use crate::base::limits::METRIC_EXPORT_INTERVAL_MIN;
-use crate::base::secret::SecretString;
 use crate::config::env::Lookup;
 use crate::config::node::Node;
 use crate::config::reader::Reader;
 use crate::config::section::Section;
-use crate::telemetry::otlp::Protocol;
 
 /// Maximum number of keys that get per-key usage metrics. Each key adds a time series.
 const METRIC_KEYS_MAX: usize = 1000;

@@ -11,15 +11,15 @@ mod resolve;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::base::secret::SecretString;
-use crate::telemetry::otlp::Protocol;
-use crate::telemetry::traces::Sampling;
+use keswick_base::secret::SecretString;
+use keswick_telemetry::otlp::Protocol;
+use keswick_telemetry::traces::Sampling;
 
 pub(super) use file::RawTelemetryConfig;
 
 /// Settings of the `telemetry` section. Environment variables supply missing values.
 #[derive(Default)]
-pub struct TelemetryConfig {
+pub(crate) struct TelemetryConfig {
     /// Trace export settings, or `None` if tracing is disabled.
     pub traces: Option<TracesConfig>,
     /// Metric export settings, or `None` if metrics are not exported.
@@ -31,7 +31,7 @@ pub struct TelemetryConfig {
 }
 
 /// Settings of `telemetry.traces`.
-pub struct TracesConfig {
+pub(crate) struct TracesConfig {
     /// Where and how traces are exported.
     pub export: ExportConfig,
     /// Selects the requests that are traced.
@@ -39,7 +39,7 @@ pub struct TracesConfig {
 }
 
 /// Settings of `telemetry.metrics`.
-pub struct MetricsConfig {
+pub(crate) struct MetricsConfig {
     /// Where and how metrics are exported.
     pub export: ExportConfig,
     /// Time between two exports.
@@ -47,7 +47,7 @@ pub struct MetricsConfig {
 }
 
 /// Settings of an OTLP exporter. Doesn't implement `Debug` because headers may contain a password.
-pub struct ExportConfig {
+pub(crate) struct ExportConfig {
     /// URL of the receiver. For HTTP, it includes the path.
     pub endpoint: String,
     /// Protocol of the receiver.
@@ -69,7 +69,7 @@ pub struct ExportConfig {
 /// Doesn't fail in practice, because only settings from a file can cause [`ConfigError::Telemetry`].
 ///
 /// [`ConfigError::Telemetry`]: super::ConfigError::Telemetry
-pub fn telemetry_from_environment(
+pub(crate) fn telemetry_from_environment(
     env: super::env::Lookup<'_>,
 ) -> Result<TelemetryConfig, super::ConfigError> {
     RawTelemetryConfig::without_section(env).resolve()

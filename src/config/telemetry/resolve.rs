@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use http::Uri;
+use keswick_base::limits::METRIC_EXPORT_INTERVAL_MIN;
+use keswick_base::secret::SecretString;
+use keswick_telemetry::otlp::Protocol;
+use keswick_telemetry::traces::Sampling;
 use percent_encoding::percent_decode_str;
 
 use super::environment::{Environment, ExportEnvironment, IgnoredVariables};
 use super::file::{self, RawExportConfig};
 use super::{ExportConfig, MetricsConfig, RawTelemetryConfig, TelemetryConfig, TracesConfig};
-use crate::base::limits::METRIC_EXPORT_INTERVAL_MIN;
-use crate::base::secret::SecretString;
 use crate::config::error::ConfigError;
-use crate::telemetry::otlp::Protocol;
-use crate::telemetry::traces::Sampling;
 
 /// Default timeout for one export of traces or metrics, as in the OpenTelemetry specification.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use keswick_base::cpu_time::thread_cpu_time;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::cpu_time::thread_cpu_time;
 
 mod cluster;
 mod keystores;

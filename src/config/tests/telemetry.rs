@@ -1,9 +1,10 @@
 //! Tests of the `telemetry` section and the OpenTelemetry environment variables.
 
+use keswick_base::trace::RequestTrace;
+use keswick_telemetry::otlp::Protocol;
+
 use super::*;
-use crate::base::trace::RequestTrace;
 use crate::config::telemetry::{MetricsConfig, TracesConfig};
-use crate::telemetry::otlp::Protocol;
 
 fn telemetry(more: &str, variables: &[(&str, &str)]) -> Result<TelemetryConfig, String> {
     let env = |name: &str| {

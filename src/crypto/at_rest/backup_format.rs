@@ -16,10 +16,11 @@
 
 use std::io::{self, Read, Write};
 
+use keswick_base::secret::Key256;
+
 use super::root_key::RootKeyId;
 use super::sealer::{self, Sealer};
 use super::{ClusterId, Epoch};
-use crate::base::secret::Key256;
 
 /// Number of random bytes needed to encrypt a snapshot file: the salt, followed by the nonce prefix.
 pub const BACKUP_RANDOM_BYTES: usize = SALT_BYTES + PREFIX_BYTES;

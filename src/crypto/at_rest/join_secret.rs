@@ -1,12 +1,12 @@
 //! Join secrets, which the nodes of a cluster can use instead of the root key to authenticate each other.
 
 use hkdf::Hkdf;
+use keswick_base::redaction::JOIN_SECRET_PREFIX;
+use keswick_base::secret::{Key256, SecretString};
 
 use super::key_text::{KeyTextError, KeyTextFormat};
 use super::root_key::expand;
-use crate::base::redaction::JOIN_SECRET_PREFIX;
-use crate::base::secret::{Key256, SecretString};
-use crate::crypto::random::{self, RandomError};
+use crate::random::{self, RandomError};
 
 const TEXT: KeyTextFormat = KeyTextFormat {
     prefix: JOIN_SECRET_PREFIX,
@@ -56,7 +56,7 @@ impl JoinSecret {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crypto::at_rest::RootKey;
+    use crate::at_rest::RootKey;
 
     #[test]
     fn a_join_secret_does_not_parse_as_a_root_key() {

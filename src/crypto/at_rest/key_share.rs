@@ -2,16 +2,16 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use keswick_base::redaction::KEY_SHARE_PREFIX;
+use keswick_base::secret::{Key256, SecretString};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
 use super::key_text::{KeyTextError, KeyTextFormat};
 use super::root_key::{RootKey, RootKeyId};
-use crate::base::redaction::KEY_SHARE_PREFIX;
-use crate::base::secret::{Key256, SecretString};
-use crate::crypto::random::RandomError;
-use crate::crypto::secret_sharing::{self, Point};
+use crate::random::RandomError;
+use crate::secret_sharing::{self, Point};
 
 /// Length in bytes of the root key ID at the start of an encoded share.
 const ID_BYTES: usize = 8;

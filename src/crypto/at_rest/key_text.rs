@@ -5,11 +5,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use keswick_base::secret::SecretString;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
-
-use crate::base::secret::SecretString;
 
 /// Length of the checksum.
 const CHECKSUM_BYTES: usize = 4;

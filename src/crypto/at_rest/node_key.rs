@@ -4,6 +4,8 @@
 //! restart, any node that holds the root key can verify this proof. That node then encrypts the root key to the
 //! restarted node's public key (HPKE, RFC 9180). The proof and the response are useless to anyone else.
 
+use keswick_base::redaction::NODE_KEY_PREFIX;
+use keswick_base::secret::{Key256, SecretString};
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
 use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkePrivateKey, HpkePublicKey};
 use subtle::ConstantTimeEq as _;
@@ -11,8 +13,6 @@ use zeroize::Zeroizing;
 
 use super::key_text::{KeyTextError, KeyTextFormat};
 use super::root_key::{RootKey, RootKeyId};
-use crate::base::redaction::NODE_KEY_PREFIX;
-use crate::base::secret::{Key256, SecretString};
 
 /// Length in bytes of a node's private key, its public key, and an HPKE encapsulated key.
 const PART_BYTES: usize = 32;

@@ -3,13 +3,13 @@
 use std::fmt;
 
 use hkdf::Hkdf;
+use keswick_base::redaction::ROOT_KEY_PREFIX;
+use keswick_base::secret::{Key256, SecretString};
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
 use super::key_text::{KeyTextError, KeyTextFormat};
-use crate::base::redaction::ROOT_KEY_PREFIX;
-use crate::base::secret::{Key256, SecretString};
-use crate::crypto::random::{self, RandomError};
+use crate::random::{self, RandomError};
 
 const TEXT: KeyTextFormat = KeyTextFormat {
     prefix: ROOT_KEY_PREFIX,

@@ -13,12 +13,12 @@
 use aes_gcm::Aes256Gcm;
 use aes_gcm::aead::{AeadInOut, KeyInit};
 use hkdf::Hkdf;
+use keswick_base::secret::{Key256, SecretBytes};
 use sha2::Sha256;
 use zeroize::Zeroize;
 
 use super::root_key::{RootKey, RootKeyId, expand};
 use super::{ClusterId, Epoch, OVERHEAD, epoch_of};
-use crate::base::secret::{Key256, SecretBytes};
 
 /// Number of random bytes needed to encrypt a record: the salt, followed by the nonce.
 pub const SEAL_RANDOM_BYTES: usize = SALT_BYTES + NONCE_BYTES;

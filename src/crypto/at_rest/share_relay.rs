@@ -1,13 +1,13 @@
 //! Lets sealed nodes (nodes that wait for key shares) exchange the shares that they have received. The shares are
 //! encrypted, and only nodes that once had the root key can decrypt them.
 
+use keswick_base::secret::Key256;
 use zeroize::Zeroizing;
 
 use super::key_share::KeyShare;
 use super::root_key::RootKey;
-use crate::base::secret::Key256;
-use crate::crypto::cipher::{Cipher, SecretKey};
-use crate::crypto::random;
+use crate::cipher::{Cipher, SecretKey};
+use crate::random;
 
 /// Associated data of the encrypted shares.
 const PURPOSE: &[u8] = b"kes key shares for members/1";
@@ -68,7 +68,7 @@ impl ShareTransportKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crypto::at_rest::key_share::split;
+    use crate::at_rest::key_share::split;
 
     #[test]
     fn only_nodes_that_had_the_root_key_read_its_shares() {

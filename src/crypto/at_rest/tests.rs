@@ -1,9 +1,9 @@
 //! Tests of root keys and encrypted records.
 
+use keswick_base::secret::Key256;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::secret::Key256;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 

@@ -2,11 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use keswick_base::name::is_valid_name;
+use keswick_base::secret::Key256;
 
 use super::key_share::ShareSetMetadata;
 use super::root_key::{RootKey, RootKeyId};
-use crate::base::name::is_valid_name;
-use crate::base::secret::Key256;
 
 /// Prefix of a wrapped root key's text form. That text doesn't reveal the key and needs no protection.
 pub const WRAPPED_KEY_PREFIX: &str = "kes:wrapped:v1:";
@@ -133,7 +133,7 @@ fn parse_service_ciphertext(part: &str) -> Option<(String, Vec<u8>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crypto::at_rest::key_share::split;
+    use crate::at_rest::key_share::split;
 
     #[test]
     fn a_wrapped_key_round_trips_through_text() {

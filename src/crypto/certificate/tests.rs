@@ -1,12 +1,12 @@
 //! Tests of certificates: identities, extensions, hostile input.
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use keswick_base::secret::Key256;
 use proptest::prelude::*;
 use x509_parser::x509::X509Version;
 
 use super::*;
-use crate::base::secret::Key256;
-use crate::crypto::pem;
+use crate::pem;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -84,7 +84,7 @@ fn a_client_certificate_has_the_expected_fields() {
     assert!(constraints.critical && !constraints.value.ca);
 
     let validity = certificate.validity();
-    let now = crate::base::clock::Timestamp::now().seconds;
+    let now = keswick_base::clock::Timestamp::now().seconds;
     assert!((3600..3660).contains(&(now - validity.not_before.timestamp())));
     let lifetime = validity.not_after.timestamp() - validity.not_before.timestamp();
     assert_eq!(lifetime, (90 * 24 + 1) * 60 * 60);

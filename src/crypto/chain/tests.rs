@@ -11,7 +11,7 @@ use rcgen::{
 use rustls::crypto::aws_lc_rs;
 
 use super::*;
-use crate::crypto::pem;
+use crate::pem;
 
 const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
 

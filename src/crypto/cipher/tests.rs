@@ -1,12 +1,12 @@
 //! Tests of the ciphers: intermediate values, tampering and hostile input.
 
+use keswick_base::base64;
 use proptest::prelude::*;
 use serde_json::Value;
 
 use super::*;
-use crate::base::base64;
-use crate::crypto::random;
-use crate::crypto::vectors::{self, Vector, counting, hex};
+use crate::random;
+use crate::vectors::{self, Vector, counting, hex};
 
 const CIPHERS: [Cipher; 2] = [Cipher::Aes256, Cipher::ChaCha20];
 

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::crypto::vectors::{self, Vector, hex};
+use crate::vectors::{self, Vector, hex};
 
 fn counting(first: u8) -> Key256 {
     Key256::new(vectors::counting(first))

@@ -3,9 +3,8 @@
 //! As in MinIO KES, anything that is not a well-formed block is skipped. A file is parsed in a single pass, no matter
 //! how many unterminated blocks it has.
 
+use keswick_base::{base64, text};
 use zeroize::Zeroizing;
-
-use crate::base::{base64, text};
 
 const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";

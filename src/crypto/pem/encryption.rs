@@ -11,7 +11,7 @@ use md5::{Digest, Md5};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::{Decrypted, PemError};
-use crate::crypto::random;
+use crate::random;
 
 const SALT_BYTES: usize = 8;
 const AES_BLOCK_BYTES: usize = 16;

@@ -4,15 +4,14 @@ mod block;
 mod encryption;
 mod pkcs8;
 
+use keswick_base::secret::SecretString;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
+use crate::api_key::ApiKey;
+use crate::random::RandomError;
+use crate::{certificate, der};
 pub use block::{PemBlock, blocks};
-
-use super::api_key::ApiKey;
-use super::random::RandomError;
-use super::{certificate, der};
-use crate::base::secret::SecretString;
 
 const CERTIFICATE: &str = "CERTIFICATE";
 const PRIVATE_KEY: &str = "PRIVATE KEY";

@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use super::encryption::{Algorithm, decrypt_with};
 use super::{Decrypted, PemError};
-use crate::crypto::der;
+use crate::der;
 
 /// Maximum number of PBKDF2 iterations. More would take seconds and doesn't occur in practice.
 const ITERATIONS_MAX: u32 = 20_000_000;

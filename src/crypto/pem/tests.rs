@@ -1,9 +1,9 @@
 //! Tests of PEM files: OpenSSL's output, encryption, hostile input.
 
+use keswick_base::secret::Key256;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::secret::Key256;
 
 const RSA_PKCS1: &str = include_str!("../testdata/pem/rsa-pkcs1.pem");
 const RSA_PKCS8: &str = include_str!("../testdata/pem/rsa-pkcs8.pem");

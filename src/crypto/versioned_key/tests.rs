@@ -1,13 +1,13 @@
 //! Tests of keys with several versions.
 
+use keswick_base::clock::Timestamp;
+use keswick_base::secret::Key256;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::clock::Timestamp;
-use crate::base::secret::Key256;
-use crate::crypto::cipher::Cipher;
-use crate::crypto::random;
-use crate::crypto::vectors::{self, Vector};
+use crate::cipher::Cipher;
+use crate::random;
+use crate::vectors::{self, Vector};
 
 fn version(cipher: Cipher) -> KeyVersion {
     KeyVersion::generate(cipher, Timestamp::ZERO, "amy").expect("random bytes")

@@ -2,14 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::base::name::KeyName;
+use keswick_base::name::KeyName;
+use keswick_crypto::aws_secret_record::{RECORDS_MAX, Salts, name_of};
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::StoreError;
+
 use crate::cache::LoadError;
-use crate::crypto::aws_secret_record::{RECORDS_MAX, Salts, name_of};
-use crate::crypto::version_mark::FIRST_VERSION;
+use crate::error::KeyError;
 use crate::gateway::StoreCall;
-use crate::keys::error::KeyError;
-use crate::keys::handle::Keys;
-use crate::keystore::StoreError;
+use crate::handle::Keys;
 
 /// What the keystore has under the name of a record.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,17 +1,18 @@
 //! Protects the records of changes to the AWS secrets. Without a record, revoked secrets would work again.
 
+use keswick_base::identity::Identity;
+use keswick_base::name::KeyName;
+use keswick_crypto::aws_secret_record::{name_of, parse_name};
+use keswick_keystore::command::{Change, Deleted, RestoreMode};
+
 use super::history::RecordEntry;
-use crate::base::identity::Identity;
-use crate::base::name::KeyName;
 use crate::cache::LoadError;
-use crate::crypto::aws_secret_record::{name_of, parse_name};
-use crate::keys::error::KeyError;
-use crate::keys::handle::Keys;
-use crate::keystore::command::{Change, Deleted, RestoreMode};
+use crate::error::KeyError;
+use crate::handle::Keys;
 
 impl Keys {
     /// Checks that `change`, which affects the name `name`, neither alters a record nor takes its place.
-    pub(in crate::keys) async fn check_records_stay(
+    pub(crate) async fn check_records_stay(
         &self,
         client: &Identity,
         name: &str,

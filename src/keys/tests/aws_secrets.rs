@@ -1,9 +1,10 @@
 //! Tests which AWS secrets are valid when the records of their replacements are damaged, lost or unreadable.
 
+use keswick_crypto::aws_secret_record::name_of;
+use keswick_crypto::signing_secret::SecretAge;
+
 use super::*;
-use crate::crypto::aws_secret_record::name_of;
-use crate::crypto::signing_secret::SecretAge;
-use crate::keys::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
+use crate::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
 
 async fn replace(server: &TestFrontEnd, keep_old_seconds: u32) {
     let change = AwsSecretsChange {

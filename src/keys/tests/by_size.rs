@@ -2,8 +2,9 @@
 
 use std::thread;
 
-use crate::base::limits::INLINE_BODY_BYTES_MAX;
-use crate::keys::offload_if_large;
+use keswick_base::limits::INLINE_BODY_BYTES_MAX;
+
+use crate::offload_if_large;
 
 #[tokio::test]
 async fn only_large_data_goes_to_another_thread() {

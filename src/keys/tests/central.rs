@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use keswick_base::base64::encode;
+use keswick_crypto::api_key::ApiKey;
+use keswick_keystore::kes::{KesAuthMethod, KesConfig, KesStore};
+use keswick_keystore::remote::pki::TempCertificateDirectory;
+use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
+use keswick_wire::key::KeyDescription;
 use serde_json::{Value, json};
 
 use super::{TestFrontEnd, refused};
-use crate::base::base64::encode;
-use crate::crypto::api_key::ApiKey;
-use crate::keystore::kes::{KesAuthMethod, KesConfig, KesStore};
-use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer};
-use crate::keystore::remote::pki::TempCertificateDirectory;
-use crate::wire::key::KeyDescription;
 
 /// Handler of a fake central server that has the key `key`. For the key `short`, it returns data keys that are too
 /// short.

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use keswick_access::Access;
+use keswick_crypto::cipher::Cipher;
+use keswick_crypto::key_version::encoded_test_key;
+use keswick_keystore::fault_store::{FaultStore, Operation};
+use keswick_keystore::{KeyStore as _, StoreError};
+use keswick_wire::key::KeyDescription;
+
 use super::{TestFrontEnd, name, peer, refused, stored};
-use crate::access::Access;
-use crate::crypto::cipher::Cipher;
-use crate::crypto::key_version::encoded_test_key;
-use crate::keys::{Create, Permission};
-use crate::keystore::fault_store::{FaultStore, Operation};
-use crate::keystore::{KeyStore as _, StoreError};
-use crate::wire::key::KeyDescription;
+use crate::{Create, Permission};
 
 #[tokio::test]
 async fn a_key_is_created_once_and_described_as_it_is_stored() {

@@ -1,8 +1,9 @@
 //! Tests of operations that use a key.
 
+use keswick_crypto::key_version::encoded_test_key;
+use keswick_keystore::KeyStore as _;
+
 use super::{TestFrontEnd, name, refused, stored};
-use crate::crypto::key_version::encoded_test_key;
-use crate::keystore::KeyStore as _;
 
 const NOT_AUTHENTIC: &str = "decryption failed: ciphertext is not authentic";
 

@@ -1,16 +1,17 @@
 //! Tests of how failures are reported to clients and operators.
 
+use keswick_access::audit::{AuditLogUnwritable, Overloaded};
+use keswick_access::{AuthenticationError, Failure as _, Refusal};
+use keswick_keystore::StoreError;
+use keswick_keystore::unavailable::{CLUSTER_STORE, NodeOutdated, cluster_unavailable};
+use keswick_raft::{ClusterError, RespondingVoterCount};
+use keswick_telemetry::error_log::testing::capture_log_lines;
+use keswick_telemetry::metrics::Rejection;
+
 use super::{TestFrontEnd, client_response, peer, refused};
-use crate::access::{AuthenticationError, Failure as _, Refusal};
-use crate::audit::{AuditLogUnwritable, Overloaded};
 use crate::cache::LoadError;
 use crate::gateway::StoreCall;
-use crate::keys::{Encrypt, KeyError};
-use crate::keystore::StoreError;
-use crate::keystore::unavailable::{CLUSTER_STORE, NodeOutdated, cluster_unavailable};
-use crate::raft::{ClusterError, RespondingVoterCount};
-use crate::telemetry::error_log::tests::capture_log_lines;
-use crate::telemetry::metrics::Rejection;
+use crate::{Encrypt, KeyError};
 
 const BROKEN: &str = "random number generator or cipher failed";
 

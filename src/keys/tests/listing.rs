@@ -1,11 +1,12 @@
 //! Tests of listings.
 
+use keswick_base::limits::LIST_RESPONSE_BYTES_MAX;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::KeyStore;
+use keswick_keystore::fault_store::Operation;
+
 use super::{TestFrontEnd, name, refused};
-use crate::base::limits::LIST_RESPONSE_BYTES_MAX;
-use crate::base::secret::SecretBytes;
-use crate::keys::Listing;
-use crate::keystore::KeyStore;
-use crate::keystore::fault_store::Operation;
+use crate::Listing;
 
 async fn store_all(store: &dyn KeyStore, names: &[String]) {
     for key in names {

@@ -1,8 +1,9 @@
 //! Tests of permissions, and that denied requests are audited too.
 
+use keswick_access::Access;
+
 use super::{ClientResponse, TestFrontEnd, client_response, peer, refused};
-use crate::access::Access;
-use crate::keys::{
+use crate::{
     Create, Decrypt, Delete, Describe, Encrypt, Generate, Hmac, Import, KeyRequest, List,
     Operation, Permission,
 };
@@ -40,7 +41,7 @@ async fn policies_match_the_path_of_operation_and_name() {
     assert_eq!(bench.recorder.requests().await, requests);
 }
 
-fn permitted<R: KeyRequest>(request: &crate::access::Request<'_>) -> Result<(), ClientResponse> {
+fn permitted<R: KeyRequest>(request: &keswick_access::Request<'_>) -> Result<(), ClientResponse> {
     let permission = Permission::<R>::of(request);
     permission
         .map(drop)

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use keswick_crypto::version_mark::version_of;
+use keswick_keystore::KeyStore as _;
+use keswick_keystore::memory::MemoryStore;
+
 use super::{TestFrontEnd, name, refused};
-use crate::crypto::version_mark::version_of;
-use crate::keystore::KeyStore as _;
-use crate::keystore::memory::MemoryStore;
 
 fn bench() -> (Arc<MemoryStore>, TestFrontEnd) {
     let store = Arc::new(MemoryStore::new());

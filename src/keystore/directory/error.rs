@@ -3,10 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
+use keswick_base::limits::STORED_VALUE_BYTES_MAX;
+use keswick_crypto::random;
 use rustix::io::Errno;
-
-use crate::base::limits::STORED_VALUE_BYTES_MAX;
-use crate::crypto::random;
 
 /// Error from opening a file keystore.
 #[derive(Debug, thiserror::Error)]
@@ -118,7 +117,7 @@ pub enum OpenError {
 
 /// Error from reading or writing a key file.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::keystore) enum FileError {
+pub(crate) enum FileError {
     /// A file system operation failed.
     #[error("failed to {action} '{}': {source}", path.display())]
     Io {

@@ -8,7 +8,7 @@ use rustix::fs::{AtFlags, statat, unlinkat};
 use rustix::io::Errno;
 
 use super::{Directory, stale};
-use crate::keystore::StoreError;
+use crate::StoreError;
 
 impl Directory {
     /// Creates a marker file and returns its name, or `None` if the file can't be written.

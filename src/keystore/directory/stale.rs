@@ -4,11 +4,10 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use keswick_crypto::random;
 use rustix::fd::BorrowedFd;
 use rustix::fs::{AtFlags, Dir, FileType, statat, unlinkat};
 use rustix::io::Errno;
-
-use crate::crypto::random;
 
 /// Prefix of temporary file names. Can't collide with a key name, because key names contain no dot.
 const TEMPORARY_PREFIX: &str = ".tmp-";

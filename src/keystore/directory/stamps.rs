@@ -8,11 +8,11 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use keswick_base::limits::CACHED_KEYS_MAX;
 use rustix::fs::{AtFlags, Stat, fstat, statat};
 use rustix::io::Errno;
 
 use super::Directory;
-use crate::base::limits::CACHED_KEYS_MAX;
 
 /// Inode and modification time, which together identify a file.
 #[derive(Clone, Copy, PartialEq, Eq)]

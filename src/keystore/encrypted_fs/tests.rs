@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use keswick_base::base64;
+use keswick_base::clock::Timestamp;
 use tempfile::TempDir;
 
 use super::*;
-use crate::base::base64;
-use crate::base::clock::Timestamp;
-use crate::keystore::contract;
-use crate::keystore::fs::FsStore;
+use crate::contract;
+use crate::fs::FsStore;
 
 /// Creates a directory whose file `mk` holds a master key of the bytes 0x64 to 0x83.
 fn root() -> (TempDir, PathBuf) {

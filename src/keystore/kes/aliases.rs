@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use http::Method;
+use keswick_wire::key::{ALIAS_QUERY, AliasResolution, CONFIRMED_ALIAS_QUERY};
 use tokio::time::Instant;
 
 use super::KesStore;
 use super::call::{parse_response, path};
-use crate::keystore::remote::Request;
-use crate::keystore::{Freshness, StoreError};
-use crate::wire::key::{ALIAS_QUERY, AliasResolution, CONFIRMED_ALIAS_QUERY};
+use crate::remote::Request;
+use crate::{Freshness, StoreError};
 
 /// How long an alias is not looked up after a denial. Each denial is logged and counted by the central server.
 const DENIAL_PAUSE: Duration = Duration::from_secs(15 * 60);

@@ -2,16 +2,16 @@
 
 use http::Method;
 use http::header::{CONTENT_TYPE, HeaderName};
+use keswick_base::secret::SecretBytes;
+use keswick_wire::key::{self, DeletedKeyList, KeyDescription};
+use keswick_wire::request;
+use keswick_wire::response::{self, DataKey};
 use zeroize::Zeroizing;
 
 use super::error_mapping::{self};
 use super::{KesStore, STORE};
-use crate::base::secret::SecretBytes;
-use crate::keystore::StoreError;
-use crate::keystore::remote::{RemoteError, RemoteResponse, Request};
-use crate::wire::key::{self, DeletedKeyList, KeyDescription};
-use crate::wire::request;
-use crate::wire::response::{self, DataKey};
+use crate::StoreError;
+use crate::remote::{RemoteError, RemoteResponse, Request};
 
 /// Length of an HMAC in bytes.
 const HMAC_BYTES: usize = 32;

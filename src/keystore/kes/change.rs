@@ -1,24 +1,24 @@
 //! Translates a [`KeyCommand`] to a request for the central server.
 
 use http::Method;
+use keswick_base::name::KeyName;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_machine::KeyEdit;
+use keswick_wire::go_json::to_go_json;
+use keswick_wire::key::{
+    self, KeyEditRequest, KeyVersionChangeRequest, RestoreOrPurgeRequest, RotationScheduleRequest,
+};
+use keswick_wire::request;
 
 use super::call::{json, parse_response, path};
 use super::error_mapping::{failed, message};
 use super::{KesStore, STORE, no_key_material_error};
-use crate::base::name::KeyName;
-use crate::crypto::key_version::KeyVersion;
-use crate::keystore::StoreError;
-use crate::keystore::command::{
+use crate::StoreError;
+use crate::command::{
     Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin, PurgePrecondition, RestoreMode,
 };
-use crate::keystore::remote::{Request, RetryPolicy};
-use crate::keystore::versions::{unsupported, versions_unsupported};
-use crate::machine::KeyEdit;
-use crate::wire::go_json::to_go_json;
-use crate::wire::key::{
-    self, KeyEditRequest, KeyVersionChangeRequest, RestoreOrPurgeRequest, RotationScheduleRequest,
-};
-use crate::wire::request;
+use crate::remote::{Request, RetryPolicy};
+use crate::versions::{unsupported, versions_unsupported};
 
 impl KesStore {
     /// Executes `command` on the central server. That server generates the material for new keys and versions, and

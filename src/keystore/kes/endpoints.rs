@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::{HeaderName, Method};
+use keswick_base::task;
+use keswick_wire::cluster::CLUSTER_ID_HEADER;
 
 use super::{KesStore, STORE};
-use crate::base::task;
-use crate::keystore::StoreError;
-use crate::keystore::remote::{RemoteResponse, Request};
-use crate::wire::cluster::CLUSTER_ID_HEADER;
+use crate::StoreError;
+use crate::remote::{RemoteResponse, Request};
 
 /// Time between two tests of the central servers that are configured before the one in use.
 pub(super) const FAIL_BACK_INTERVAL: Duration = Duration::from_secs(10);

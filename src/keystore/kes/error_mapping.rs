@@ -1,12 +1,12 @@
 //! Maps central server responses to keystore errors. Does no I/O.
 
 use http::header::CONTENT_TYPE;
+use keswick_base::identity::Identity;
+use keswick_wire::error::{KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message};
 
 use super::STORE;
-use crate::base::identity::Identity;
-use crate::keystore::StoreError;
-use crate::keystore::remote::{FailureScope, RemoteError, RemoteResponse};
-use crate::wire::error::{KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message};
+use crate::StoreError;
+use crate::remote::{FailureScope, RemoteError, RemoteResponse};
 
 /// Internal status code that replaces a 502 caused by the central server's own keystore (a failure or an invalid key).
 ///
@@ -158,10 +158,10 @@ pub(super) fn failed(problem: impl Into<String>) -> StoreError {
 #[cfg(test)]
 mod tests {
     use http::{HeaderMap, HeaderValue};
+    use keswick_wire::error::error_body;
     use zeroize::Zeroizing;
 
     use super::*;
-    use crate::wire::error::error_body;
 
     fn json_response(status: u16, message: &str) -> RemoteResponse {
         let json = HeaderValue::from_static("application/json");
@@ -209,7 +209,7 @@ mod tests {
             classify_response(&json_response(400, "key does already exist")),
             "exists"
         );
-        let forged = crate::wire::error::DECRYPT_FAILED;
+        let forged = keswick_wire::error::DECRYPT_FAILED;
         assert_eq!(
             classify_response(&json_response(400, forged)),
             format!("400 {forged}")

@@ -1,15 +1,15 @@
 //! Lists the keys on the central server.
 
 use http::Method;
+use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
+use keswick_base::name::ListPattern;
+use keswick_wire::key;
 
 use super::KesStore;
 use super::call::parse_response;
 use super::error_mapping::failed;
-use crate::base::limits::REMOTE_LISTING_BYTES_MAX;
-use crate::base::name::ListPattern;
-use crate::keystore::remote::{Request, all_pages};
-use crate::keystore::{Page, StoreError, listing};
-use crate::wire::key;
+use crate::remote::{Request, all_pages};
+use crate::{Page, StoreError, listing};
 
 impl KesStore {
     pub(super) async fn page(

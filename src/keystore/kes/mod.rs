@@ -25,17 +25,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use keswick_base::identity::Identity;
+use keswick_base::name::KeyName;
+use keswick_base::published::Published;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::api_key::ApiKey;
 use tokio::time::Instant;
 
-use super::command::{ChangeOutcome, KeyCommand};
-use super::remote::{CircuitView, HttpClient};
-use super::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
-use crate::base::identity::Identity;
-use crate::base::name::KeyName;
-use crate::base::published::Published;
-use crate::base::secret::SecretBytes;
-use crate::crypto::api_key::ApiKey;
-
+use crate::command::{ChangeOutcome, KeyCommand};
+use crate::remote::{CircuitView, HttpClient};
+use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 pub use wrapping_key::KesWrappingKey;
 
 /// Short name of this keystore in errors and logs. Uses the full config section name, because `kes` alone would be

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use keswick_base::identity::Identity;
+use keswick_base::limits::REMOTE_REQUESTS_MAX;
+use keswick_base::published::Published;
+use keswick_base::{os_error, task};
+use keswick_crypto::{certificate, pem};
 use rustix::process::{Resource, getrlimit};
 use zeroize::Zeroizing;
 
 use super::endpoints::{FAIL_BACK_INTERVAL, is_ready};
 use super::{KesAuthMethod, KesConfig, KesStore, KesStoreInner, STORE, error_mapping};
-use crate::base::identity::Identity;
-use crate::base::limits::REMOTE_REQUESTS_MAX;
-use crate::base::published::Published;
-use crate::base::{os_error, task};
-use crate::crypto::{certificate, pem};
-use crate::keystore::StoreError;
-use crate::keystore::remote::{ClientSettings, HttpClient, Roots, SetUpError, TlsOptions};
-use crate::keystore::rest::{self, RestOpenError};
+use crate::StoreError;
+use crate::remote::{ClientSettings, HttpClient, Roots, SetUpError, TlsOptions};
+use crate::rest::{self, RestOpenError};
 
 const SECTION: &str = "keystore.kes";
 
@@ -43,7 +43,7 @@ impl KesStore {
     }
 
     /// Creates the keystore and connects to its service.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-util"))]
     pub async fn open(config: KesConfig) -> Result<Self, RestOpenError> {
         let store = Self::new(&config)?;
         store.connect().await.map(|()| store)

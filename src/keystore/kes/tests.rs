@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keswick_base::limits::CIRCUIT_FAILURES;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::api_key::ApiKey;
+use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
+use keswick_wire::error::KEY_DISABLED;
 use serde_json::json;
 
 use super::{KesAuthMethod, KesConfig, KesStore, KesWrappingKey};
-use crate::base::limits::CIRCUIT_FAILURES;
-use crate::base::secret::SecretBytes;
-use crate::crypto::api_key::ApiKey;
-use crate::keystore::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
-use crate::keystore::fault_checks::name;
-use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer, Fault};
-use crate::keystore::remote::pki::TempCertificateDirectory;
-use crate::keystore::wrapping::WrappingKey as _;
-use crate::keystore::{KeyStore, StoreError};
-use crate::wire::error::KEY_DISABLED;
+use crate::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
+use crate::fault_checks::name;
+use crate::remote::pki::TempCertificateDirectory;
+use crate::wrapping::WrappingKey as _;
+use crate::{KeyStore, StoreError};
 
 /// Request handler of a fake central server with a single key, which can be deleted and created again.
 fn handle_request(request: &FakeRequest, exists: &AtomicBool) -> FakeResponse {

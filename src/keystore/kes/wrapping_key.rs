@@ -1,18 +1,18 @@
 //! Wraps this server's secrets with a key on another KES server.
 
 use http::Method;
+use keswick_base::name::is_valid_name;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_wire::error::DECRYPT_FAILED;
+use keswick_wire::{request, response};
 
 use super::call::{json, parse_response};
 use super::open::setting_error;
 use super::{KesConfig, KesStore, STORE};
-use crate::base::name::is_valid_name;
-use crate::base::secret::SecretBytes;
-use crate::crypto::at_rest::RootKeyId;
-use crate::keystore::rest::RestOpenError;
-use crate::keystore::wrapping::{RequiredRootKeys, WrappingKey};
-use crate::keystore::{StoreError, StoreFuture};
-use crate::wire::error::DECRYPT_FAILED;
-use crate::wire::{request, response};
+use crate::rest::RestOpenError;
+use crate::wrapping::{RequiredRootKeys, WrappingKey};
+use crate::{StoreError, StoreFuture};
 
 /// A wrapping key on a KES server.
 pub struct KesWrappingKey {
@@ -37,7 +37,7 @@ impl KesWrappingKey {
         Ok(Self {
             server: KesStore::new(config)?,
             key: key.to_owned(),
-            required: RequiredRootKeys::new(),
+            required: RequiredRootKeys::default(),
         })
     }
 

@@ -3,6 +3,10 @@
 
 use http::StatusCode;
 use http::header::LOCATION;
+use keswick_base::http_proxy;
+use keswick_base::trace::TRACEPARENT;
+use keswick_base::{os_error, secret};
+use keswick_telemetry::traces::{child_span, context_of};
 use reqwest::{Client, Response, Url};
 use tokio::time::{Instant, timeout_at};
 use tracing::field::Empty;
@@ -14,10 +18,6 @@ use super::client::HttpClient;
 use super::error::RemoteError;
 use super::request::Request;
 use super::response::RemoteResponse;
-use crate::base::http_proxy;
-use crate::base::trace::TRACEPARENT;
-use crate::base::{os_error, secret};
-use crate::telemetry::traces::{child_span, context_of};
 
 /// Initial buffer size for a response without a `Content-Length`.
 const CAPACITY: usize = 4096;

@@ -7,11 +7,11 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_base::backoff::with_jitter;
+use keswick_base::limits::{CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, CIRCUIT_PAUSE_MIN};
 use tokio::time::Instant;
 
 use super::error::RemoteError;
-use crate::base::backoff::with_jitter;
-use crate::base::limits::{CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, CIRCUIT_PAUSE_MIN};
 
 /// State of a circuit breaker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,7 +45,7 @@ pub struct CircuitView {
 }
 
 /// Circuit breaker for one service.
-pub struct Circuit {
+pub(super) struct Circuit {
     store: &'static str,
     state: Mutex<State>,
 }
@@ -66,14 +66,14 @@ enum Phase {
 }
 
 /// Permission to send one request. Dropping it without reporting a result counts as neither success nor failure.
-pub struct Permit<'a> {
+pub(super) struct Permit<'a> {
     circuit: &'a Circuit,
     is_probe: bool,
 }
 
 impl Circuit {
     /// Creates a closed circuit breaker. `store` is the keystore's name for log messages.
-    pub fn new(store: &'static str) -> Self {
+    pub(super) fn new(store: &'static str) -> Self {
         let state = State {
             phase: Phase::Closed,
             failures: 0,
@@ -92,7 +92,7 @@ impl Circuit {
     /// # Errors
     ///
     /// [`RemoteError::CircuitOpen`] if the circuit is open or a probe request is already in flight.
-    pub fn enter(&self) -> Result<Permit<'_>, RemoteError> {
+    pub(super) fn enter(&self) -> Result<Permit<'_>, RemoteError> {
         let mut state = self.state();
         let is_probe = match state.phase {
             Phase::Closed => false,
@@ -109,7 +109,7 @@ impl Circuit {
     }
 
     /// Returns a snapshot of the current state.
-    pub fn view(&self) -> CircuitView {
+    pub(super) fn view(&self) -> CircuitView {
         let state = self.state();
         CircuitView {
             phase: match state.phase {
@@ -153,12 +153,12 @@ impl State {
 
 impl Permit<'_> {
     /// Returns whether this request is the probe of a half-open circuit. A probe needs only one attempt per address.
-    pub fn is_probe(&self) -> bool {
+    pub(super) fn is_probe(&self) -> bool {
         self.is_probe
     }
 
     /// Reports that the request succeeded, which closes the circuit.
-    pub fn succeed(mut self) {
+    pub(crate) fn succeed(mut self) {
         self.is_probe = false;
         let mut state = self.circuit.state();
         if !matches!(state.phase, Phase::Closed) {
@@ -174,7 +174,7 @@ impl Permit<'_> {
     }
 
     /// Reports that the request failed, which may open the circuit.
-    pub fn fail(mut self, error: &RemoteError) {
+    pub(super) fn fail(mut self, error: &RemoteError) {
         let is_probe = std::mem::take(&mut self.is_probe);
         let mut state = self.circuit.state();
         state.failures = state.failures.saturating_add(1);

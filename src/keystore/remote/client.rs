@@ -4,6 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_base::limits::{
+    REMOTE_ATTEMPT_TIMEOUT, REMOTE_ATTEMPTS_MAX, REMOTE_CONNECT_TIMEOUT, REMOTE_REQUEST_TIMEOUT,
+    REMOTE_REQUESTS_MAX, REMOTE_REQUESTS_WAITING_MAX,
+};
+use keswick_client::Credentials;
+use keswick_crypto::api_key::ApiKey;
 use reqwest::Url;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -16,12 +22,6 @@ use super::request::Request;
 use super::response::RemoteResponse;
 use super::retry::{self, FailureScope};
 use super::tls::{SetUpError, TlsOptions};
-use crate::base::limits::{
-    REMOTE_ATTEMPT_TIMEOUT, REMOTE_ATTEMPTS_MAX, REMOTE_CONNECT_TIMEOUT, REMOTE_REQUEST_TIMEOUT,
-    REMOTE_REQUESTS_MAX, REMOTE_REQUESTS_WAITING_MAX,
-};
-use crate::client::Credentials;
-use crate::crypto::api_key::ApiKey;
 
 /// Maximum number of concurrent health checks per external keystore. They don't count toward the limit for normal
 /// requests.
@@ -109,7 +109,7 @@ impl HttpClient {
     /// # Errors
     ///
     /// [`SetUpError`] if a TLS file can't be used or there is no address.
-    pub fn with_api_key(settings: ClientSettings, key: ApiKey) -> Result<Self, SetUpError> {
+    pub(crate) fn with_api_key(settings: ClientSettings, key: ApiKey) -> Result<Self, SetUpError> {
         let tls = settings
             .tls
             .load_with_credentials(Credentials::ApiKey(key))?;
@@ -184,7 +184,7 @@ impl HttpClient {
     /// # Errors
     ///
     /// [`RemoteError`] if the last attempt got no response, or too many checks are in progress.
-    pub async fn probe_addresses_with_retries(
+    pub(crate) async fn probe_addresses_with_retries(
         &self,
         request: &Request,
         is_good: impl Fn(&RemoteResponse) -> bool,
@@ -202,7 +202,7 @@ impl HttpClient {
 
     /// Sends `request` once to all addresses at the same time, and returns the scheme, host and port of each with its
     /// result. Bypasses the circuit breaker.
-    pub async fn probe_all(
+    pub(crate) async fn probe_all(
         &self,
         request: &Request,
     ) -> Vec<(String, Result<RemoteResponse, RemoteError>)> {
@@ -218,13 +218,17 @@ impl HttpClient {
 
     /// Returns whether the caller should run [`Self::fail_back`] now, because requests have not used the first address
     /// for `interval`.
-    pub fn is_fail_back_due(&self, interval: Duration) -> bool {
+    pub(crate) fn is_fail_back_due(&self, interval: Duration) -> bool {
         self.addresses.begin_fail_back(interval)
     }
 
     /// Sends `request` to the addresses that are configured before the one in use. Further requests go to the first of
     /// them whose response `is_good` accepts.
-    pub async fn fail_back(&self, request: &Request, is_good: impl Fn(&RemoteResponse) -> bool) {
+    pub(crate) async fn fail_back(
+        &self,
+        request: &Request,
+        is_good: impl Fn(&RemoteResponse) -> bool,
+    ) {
         let (current, deadline) = (
             self.addresses.preferred(),
             Instant::now() + self.settings.request_timeout,

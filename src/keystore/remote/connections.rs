@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use keswick_base::http_proxy;
 use reqwest::Client;
 use reqwest::redirect::Policy;
 
 use super::client::ClientSettings;
 use super::tls::SetUpError;
-use crate::base::http_proxy;
 
 /// How long an idle connection to an external keystore is kept.
 const REMOTE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,11 +3,11 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::keystore::StoreError;
+use crate::StoreError;
 
 /// Reads a key back to determine whether an uncertain `create` succeeded.
 ///

@@ -6,13 +6,12 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use keswick_base::limits::{DELETED_NAMES_MAX, REPLICA_LAG_MAX};
 use tokio::time::Instant;
-
-use crate::base::limits::{DELETED_NAMES_MAX, REPLICA_LAG_MAX};
 
 /// Names of keys that were deleted within [`REPLICA_LAG_MAX`].
 #[derive(Default)]
-pub(crate) struct RecentlyDeletedNames(Mutex<Deletions>);
+pub struct RecentlyDeletedNames(Mutex<Deletions>);
 
 #[derive(Default)]
 struct Deletions {
@@ -24,7 +23,7 @@ struct Deletions {
 
 /// Whether a key was recently deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum WasDeleted {
+pub enum WasDeleted {
     /// A key with this name was deleted.
     Yes,
     /// A key with an unknown name was deleted, which may have been this key.
@@ -44,7 +43,7 @@ impl RecentlyDeletedNames {
     }
 
     /// Records that the key `name` was deleted now.
-    pub(crate) fn add(&self, name: &str) {
+    pub fn add(&self, name: &str) {
         let mut deletions = self.deletions();
         if deletions.named.len() >= DELETED_NAMES_MAX {
             deletions
@@ -58,12 +57,12 @@ impl RecentlyDeletedNames {
     }
 
     /// Records that a key with an unknown name was just deleted.
-    pub(crate) fn add_unnamed(&self) {
+    pub fn add_unnamed(&self) {
         self.deletions().unnamed = Some(Instant::now());
     }
 
     /// Returns whether the key `name` was recently deleted.
-    pub(crate) fn find(&self, name: &str) -> WasDeleted {
+    pub fn find(&self, name: &str) -> WasDeleted {
         let deletions = self.deletions();
         let is_named = deletions.named.get(name).copied().is_some_and(is_recent);
         match is_named {

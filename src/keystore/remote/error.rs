@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::keystore::StoreError;
+use crate::StoreError;
 
 /// Error from a request to a remote service. It is `Clone` because several requests may wait for the same login.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -14,7 +14,7 @@
 //!   collide with the first attempt, which [`resolve_uncertain_create`] resolves by reading the key back. A service that
 //!   overwrites existing entries has no atomic create, but [`NameLocks`] at least prevents races within this process.
 //! * For `names`, use [`all_pages`] if the service paginates.
-//! * In tests, use `fake::FakeServer` to simulate the service and its faults.
+//! * In tests, use `FakeServer` of `keswick_test_services` to simulate the service and its faults.
 //!
 //! All requests go through `HttpClient::attempt`, so put logic for every request there.
 
@@ -27,8 +27,8 @@ mod create;
 mod deleted_names;
 mod error;
 mod pages;
-#[cfg(test)]
-pub(crate) mod pki;
+#[cfg(any(test, feature = "test-util"))]
+pub mod pki;
 mod request;
 mod response;
 mod retry;
@@ -38,14 +38,11 @@ mod store;
 mod tests;
 mod tls;
 
-#[cfg(test)]
-pub(crate) use super::fakes::server as fake;
-#[cfg(test)]
 pub use circuit::CircuitPhase;
 pub use circuit::CircuitView;
 pub use client::{ClientSettings, HttpClient};
 pub use create::{NameLocks, resolve_uncertain_create};
-pub(crate) use deleted_names::{RecentlyDeletedNames, WasDeleted};
+pub use deleted_names::{RecentlyDeletedNames, WasDeleted};
 pub use error::RemoteError;
 pub use pages::all_pages;
 pub use request::{Request, RetryPolicy, as_base64};

@@ -1,7 +1,8 @@
 //! Fetches a complete listing from a service that paginates.
 
-use crate::base::limits::REMOTE_PAGES_MAX;
-use crate::keystore::StoreError;
+use keswick_base::limits::REMOTE_PAGES_MAX;
+
+use crate::StoreError;
 
 /// Collects the names from all pages. `fetch` takes a page token (`None` for the first page), and returns the names of
 /// that page and the next token (`None` after the last page).

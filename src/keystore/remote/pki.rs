@@ -1,5 +1,7 @@
 //! Certificate files for tests: a CA, a server for `localhost`, and a client.
 
+#![allow(missing_docs, reason = "all of this is test code")]
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -12,12 +14,12 @@ use rustls::server::WebPkiClientVerifier;
 use tempfile::TempDir;
 
 /// Temporary directory with `ca.pem`, `server.pem`, `server.key`, `client.pem` and `client.key`. Removed on drop.
-pub(crate) struct TempCertificateDirectory {
+pub struct TempCertificateDirectory {
     dir: TempDir,
 }
 
 impl TempCertificateDirectory {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("a key");
@@ -36,16 +38,16 @@ impl TempCertificateDirectory {
         pki
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn write(&self, name: &str, text: &str) {
+    pub fn write(&self, name: &str, text: &str) {
         std::fs::write(self.path(name), text).expect("written");
     }
 
     /// Returns the server's TLS config, which requires a client certificate if `wants_client` is true.
-    pub(crate) fn server(&self, wants_client: bool) -> rustls::ServerConfig {
+    pub fn server(&self, wants_client: bool) -> rustls::ServerConfig {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let certificate =
             |name: &str| CertificateDer::from_pem_file(self.path(name)).expect("a certificate");

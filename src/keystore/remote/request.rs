@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method};
+use keswick_base::base64;
 use serde::{Serialize, Serializer};
 use zeroize::Zeroizing;
 
 use super::error::RemoteError;
-use crate::base::base64;
 
 /// Maximum size of a response from an external keystore, except for listings.
 const REMOTE_RESPONSE_BYTES_MAX: usize = 2 << 20;
@@ -90,7 +90,7 @@ impl Request {
     }
 
     /// Lets a single attempt use the whole request timeout, for slow operations.
-    pub fn with_long_timeout(self) -> Self {
+    pub(crate) fn with_long_timeout(self) -> Self {
         Self {
             takes_long: true,
             ..self
@@ -153,8 +153,9 @@ impl Request {
         self.is_read
     }
 
-    #[cfg(test)]
-    pub(crate) fn header_value(&self, name: &HeaderName) -> Option<&[u8]> {
+    #[cfg(any(test, feature = "test-util"))]
+    /// Returns the value of the header `name`, if the request has it.
+    pub fn header_value(&self, name: &HeaderName) -> Option<&[u8]> {
         self.headers.get(name).map(HeaderValue::as_bytes)
     }
 

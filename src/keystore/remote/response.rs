@@ -3,12 +3,12 @@
 use std::fmt;
 
 use http::HeaderMap;
+use keswick_base::secret::{SecretBytes, SecretString};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Deserializer, Visitor};
 use zeroize::Zeroizing;
 
 use super::error::RemoteError;
-use crate::base::secret::{SecretBytes, SecretString};
 
 /// Maximum number of characters quoted from a service's error message.
 const EXCERPT_CHARS: usize = 300;

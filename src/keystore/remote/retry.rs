@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::RETRY_AFTER;
+use keswick_base::backoff::with_jitter;
 
 use super::error::RemoteError;
 use super::request::RetryPolicy;
 use super::response::RemoteResponse;
-use crate::base::backoff::with_jitter;
 
 /// Pause before the first retry of a request to an external keystore, with ±50% jitter. Each further pause is four
 /// times as long.
@@ -29,7 +29,7 @@ pub enum FailureScope {
 
 impl FailureScope {
     /// Returns [`Self::Service`] for the statuses of a server that is unavailable, and `None` for all other ones.
-    pub fn of_status(answer: &RemoteResponse) -> Option<Self> {
+    pub(crate) fn of_status(answer: &RemoteResponse) -> Option<Self> {
         matches!(answer.status, 502..=504).then_some(Self::Service)
     }
 }

@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use keswick_base::backoff::exponential_backoff;
+use keswick_base::backoff::with_jitter;
+use keswick_base::limits::LOGOUT_TIMEOUT;
+use keswick_base::secret::SecretString;
+use keswick_base::task;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::error::{RemoteError, is_unavailable};
 use super::response::RemoteResponse;
-use crate::base::backoff::exponential_backoff;
-use crate::base::backoff::with_jitter;
-use crate::base::limits::LOGOUT_TIMEOUT;
-use crate::base::secret::SecretString;
-use crate::base::task;
 
 /// Initial backoff after a failed keystore login, with ±50% jitter. Doubles with each failure.
 const LOGIN_PAUSE_MIN: Duration = Duration::from_millis(250);

@@ -3,16 +3,17 @@
 use std::future::ready;
 use std::time::Duration;
 
+use keswick_base::name::{KeyName, dotted_name_of_entry};
+use keswick_base::secret::SecretBytes;
+
 use super::{CircuitView, HttpClient};
-use crate::base::name::{KeyName, dotted_name_of_entry};
-use crate::base::secret::SecretBytes;
-use crate::keystore::command::{ChangeOutcome, KeyCommand};
-use crate::keystore::{
+use crate::command::{ChangeOutcome, KeyCommand};
+use crate::{
     KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing, rest,
 };
 
 /// A remote service that stores one value per name. Every implementation is also a [`KeyStore`] and must satisfy that
-/// trait's contract. The methods get and list [entry names](crate::base::name::entry_name), which have no dots.
+/// trait's contract. The methods get and list [entry names](keswick_base::name::entry_name), which have no dots.
 pub trait RemoteStore: Send + Sync + 'static {
     /// Short name of the service, in errors and logs.
     const NAME: &'static str;

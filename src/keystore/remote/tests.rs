@@ -7,10 +7,10 @@ mod tls;
 use std::time::Duration;
 
 use http::Method;
+use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
 use reqwest::Url;
 use serde_json::json;
 
-use super::fake::{FakeRequest, FakeResponse, FakeServer};
 use super::{ClientSettings, HttpClient, Request};
 
 /// Responds to every request with 200.

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::client::Credentials;
-use crate::client::tls::{self, TrustedRoots};
+use keswick_client::Credentials;
+use keswick_client::tls::{self, TrustedRoots};
 
 /// CAs that are trusted to verify the service. Verification can't be disabled.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

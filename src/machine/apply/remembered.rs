@@ -7,13 +7,14 @@
 //!
 //! From [`FINAL_REJECTIONS_LEVEL`] on, the state also remembers the rejections that clients take as final.
 
+use keswick_base::limits::CLUSTER_RESPONSES_MAX;
+
 use super::Batch;
-use crate::base::limits::CLUSTER_RESPONSES_MAX;
-use crate::machine::command::{Op, Proposal, RequestId};
-use crate::machine::level::FINAL_REJECTIONS_LEVEL;
-use crate::machine::outcome::{Outcome, Rejection};
-use crate::machine::record::{Header, RecordId, RecordKind, StoredRequestOutcome};
-use crate::machine::{RecordCounts, State, codec, state};
+use crate::command::{Op, Proposal, RequestId};
+use crate::level::FINAL_REJECTIONS_LEVEL;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{Header, RecordId, RecordKind, StoredRequestOutcome};
+use crate::{RecordCounts, State, codec, state};
 
 /// Number of successful outcomes that are kept when the limit is reached.
 const SUCCESSES_KEPT: usize = CLUSTER_RESPONSES_MAX / 2;
@@ -62,7 +63,7 @@ impl Batch<'_> {
 
     /// Remembers the outcome of a request. A repeated proposal with the same request ID gets this outcome instead of
     /// being applied again.
-    pub(in crate::machine) fn remember_outcome(&mut self, request_id: RequestId, outcome: Outcome) {
+    pub(crate) fn remember_outcome(&mut self, request_id: RequestId, outcome: Outcome) {
         let mut header = Header::clone(&self.state.header);
         header.answers = header.answers.saturating_add(1);
         let sequence = header.answers;

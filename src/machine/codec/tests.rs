@@ -4,16 +4,16 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use keswick_crypto::at_rest::ClusterId;
 use proptest::prelude::*;
 
 use super::*;
-use crate::crypto::at_rest::ClusterId;
-use crate::machine::record::{Header, StoredRequestOutcome};
-use crate::machine::samples::{
+use crate::record::{Header, StoredRequestOutcome};
+use crate::samples::{
     CLUSTER, assignment, claim, command, key, policy, proposal, proposals, reservation, root,
     sealed, version,
 };
-use crate::machine::{
+use crate::{
     AssignmentRecord, Command, DeletedKey, DeletedStage, KeyLocation, KeyRecord, KeySettings,
     LoggedCommand, MergedKey, MergedRecord, Migration, MigrationStep, Op, Outcome,
     PendingKeyChange, PolicyRecord, Rejection, Reply, Reservation, Schedule, SealedVersion,
@@ -514,7 +514,7 @@ fn a_forged_length_allocates_no_memory() {
         assert!(decode::<Vec<u8>>(&encoded).is_err());
         assert!(decode::<String>(&encoded).is_err());
         assert!(decode::<Command>(&encoded).is_err());
-        assert!(decode::<crate::machine::Sealed>(&encoded).is_err());
+        assert!(decode::<crate::Sealed>(&encoded).is_err());
     }
 }
 
@@ -546,7 +546,7 @@ proptest! {
         encoded[at] = byte;
         // A corrupted command that still decodes would be applied, which must not panic either.
         if let Ok(command) = decode::<Command>(&encoded) {
-            crate::machine::State::default().apply(&command);
+            crate::State::default().apply(&command);
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Tests that every state survives a round trip through an image, and that all corruption is detected.
 
+use keswick_base::secret::Key256;
+use keswick_crypto::at_rest::{BACKUP_RANDOM_BYTES, BackupHeader, RootKey, Sealer};
 use proptest::prelude::*;
 use serde::Deserialize;
 
 use super::*;
-use crate::base::secret::Key256;
-use crate::crypto::at_rest::{BACKUP_RANDOM_BYTES, BackupHeader, RootKey, Sealer};
-use crate::machine::samples::{
+use crate::samples::{
     CLUSTER, assignment, command, founding_proposal, key, policy, proposal, proposals, put_claim,
     raise_level_proposal, reservation, version,
 };
-use crate::machine::{Op, Outcome, Proposal, Reservation};
+use crate::{Op, Outcome, Proposal, Reservation};
 
 fn image_of(state: &State) -> Vec<u8> {
     let mut image = Vec::new();

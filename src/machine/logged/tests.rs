@@ -1,7 +1,7 @@
 //! Tests that commands survive a round trip, and that commands of a newer release are preserved unchanged.
 
 use super::*;
-use crate::machine::samples::{key, reservation, sealed};
+use crate::samples::{key, reservation, sealed};
 
 fn command(ops: Vec<Op>) -> Command {
     let proposals = (7..).zip(ops);
@@ -44,7 +44,7 @@ fn a_command_above_level_0_survives_a_round_trip() {
 #[test]
 #[cfg(debug_assertions)]
 fn a_command_of_a_newer_release_is_preserved_with_its_requirement() {
-    use crate::machine::level::TEST_ONLY_LEVEL;
+    use crate::level::TEST_ONLY_LEVEL;
 
     let text = "new".to_owned();
     let command = command(vec![delete(), Op::Note { text }]);

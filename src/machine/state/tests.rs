@@ -1,8 +1,8 @@
 //! Tests of reading the state and of loading stored records.
 
 use super::*;
-use crate::machine::Op;
-use crate::machine::samples::{command, founding_proposal, founding_proposal_with, key, proposal};
+use crate::Op;
+use crate::samples::{command, founding_proposal, founding_proposal_with, key, proposal};
 
 fn with_keys(names: &[&str]) -> State {
     let mut proposals = vec![founding_proposal()];

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use keswick_access::audit::OwnChangeRecorder;
+use keswick_base::limits::{SHUTDOWN_GRACE, STALENESS_INTERVAL};
+use keswick_base::task;
+use keswick_cluster::{ClusterHourDuration, run_key_maintenance};
+use keswick_keys::cache::KeyCache;
+use keswick_keys::gateway::KeystoreHandle;
+use keswick_keystore::recent_uses::UnreportedKeyUses;
+use keswick_machine::{KeyLocation, State};
+use keswick_raft::RaftHandle;
 use tokio::sync::watch;
 
 use super::RunningCluster;
-use crate::audit::OwnChangeRecorder;
-use crate::base::limits::{SHUTDOWN_GRACE, STALENESS_INTERVAL};
-use crate::base::task;
-use crate::cache::KeyCache;
-use crate::cluster::{ClusterHourDuration, run_key_maintenance};
-use crate::gateway::KeystoreHandle;
-use crate::keystore::recent_uses::UnreportedKeyUses;
-use crate::machine::{KeyLocation, State};
-use crate::raft::RaftHandle;
 
 impl RunningCluster {
     /// Creates a key cache in front of `gateway`. The cache drops keys when any node deletes or rotates one. If this

@@ -6,12 +6,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::base::secret::Key256;
-use crate::base::task;
-use crate::crypto::at_rest::{Keyring, RootKeyId};
-use crate::machine::State;
+use keswick_base::secret::Key256;
+use keswick_base::task;
+use keswick_crypto::at_rest::{Keyring, RootKeyId};
+use keswick_machine::State;
+use keswick_raft::{MemberRootKeys, NodeAuthorities, RaftHandle, StartError};
+
 use crate::node::join_secrets::JoinSecrets;
-use crate::raft::{MemberRootKeys, NodeAuthorities, RaftHandle, StartError};
 
 /// How often the members that lack the first root key are asked again.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,17 +7,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use keswick_base::limits::{KEY_SHARE_RETENTION, STALENESS_INTERVAL};
+use keswick_base::task;
+use keswick_cluster::KeyShareCollector;
+use keswick_crypto::at_rest::{Keyring, ShareTransportKey};
+use keswick_raft::{SealedNodePeerClient, Settings};
+use keswick_storage::StorageHandle;
+
 use super::RunningCluster;
-use crate::base::limits::{KEY_SHARE_RETENTION, STALENESS_INTERVAL};
-use crate::base::task;
-use crate::cluster::KeyShareCollector;
-use crate::crypto::at_rest::{Keyring, ShareTransportKey};
 use crate::node::join_secrets::JoinSecrets;
 use crate::node::listen::start_listening;
 use crate::node::node_key;
 use crate::node::root_keys::ConfiguredRootKeys;
-use crate::raft::{SealedNodePeerClient, Settings};
-use crate::storage::StorageHandle;
 
 impl RunningCluster {
     /// Offers the key shares entered on this node to sealed members. Drops the shares once the cluster has had a quorum

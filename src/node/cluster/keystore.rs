@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use keswick_cluster::{
+    CoordinatedKeyStore, KeyLocationMismatch, MigratableKeyStore, RaftKeyStore, SharedKeyStore,
+};
+use keswick_keystore::KeyStore;
+use keswick_machine::{KeyLocation, State};
 use tokio::runtime::Handle;
 
 use super::{ExternalKeystore, RunningCluster};
-use crate::cluster::{
-    CoordinatedKeyStore, KeyLocationMismatch, MigratableKeyStore, RaftKeyStore, SharedKeyStore,
-};
-use crate::keystore::KeyStore;
-use crate::machine::{KeyLocation, State};
 use crate::node::error::NodeError;
 
 impl RunningCluster {

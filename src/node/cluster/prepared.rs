@@ -5,16 +5,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::{BackupSchedule, KeyLifecycleSettings};
+use keswick_cluster::{BackupSchedule, KeyLifecycleSettings};
+use keswick_keystore::{KeyStore, StoreDescription};
+use keswick_raft::Settings;
+
 use crate::config::{ClusterConfig, Config};
-use crate::keystore::{KeyStore, StoreDescription};
 use crate::node::error::NodeError;
 use crate::node::join_secrets::JoinSecrets;
 use crate::node::keystore::KeystoreOpening;
 use crate::node::listen::listen_address;
 use crate::node::root_keys::ConfiguredRootKeys;
 use crate::node::unseal::ConfigFile;
-use crate::raft::Settings;
 
 /// Cluster configuration whose secrets have been loaded. The data directory and the cluster port are not open yet.
 pub(in crate::node) struct PreparedCluster {

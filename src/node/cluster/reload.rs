@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
+use keswick_cluster::{NotShared, RecordSealer, SealError, SharedKeyStore};
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_keystore::KeyStore;
+use keswick_machine::State;
+use keswick_raft::Withdrawal;
+
 use super::certificate_issuer::AuthorityPlan;
 use super::keystore::check_key_location;
 use super::{ExternalKeystore, PreparedCluster, RunningCluster, ids};
-use crate::cluster::{NotShared, RecordSealer, SealError, SharedKeyStore};
-use crate::crypto::at_rest::RootKeyId;
-use crate::keystore::KeyStore;
-use crate::machine::State;
 use crate::node::error::NodeError;
 use crate::node::keystore::ensure_has_keys_of;
 use crate::node::root_keys::IN_MEMORY;
 use crate::node::unseal::UnwrapRetry;
-use crate::raft::Withdrawal;
 
 impl RunningCluster {
     /// Prepares the keystore and secrets for a configuration reload. The new configuration must include every root key

@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use keswick_base::published::Published;
+use keswick_base::task;
+use keswick_cluster::{BackupSchedule, BackupScheduler, RecordSealer};
+use keswick_raft::RaftHandle;
+use keswick_wire::scheduled_snapshots::ScheduledSnapshots;
 use tokio::task::JoinHandle;
-
-use crate::base::published::Published;
-use crate::base::task;
-use crate::cluster::{BackupSchedule, BackupScheduler, RecordSealer};
-use crate::raft::RaftHandle;
-use crate::wire::scheduled_snapshots::ScheduledSnapshots;
 
 /// The running task. Dropping this value ends the task.
 pub(super) struct SnapshotTask {

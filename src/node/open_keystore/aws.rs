@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use keswick_base::limits::METADATA_STARTUP_TIMEOUT;
+use keswick_providers::aws::{AwsSettings, StaticCredentials};
+
 use super::env_variable;
-use crate::base::limits::METADATA_STARTUP_TIMEOUT;
 use crate::config::keystore::AwsConfig;
-use crate::keystore::aws::{AwsSettings, StaticCredentials};
 
 pub(super) fn settings(config: AwsConfig) -> AwsSettings {
     let credentials = StaticCredentials {

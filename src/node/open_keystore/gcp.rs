@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use keswick_base::limits::METADATA_STARTUP_TIMEOUT;
+use keswick_providers::gcp::{AmbientCredentials, GcpSettings, ServiceAccount};
+
 use super::env_variable;
-use crate::base::limits::METADATA_STARTUP_TIMEOUT;
 use crate::config::keystore::GcpConfig;
-use crate::keystore::gcp::{AmbientCredentials, GcpSettings, ServiceAccount};
 
 pub(super) fn settings(config: GcpConfig) -> GcpSettings {
     let account = ServiceAccount {
@@ -39,10 +40,10 @@ mod tests {
 
     use aws_lc_rs::encoding::AsDer as _;
     use aws_lc_rs::rsa::{KeyPair, KeySize};
+    use keswick_base::base64;
+    use keswick_test_services::server::{FakeResponse, FakeServer};
 
-    use crate::base::base64;
     use crate::config;
-    use crate::keystore::remote::fake::{FakeResponse, FakeServer};
     use crate::node::open_keystore::open;
 
     const DOCUMENT: &str = include_str!("../../docs/keystores.md");

@@ -4,28 +4,31 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use actix::{Actor, Addr};
+use keswick_access::audit::AuditSink;
+use keswick_access::audit::actor::AuditConsoleSettings;
+use keswick_access::authz::Authorizer;
+use keswick_access::authz::actor::AuthzActor;
+use keswick_api::ingress::actor::IngressActor;
+use keswick_api::ingress::listener::Listeners;
+use keswick_api::ingress::tls::TlsState;
+use keswick_api::{Api, ConfigSummary, Draining, PortApis, RouteSettingsTable};
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::published::Published;
+use keswick_base::pulse::ThreadHeartbeat;
+use keswick_base::task;
+use keswick_cluster::{InMemoryKeyStore, KeyShareCollector};
+use keswick_keys::cache::KeyCache;
+use keswick_keys::cache::actor::KeyCacheActor;
+use keswick_keys::gateway::KeystoreHandle;
+use keswick_keys::gateway::actor::GatewayActor;
+use keswick_keystore::connecting::ConnectingKeyStore;
+use keswick_telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
+use keswick_telemetry::process::usable_processors;
+use keswick_wire::diagnosis::RestartHistory;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use super::{Node, StartupSettings};
-use crate::api::{self, Api, ConfigSummary, Draining, PortApis, RouteSettingsTable};
-use crate::audit::AuditSink;
-use crate::audit::actor::AuditConsoleSettings;
-use crate::authz::Authorizer;
-use crate::authz::actor::AuthzActor;
-use crate::base::exit::ActorExitGuard;
-use crate::base::published::Published;
-use crate::base::pulse::ThreadHeartbeat;
-use crate::base::task;
-use crate::cache::KeyCache;
-use crate::cache::actor::KeyCacheActor;
-use crate::cluster::{InMemoryKeyStore, KeyShareCollector};
-use crate::gateway::KeystoreHandle;
-use crate::gateway::actor::GatewayActor;
-use crate::ingress::actor::IngressActor;
-use crate::ingress::listener::Listeners;
-use crate::ingress::tls::TlsState;
-use crate::keystore::connecting::ConnectingKeyStore;
 use crate::node::cluster::RunningCluster;
 use crate::node::error::NodeError;
 use crate::node::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
@@ -37,9 +40,6 @@ use crate::node::prepare::{AppliedSettings, PreparedConfig};
 use crate::node::restarts::RestartRecord;
 use crate::node::startup_server::{BlockedStartup, StartupServer};
 use crate::node::{audit_log, pulse, restart_check};
-use crate::telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
-use crate::telemetry::process::usable_processors;
-use crate::wire::diagnosis::RestartHistory;
 
 /// The parts of a node that need no keystore. A node whose startup is blocked has them too.
 struct CommonParts {
@@ -53,8 +53,13 @@ struct CommonParts {
 
 impl CommonParts {
     /// Returns the context of an API without a cluster.
-    fn context(&self, authorizer: Authorizer, cache: KeyCache, draining: Draining) -> api::Context {
-        api::Context {
+    fn context(
+        &self,
+        authorizer: Authorizer,
+        cache: KeyCache,
+        draining: Draining,
+    ) -> keswick_api::Context {
+        keswick_api::Context {
             authorizer,
             gateway: cache.gateway().clone(),
             cache,
@@ -83,7 +88,7 @@ impl Node {
     /// # Errors
     ///
     /// [`NodeError`] if an address can't be bound, or the keystore, the cluster or another component can't start.
-    pub async fn start(
+    pub(crate) async fn start(
         prepared: PreparedConfig,
         address: SocketAddr,
         telemetry: Telemetry,
@@ -200,7 +205,7 @@ impl Node {
         let cache = create_cache(gateway.clone(), cluster.as_ref(), &common.audit);
         let cache_actor =
             KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
-        let (draining, draining_seen) = api::drain_signal();
+        let (draining, draining_seen) = keswick_api::drain_signal();
         let config_health = prepared.path.map(|path| {
             let (raft, health) = (cluster.as_ref().map(RunningCluster::raft), Arc::default());
             drop(task::spawn(restart_check::monitor(
@@ -210,7 +215,7 @@ impl Node {
             )));
             health
         });
-        let api = Api::new(api::Context {
+        let api = Api::new(keswick_api::Context {
             config_health: config_health.clone(),
             cluster: cluster.as_ref().map(RunningCluster::admin),
             key_holders: cluster.is_some().then_some(key_holders),
@@ -291,7 +296,7 @@ fn bind_other_addresses(
 
 /// Creates the node's metrics, with separate usage counters for up to `keys` keys. Starts measuring pauses.
 fn create_metrics(telemetry: &Telemetry, keys: usize) -> Result<Arc<Metrics>, NodeError> {
-    let metrics = Metrics::new(telemetry.uptime, api::measured_routes())?;
+    let metrics = Metrics::new(telemetry.uptime, keswick_api::measured_routes())?;
     metrics.register_span_counters(telemetry.traces.counters())?;
     metrics.set_max_counted_keys(keys);
     let metrics = Arc::new(metrics);

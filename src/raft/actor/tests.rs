@@ -6,18 +6,19 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::limits::PROPOSE_TIMEOUT;
+use keswick_machine::{Command, Op, Outcome, Proposal};
+use keswick_storage::fake_voter::FakeVoter;
+use keswick_storage::{DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storage, Vote};
+
 use super::{ForwardFn, Proposer, RaftStoreActor};
-use crate::base::exit::ActorExitGuard;
-use crate::base::limits::PROPOSE_TIMEOUT;
-use crate::machine::{Command, Op, Outcome, Proposal};
-use crate::raft::actor::GATHER_AFTER;
-use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::handle::Raft;
-use crate::raft::messages::CommittedBatch;
-use crate::raft::stats::RaftStats;
-use crate::raft::transport::tests::harness::{config, open, within_test_timeout};
-use crate::storage::fake_voter::FakeVoter;
-use crate::storage::{DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storage, Vote};
+use crate::actor::GATHER_AFTER;
+use crate::error::{ClusterError, ProposeError};
+use crate::handle::Raft;
+use crate::messages::CommittedBatch;
+use crate::stats::RaftStats;
+use crate::transport::tests::harness::{config, open, within_test_timeout};
 
 type Metrics = openraft::RaftMetrics<NodeId, Member>;
 
@@ -197,7 +198,7 @@ async fn queued_proposals_are_forwarded_in_one_call() {
     drop(propose(9, own));
     let committed = |command: &Command| CommittedBatch {
         outcomes: command.proposals.iter().map(|_| Outcome::Done).collect(),
-        log_id: crate::storage::LogId::default(),
+        log_id: keswick_storage::LogId::default(),
     };
     answer
         .send(Ok(committed(&command)))

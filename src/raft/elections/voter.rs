@@ -2,19 +2,19 @@
 
 use std::sync::PoisonError;
 
+use keswick_storage::{LogId, NodeId};
 use openraft::ServerState;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::RwLockReadGuard;
 
 use super::CampaignController;
-use crate::raft::error::ClusterError;
-use crate::raft::pre_vote::{PreVoteReply, REACH_CANDIDATE_TIMEOUT};
-use crate::storage::{LogId, NodeId};
+use crate::error::ClusterError;
+use crate::pre_vote::{PreVoteReply, REACH_CANDIDATE_TIMEOUT};
 
 impl CampaignController {
     /// Marks a call of a leader or a candidate as in progress until the guard is dropped. The caller sends nothing
     /// while it waits for this node's disk, so its silence is no reason for an election.
-    pub(in crate::raft) async fn begin_call(&self) -> RwLockReadGuard<'_, ()> {
+    pub(crate) async fn begin_call(&self) -> RwLockReadGuard<'_, ()> {
         self.0.calls.read().await
     }
 
@@ -24,7 +24,7 @@ impl CampaignController {
     /// # Errors
     ///
     /// [`ClusterError::Stopped`] if Raft has ended.
-    pub(in crate::raft) async fn vote(
+    pub(crate) async fn vote(
         &self,
         request: VoteRequest<NodeId>,
     ) -> Result<VoteResponse<NodeId>, ClusterError> {
@@ -49,7 +49,7 @@ impl CampaignController {
 
     /// Answers a pre-vote (trial election). Reports whether this node can reach the candidate and would vote for it,
     /// given the candidate's last log ID.
-    pub(in crate::raft) async fn pre_vote(
+    pub(crate) async fn pre_vote(
         &self,
         candidate: NodeId,
         last_log_id: Option<LogId>,

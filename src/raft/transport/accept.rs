@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_core::Stream;
+use keswick_base::limits::{CLUSTER_HANDSHAKES_MAX, TLS_HANDSHAKE_TIMEOUT};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -19,7 +20,6 @@ use tokio_rustls::TlsAcceptor;
 
 use super::stream::NodeStream;
 use super::tls::{AuthorityId, ClusterTls, PeerCertificateError, handshake_failure, speaks_h2};
-use crate::base::limits::{CLUSTER_HANDSHAKES_MAX, TLS_HANDSHAKE_TIMEOUT};
 
 /// Maximum number of connections from other nodes to the cluster port.
 const CLUSTER_CONNECTIONS_MAX: usize = 256;

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
+use keswick_base::limits::{CLUSTER_CONNECT_TIMEOUT, CLUSTER_CONNECTION_AGE_MAX};
+use keswick_storage::NodeId;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -17,8 +19,6 @@ use tower::util::BoxCloneSyncService;
 use super::tls::{
     ClusterTls, Peer, PeerCertificateError, PresentedCertificate, TlsError, handshake_failure,
 };
-use crate::base::limits::{CLUSTER_CONNECT_TIMEOUT, CLUSTER_CONNECTION_AGE_MAX};
-use crate::storage::NodeId;
 
 /// Sends gRPC requests over one connection.
 pub type Channel = BoxCloneSyncService<Request<Body>, Response<Body>, Status>;

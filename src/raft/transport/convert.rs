@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use keswick_base::limits::CLUSTER_NODES_MAX;
+use keswick_machine::LoggedCommand;
+use keswick_machine::codec::{CodecError, DecodeErrorCause};
+use keswick_storage::{
+    Entry, EntryFingerprint, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership,
+    TypeConfig, Vote,
+};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 
 use super::proto;
-use crate::base::limits::CLUSTER_NODES_MAX;
-use crate::machine::LoggedCommand;
-use crate::machine::codec::{CodecError, DecodeErrorCause};
-use crate::storage::{
-    Entry, EntryFingerprint, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership,
-    TypeConfig, Vote,
-};
 
 /// Maximum length of a node's name or address, in bytes.
 const MEMBER_TEXT_BYTES_MAX: usize = 256;

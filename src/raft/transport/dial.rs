@@ -25,6 +25,8 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_base::limits::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX};
+use keswick_storage::{LogId, Member, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::{Response, Status};
@@ -34,17 +36,15 @@ use super::proto::control_service_client::ControlServiceClient;
 use super::refusal::membership_error;
 use super::tls::ClusterTls;
 use super::{convert, proto};
-use crate::base::limits::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX};
-use crate::raft::error::ClusterError;
-use crate::raft::membership::{MembershipError, RemovalRequest};
-use crate::storage::{LogId, Member, NodeId};
+use crate::error::ClusterError;
+use crate::membership::{MembershipError, RemovalRequest};
 use destination::Route;
 use link::{CallError, Link, request_with_timeout};
-pub(in crate::raft) use routes::DialAddressOverrides;
-pub(in crate::raft) use tcp::TcpConnector;
+pub(crate) use routes::DialAddressOverrides;
+pub(crate) use tcp::TcpConnector;
 
 /// Maps a node's address to the address to dial. Implemented by [`DialAddressOverrides`] and by tests.
-pub(in crate::raft) trait DialAddressMapper: Send + Sync + 'static {
+pub(crate) trait DialAddressMapper: Send + Sync + 'static {
     /// Returns the `host:port` to dial for the node at `address`.
     fn route(&self, address: &str) -> String;
 
@@ -61,7 +61,7 @@ pub(in crate::raft) trait DialAddressMapper: Send + Sync + 'static {
 
 /// Calls other nodes. Clones share the connections.
 #[derive(Clone)]
-pub(in crate::raft) struct Dialer {
+pub(crate) struct Dialer {
     tls: ClusterTls,
     connector: Arc<dyn Connector>,
     map: Arc<dyn DialAddressMapper>,
@@ -89,11 +89,7 @@ impl NodeLinks {
 impl Dialer {
     /// Creates a dialer that resolves addresses with `map`. Connections run on `runtime`, so they are independent of
     /// the request handler that opened them.
-    pub(in crate::raft) fn new(
-        tls: ClusterTls,
-        runtime: Handle,
-        map: Arc<dyn DialAddressMapper>,
-    ) -> Self {
+    pub(crate) fn new(tls: ClusterTls, runtime: Handle, map: Arc<dyn DialAddressMapper>) -> Self {
         Self {
             tls,
             connector: Arc::new(TcpConnector),
@@ -105,12 +101,12 @@ impl Dialer {
     }
 
     /// Makes the dialer open its connections with `connector` instead of TCP.
-    pub(in crate::raft) fn with_connector(self, connector: Arc<dyn Connector>) -> Self {
+    pub(crate) fn with_connector(self, connector: Arc<dyn Connector>) -> Self {
         Self { connector, ..self }
     }
 
     /// Waits until a member reports that a disaster recovery excluded this node.
-    pub(in crate::raft) async fn until_excluded(&self) {
+    pub(crate) async fn until_excluded(&self) {
         // This can't fail, because `self` holds the sender.
         let _ = self
             .is_excluded
@@ -181,7 +177,7 @@ impl Dialer {
     }
 
     /// Asks the leader to add a node to the cluster.
-    pub(in crate::raft) async fn admit(
+    pub(crate) async fn admit(
         &self,
         leader: (NodeId, &Member),
         name: &str,
@@ -201,7 +197,7 @@ impl Dialer {
     }
 
     /// Asks the leader to make a learner a voter.
-    pub(in crate::raft) async fn promote(
+    pub(crate) async fn promote(
         &self,
         leader: (NodeId, &Member),
         name: &str,
@@ -217,7 +213,7 @@ impl Dialer {
     }
 
     /// Asks the leader to remove a member.
-    pub(in crate::raft) async fn remove(
+    pub(crate) async fn remove(
         &self,
         leader: (NodeId, &Member),
         removal: &RemovalRequest,

@@ -4,6 +4,8 @@ use std::convert::Infallible;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_storage::{Member, NodeId, StorageHandle};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -20,14 +22,12 @@ use super::route::ServiceRouter;
 use super::serve::tcp::builder;
 use super::serve::{NodeServer, caller};
 use super::tls::ClusterTls;
-use crate::crypto::at_rest::RootKeyId;
-use crate::raft::error::ClusterError;
-use crate::raft::root_key_request::KeyShareRequestHandler;
-use crate::storage::{Member, NodeId, StorageHandle};
+use crate::error::ClusterError;
+use crate::root_key_request::KeyShareRequestHandler;
 
 impl Dialer {
     /// Requests the shares of `root_key` that were entered on `node`. Returns `None` if it has none or the call fails.
-    pub(in crate::raft) async fn request_key_shares(
+    pub(crate) async fn request_key_shares(
         &self,
         node: (NodeId, &Member),
         root_key: RootKeyId,
@@ -60,10 +60,10 @@ impl KeyShareService for NodeServer {
 }
 
 /// Server on the cluster port while the node is sealed. It only handles key share requests.
-pub(in crate::raft) struct SealedServer {
-    pub(in crate::raft) tls: ClusterTls,
-    pub(in crate::raft) storage: StorageHandle,
-    pub(in crate::raft) shares: KeyShareRequestHandler,
+pub(crate) struct SealedServer {
+    pub(crate) tls: ClusterTls,
+    pub(crate) storage: StorageHandle,
+    pub(crate) shares: KeyShareRequestHandler,
 }
 
 #[tonic::async_trait]
@@ -76,7 +76,7 @@ impl KeyShareService for SealedServer {
 
 impl SealedServer {
     /// Serves `listener`. Dropping the future closes all connections.
-    pub(in crate::raft) async fn serve(self, listener: TcpListener) -> Infallible {
+    pub(crate) async fn serve(self, listener: TcpListener) -> Infallible {
         let (_cut, is_cut) = watch::channel(false);
         let incoming = Acceptor::new(listener, self.tls.clone(), is_cut).into_stream();
         let services = ServiceRouter {

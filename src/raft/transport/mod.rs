@@ -13,15 +13,15 @@
 
 mod accept;
 pub mod channel;
-pub(super) mod convert;
-pub(super) mod dial;
-pub(super) mod key_shares;
-pub(super) mod network;
+pub(crate) mod convert;
+pub(crate) mod dial;
+pub(crate) mod key_shares;
+pub(crate) mod network;
 mod probe;
-pub(super) mod refusal;
+pub(crate) mod refusal;
 mod root_keys;
 mod route;
-pub(super) mod serve;
+pub(crate) mod serve;
 mod snapshot;
 mod startup_vote;
 mod stream;
@@ -43,4 +43,4 @@ mod proto {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

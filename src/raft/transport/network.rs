@@ -12,6 +12,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_base::limits::{
+    APPEND_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
+    CLUSTER_REDIAL_PAUSE_MIN, LEADER_QUORUM_TIMEOUT, RAFT_CALL_TIMEOUT, SNAPSHOT_SEND_TIMEOUT,
+};
+use keswick_base::published::Published;
+use keswick_storage::{
+    AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
+    StorageHandle, TracedProposals, TypeConfig, Vote, WriteDelay,
+};
 use openraft::error::{
     Fatal, Infallible, RPCError, RaftError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
@@ -31,17 +40,8 @@ use super::refusal::{divergence_reason, is_refusal};
 use super::startup_vote::VoteResponseTracker;
 use super::traced::ReplicationSpans;
 use super::{convert, snapshot};
-use crate::base::limits::{
-    APPEND_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
-    CLUSTER_REDIAL_PAUSE_MIN, LEADER_QUORUM_TIMEOUT, RAFT_CALL_TIMEOUT, SNAPSHOT_SEND_TIMEOUT,
-};
-use crate::base::published::Published;
-use crate::raft::log_loss::LogLossTracker;
-use crate::raft::view::QuorumContactTracker;
-use crate::storage::{
-    AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
-    StorageHandle, TracedProposals, TypeConfig, Vote, WriteDelay,
-};
+use crate::log_loss::LogLossTracker;
+use crate::view::QuorumContactTracker;
 use committed_entries::without_committed_entries;
 use responses::{is_higher_vote_too_early, validate_append_response};
 use silence::{SilenceEvent, SilenceTracker};
@@ -62,7 +62,7 @@ const BARRIER_CALLS_MAX: usize = 32;
 const SNAPSHOT_SPEED_MIN: u64 = 256 << 10;
 
 /// Creates openraft's clients for other nodes.
-pub(in crate::raft) struct Network {
+pub(crate) struct Network {
     dialer: Dialer,
     blocking: BlockingJobs,
     traced: TracedProposals,
@@ -78,7 +78,7 @@ pub(in crate::raft) struct Network {
 
 impl Network {
     /// Creates the network for the node of `storage`. `contact` tracks when that node last had contact with a quorum.
-    pub(in crate::raft) fn new(
+    pub(crate) fn new(
         dialer: Dialer,
         storage: &StorageHandle,
         contact: Arc<QuorumContactTracker>,
@@ -100,7 +100,7 @@ impl Network {
 }
 
 /// openraft's client for one other node. All clients for the same node share its connections.
-pub(in crate::raft) struct NodeClient {
+pub(crate) struct NodeClient {
     own: NodeId,
     name: String,
     links: Arc<NodeLinks>,

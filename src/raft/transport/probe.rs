@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use keswick_base::limits::KEYS_COMPARED_MAX;
+use keswick_storage::{Member, NodeId};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -10,13 +12,11 @@ use super::dial::Dialer;
 use super::dial::link::{CallError, request_with_timeout};
 use super::proto;
 use super::proto::probe_keystore_response::Answer;
-use crate::base::limits::KEYS_COMPARED_MAX;
-use crate::raft::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use crate::storage::{Member, NodeId};
+use crate::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
 
 impl Dialer {
     /// Asks `node` whether it uses the same external keystore.
-    pub(in crate::raft) async fn probe_keystore(
+    pub(crate) async fn probe_keystore(
         &self,
         node: (NodeId, &Member),
         probe: &SharedKeystoreChallenge,

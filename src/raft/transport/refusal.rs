@@ -8,8 +8,8 @@ use super::convert::ConvertError;
 use super::dial::link::CallError;
 use super::proto::Refusal;
 use super::proto::refusal::Kind;
-use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::membership::MembershipError;
+use crate::error::{ClusterError, ProposeError};
+use crate::membership::MembershipError;
 
 fn refusal_status(code: Code, kind: Kind, text: String) -> Status {
     let refusal = Refusal {

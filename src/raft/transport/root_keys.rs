@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_storage::{Member, NodeId};
 
 use super::dial::Dialer;
 use super::dial::link::request_with_timeout;
 use super::proto;
-use crate::crypto::at_rest::RootKeyId;
-use crate::raft::root_key_request::RootKeyRequest;
-use crate::storage::{Member, NodeId};
+use crate::root_key_request::RootKeyRequest;
 
 impl Dialer {
     /// Requests a root key from `node`. Returns `None` on any failure, because the caller also asks other nodes and
     /// retries.
-    pub(in crate::raft) async fn request_root_key(
+    pub(crate) async fn request_root_key(
         &self,
         node: (NodeId, &Member),
         request: &RootKeyRequest,

@@ -9,6 +9,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::limits::{
+    CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL_PAUSE, MEMBERSHIP_TIMEOUT,
+};
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_machine::Command;
+use keswick_machine::level::ROOT_KEY_PROOFS_LEVEL;
+use keswick_storage::{
+    Contradiction, Entry, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
+};
+use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tonic::{Request, Response, Status};
@@ -21,32 +31,22 @@ use super::proto::raft_service_server::RaftServiceServer;
 use super::refusal::{no_common_root_key, wrong_sender};
 use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
-use crate::base::limits::{
-    CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL_PAUSE, MEMBERSHIP_TIMEOUT,
-};
-use crate::crypto::at_rest::RootKeyId;
-use crate::machine::Command;
-use crate::machine::level::ROOT_KEY_PROOFS_LEVEL;
-use crate::raft::elections::CampaignController;
-use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::handle::Raft;
-use crate::raft::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use crate::raft::log_divergence::LeaderRejectionTracker;
-use crate::raft::membership::{MembershipError, RemovalRequest};
-use crate::raft::messages::CommittedBatch;
-use crate::raft::peers::NodeDescription;
-use crate::raft::root_key_request::RootKeyRequest;
-use crate::raft::view::QuorumContactTracker;
-use crate::storage::{
-    Contradiction, Entry, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
-};
-use crate::wire::diagnosis::{NodeReport, ReportScope};
+use crate::elections::CampaignController;
+use crate::error::{ClusterError, ProposeError};
+use crate::handle::Raft;
+use crate::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+use crate::log_divergence::LeaderRejectionTracker;
+use crate::membership::{MembershipError, RemovalRequest};
+use crate::messages::CommittedBatch;
+use crate::peers::NodeDescription;
+use crate::root_key_request::RootKeyRequest;
+use crate::view::QuorumContactTracker;
 
 /// Future returned by an RPC handler.
-pub(in crate::raft) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type RpcFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Handlers for the calls between nodes that are not part of openraft.
-pub(in crate::raft) trait ControlRpc: Send + Sync + 'static {
+pub(crate) trait ControlRpc: Send + Sync + 'static {
     /// Returns this node's ID, addresses and status.
     fn describe(&self) -> RpcFuture<'_, NodeDescription>;
     /// Returns the facts about this node for a diagnosis, or `None` while it is starting or stopping.
@@ -94,19 +94,19 @@ pub(in crate::raft) trait ControlRpc: Send + Sync + 'static {
 
 /// The server on the cluster port.
 #[derive(Clone)]
-pub(in crate::raft) struct NodeServer {
-    pub(in crate::raft) raft: Raft,
-    pub(in crate::raft) storage: StorageHandle,
-    pub(in crate::raft) contact: Arc<QuorumContactTracker>,
-    pub(in crate::raft) refused: Arc<LeaderRejectionTracker>,
-    pub(in crate::raft) elections: CampaignController,
-    pub(in crate::raft) control: Arc<dyn ControlRpc>,
-    pub(in crate::raft) tls: ClusterTls,
+pub(crate) struct NodeServer {
+    pub(crate) raft: Raft,
+    pub(crate) storage: StorageHandle,
+    pub(crate) contact: Arc<QuorumContactTracker>,
+    pub(crate) refused: Arc<LeaderRejectionTracker>,
+    pub(crate) elections: CampaignController,
+    pub(crate) control: Arc<dyn ControlRpc>,
+    pub(crate) tls: ClusterTls,
 }
 
 impl NodeServer {
     /// Serves the calls that arrive at `listener` until `stop` completes.
-    pub(in crate::raft) async fn serve(
+    pub(crate) async fn serve(
         self,
         listener: Box<dyn Listener>,
         stop: impl Future<Output = ()> + Send + 'static,

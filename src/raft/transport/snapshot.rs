@@ -4,6 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keswick_base::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
+use keswick_base::task;
+use keswick_base::version::VERSION;
+use keswick_storage::{
+    BlockingJobs, DbError, LeaderHistory, Snapshot, SnapshotFile, StorageHandle, Vote,
+};
 use openraft::Snapshot as RaftSnapshot;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -13,13 +19,7 @@ use super::convert::{self, ConvertError, DecodedSnapshotHeader};
 use super::proto::install_snapshot_request::Part;
 use super::proto::{InstallSnapshotRequest, SnapshotTrailer};
 use super::refusal::damaged_snapshot_status;
-use crate::base::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
-use crate::base::task;
-use crate::base::version::VERSION;
-use crate::raft::error::ClusterError;
-use crate::storage::{
-    BlockingJobs, DbError, LeaderHistory, Snapshot, SnapshotFile, StorageHandle, Vote,
-};
+use crate::error::ClusterError;
 
 /// Timeout for receiving the next part of a Raft snapshot.
 const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(20);

@@ -8,11 +8,11 @@
 
 use std::sync::Arc;
 
+use keswick_storage::Vote;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::raft::view::QuorumContactTracker;
-use crate::storage::Vote;
+use crate::view::QuorumContactTracker;
 
 /// Tracks the responses to this node's last request for votes. Clones share their state.
 #[derive(Clone)]

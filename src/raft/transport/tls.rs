@@ -18,6 +18,11 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use keswick_base::published::Published;
+use keswick_crypto::at_rest::Keyring;
+use keswick_crypto::certificate::not_after;
+use keswick_crypto::random::RandomError;
+use keswick_storage::NodeId;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -27,14 +32,8 @@ use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use rustls::{AlertDescription, ClientConfig, ServerConfig, SignatureScheme, version};
 
 pub use authority::{Authority, AuthorityId};
-pub use verify::{Peer, PeerCertificateError};
-
-use crate::base::published::Published;
-use crate::crypto::at_rest::Keyring;
-use crate::crypto::certificate::not_after;
-use crate::crypto::random::RandomError;
-use crate::storage::NodeId;
 use root_key_proofs::ProofKeys;
+pub use verify::{Peer, PeerCertificateError};
 use verify::{PeerCertificateVerifier, PresentedBy, TrustedAuthorities, rejection_reason};
 
 /// ALPN ID of HTTP/2, which gRPC uses.
@@ -126,7 +125,7 @@ impl ClusterTls {
     /// # Errors
     ///
     /// [`TlsError`] in the same cases as [`Self::new`].
-    pub fn with_clock(
+    pub(crate) fn with_clock(
         node: NodeId,
         authorities: Vec<Authority>,
         clock: Arc<dyn TimeProvider>,
@@ -157,7 +156,7 @@ impl ClusterTls {
     /// # Errors
     ///
     /// [`TlsError`] in the same cases as [`Self::new`]. Nothing is changed after an error.
-    pub fn replace_authorities(&self, authorities: Vec<Authority>) -> Result<(), TlsError> {
+    pub(crate) fn replace_authorities(&self, authorities: Vec<Authority>) -> Result<(), TlsError> {
         let authorities: Vec<_> = authorities.into_iter().map(Arc::new).collect();
         let mut held = self.lock_authorities();
         self.publish(&authorities, None)?;
@@ -200,7 +199,7 @@ impl ClusterTls {
     }
 
     /// Returns the expiry times of the node certificate and the CA certificate, as Unix timestamps.
-    pub fn expiries(&self) -> [(&'static str, i64); 2] {
+    pub(crate) fn expiries(&self) -> [(&'static str, i64); 2] {
         self.0.current.load().expiries
     }
 
@@ -209,7 +208,7 @@ impl ClusterTls {
     /// # Errors
     ///
     /// [`TlsError`] if the certificate can't be created. The old one stays in use.
-    pub fn renew_if_due(&self) -> Result<bool, TlsError> {
+    pub(crate) fn renew_if_due(&self) -> Result<bool, TlsError> {
         let now = self.now()?;
         let held = self.lock_authorities();
         let issued_at = self.0.current.load().issued_at;
@@ -221,7 +220,7 @@ impl ClusterTls {
     }
 
     /// Renews this node's certificate whenever it is due. Never returns.
-    pub async fn keep_renewed(self) {
+    pub(crate) async fn keep_renewed(self) {
         let mut ticks = tokio::time::interval(RENEWAL_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -269,7 +268,7 @@ impl ClusterTls {
     }
 
     /// Returns whether the given CA is currently trusted.
-    pub fn trusts(&self, authority: AuthorityId) -> bool {
+    pub(crate) fn trusts(&self, authority: AuthorityId) -> bool {
         self.0.current.load().trust.contains(authority)
     }
 

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{DATA_FILE, DurableDb, Tables, sync_files, wait_for_engine, wait_until_unlocked};
-use crate::storage::dir;
-use crate::storage::engine::{Engine, EngineOpenFailure};
-use crate::storage::error::DbError;
-use crate::storage::working_copy::exchange;
+use crate::dir;
+use crate::engine::{Engine, EngineOpenFailure};
+use crate::error::DbError;
+use crate::working_copy::exchange;
 
 /// An open database that is being prepared to replace the node's database.
-pub(in crate::storage) struct ReplacementDb {
+pub(crate) struct ReplacementDb {
     engine: Arc<dyn Engine>,
     tables: Tables,
     file: File,
@@ -22,10 +22,7 @@ pub(in crate::storage) struct ReplacementDb {
 
 impl ReplacementDb {
     /// Opens or creates a replacement database in the directory `path`. Blocks.
-    pub(in crate::storage) fn open(
-        engine: Arc<dyn Engine>,
-        path: PathBuf,
-    ) -> Result<Self, DbError> {
+    pub(crate) fn open(engine: Arc<dyn Engine>, path: PathBuf) -> Result<Self, DbError> {
         let failed = DbError::io("open a new database");
         let opened = dir::create_directory(&path).map_err(io::Error::other);
         let opened = opened.and_then(|()| wait_until_unlocked(&path));
@@ -46,18 +43,18 @@ impl ReplacementDb {
         })
     }
 
-    pub(in crate::storage) fn tables(&self) -> &Tables {
+    pub(crate) fn tables(&self) -> &Tables {
         &self.tables
     }
 
     /// Makes all previous writes durable, like [`DurableDb::barrier`].
-    pub(in crate::storage) fn barrier(&self) -> Result<(), DbError> {
+    pub(crate) fn barrier(&self) -> Result<(), DbError> {
         self.tables.sync(&self.file)
     }
 
     /// Makes all writes durable, closes the database and returns its directory. None of its tables may be in use.
     /// Blocks.
-    pub(in crate::storage) fn close(self) -> Result<PathBuf, DbError> {
+    pub(crate) fn close(self) -> Result<PathBuf, DbError> {
         self.barrier()?;
         let Self {
             tables, file, path, ..
@@ -72,7 +69,7 @@ impl ReplacementDb {
     }
 
     /// Closes the database and opens it again, with an empty cache. Blocks.
-    pub(in crate::storage) fn reopen(self) -> Result<Self, DbError> {
+    pub(crate) fn reopen(self) -> Result<Self, DbError> {
         Self::open(Arc::clone(&self.engine), self.close()?)
     }
 }
@@ -86,7 +83,7 @@ impl DurableDb {
     /// # Errors
     ///
     /// [`DbError`] if the failure leaves neither database open.
-    pub(in crate::storage) fn swap_with(
+    pub(crate) fn swap_with(
         self,
         other: &Path,
         exchanged: impl FnOnce(),

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::engine_sync;
-use crate::storage::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
-use crate::storage::error::DbError;
+use crate::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
+use crate::error::DbError;
 
 /// Size of sled's page cache. It is small because the whole state is in memory anyway, and replication reads the newest
 /// entries.
@@ -21,7 +21,7 @@ const DB_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 const OTHER_SLED_VERSION_MESSAGE: &str = "created using pagecache version";
 
 /// The database engine of a server.
-pub(in crate::storage) struct SledEngine;
+pub(crate) struct SledEngine;
 
 impl Engine for SledEngine {
     fn open(&self, path: &Path) -> Result<Box<dyn Database>, EngineOpenFailure> {

@@ -5,13 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
+use keswick_base::free_space::free_bytes;
+
 use super::{Tables, each_file, open_or_repair, wait_until_unlocked};
-use crate::base::free_space::free_bytes;
-use crate::storage::dir::{self, DataDir};
-use crate::storage::engine::Engine;
-use crate::storage::error::{OpenError, catch_panic};
-use crate::storage::log_mirror::is_mirror_file;
-use crate::storage::working_copy::ScratchDir;
+use crate::dir::{self, DataDir};
+use crate::engine::Engine;
+use crate::error::{OpenError, catch_panic};
+use crate::log_mirror::is_mirror_file;
+use crate::working_copy::ScratchDir;
 
 /// Free space that the copy must leave, because sled adds to a database while it opens it.
 const SPARE_BYTES: u64 = 8 << 20;
@@ -22,7 +23,7 @@ const SPARE_BYTES: u64 = 8 << 20;
 /// # Errors
 ///
 /// [`OpenError`] if the database can't be opened, or the error of `read`.
-pub(in crate::storage) fn read_copy<T>(
+pub(crate) fn read_copy<T>(
     engine: &dyn Engine,
     dir: &DataDir,
     read: impl FnOnce(&Tables) -> Result<T, OpenError>,

@@ -2,8 +2,9 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use keswick_machine::level::supported;
+
 use super::*;
-use crate::machine::level::supported;
 
 fn folder() -> tempfile::TempDir {
     tempfile::tempdir().expect("folder")

@@ -15,8 +15,9 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use keswick_machine::level::{Level, MinimumRelease, supported};
+
 use super::{DirError, replace_file, temporary_path};
-use crate::machine::level::{Level, MinimumRelease, supported};
 
 /// Content of `VERSION` at feature level 0.
 pub(super) const LEVEL_0_CONTENT: &str = "keswick data 1\n";

@@ -3,12 +3,13 @@
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use super::super::dir::DataDir;
-use super::super::log_table::put;
+use keswick_base::task;
+
 use super::*;
-use crate::base::task;
-use crate::storage::db::SledEngine;
-use crate::storage::db::make_files_durable;
+use crate::db::SledEngine;
+use crate::db::make_files_durable;
+use crate::dir::DataDir;
+use crate::log_table::put;
 
 /// Disk hooks that announce each fsync and block it until the test releases it.
 struct FsyncGateHooks {

@@ -1,14 +1,14 @@
 //! Tests with leaders whose logs match this node's log or diverge from it.
 
+use keswick_base::clock::Timestamp;
+use keswick_crypto::at_rest::ClusterId;
+use keswick_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_machine::{
+    Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion, VersionRecord, VersionStage,
+};
 use openraft::CommittedLeaderId;
 
 use super::*;
-use crate::base::clock::Timestamp;
-use crate::crypto::at_rest::ClusterId;
-use crate::machine::level::KEY_VERSIONS_LEVEL;
-use crate::machine::{
-    Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion, VersionRecord, VersionStage,
-};
 
 fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term, 1), index)

@@ -5,22 +5,22 @@ use std::path::Path;
 
 use super::record::{self, Record};
 use super::{file_numbers, file_path};
-use crate::storage::error::DbError;
-use crate::storage::log_table::{parse_entry, parse_index};
-use crate::storage::table::Scan;
-use crate::storage::types::{LogId, Vote};
-use crate::storage::witness::WitnessRecord;
+use crate::error::DbError;
+use crate::log_table::{parse_entry, parse_index};
+use crate::table::Scan;
+use crate::types::{LogId, Vote};
+use crate::witness::WitnessRecord;
 
 const NO_MIRROR: &str = "there is no second copy of the log";
 
 /// The log and the vote of a mirror, up to its first unreadable record. The node had this log at some time.
 #[derive(Default)]
-pub(in crate::storage) struct MirrorContent {
-    pub(in crate::storage) vote: Option<Vote>,
+pub(crate) struct MirrorContent {
+    pub(crate) vote: Option<Vote>,
     /// Log entries by index, encoded as in the database.
-    pub(in crate::storage) entries: BTreeMap<u64, Vec<u8>>,
+    pub(crate) entries: BTreeMap<u64, Vec<u8>>,
     /// Why the mirror may lack the node's latest changes, or `None` if it has all of them.
-    pub(in crate::storage) doubt: Option<&'static str>,
+    pub(crate) doubt: Option<&'static str>,
 }
 
 /// What the last record of a file says about the rest of the mirror.
@@ -33,7 +33,7 @@ enum FileEnd {
 
 impl MirrorContent {
     /// Reads the mirror of the database in `directory`. `boot_id` identifies the machine's current boot. Blocks.
-    pub(in crate::storage) fn read(directory: &Path, boot_id: Option<&str>) -> Self {
+    pub(crate) fn read(directory: &Path, boot_id: Option<&str>) -> Self {
         let mut content = Self::default();
         content.doubt = content.read_files(directory, boot_id).err();
         content
@@ -80,7 +80,7 @@ impl MirrorContent {
 
     /// Returns whether a release that writes no mirror has used the directory. Such a release leaves no mirror, or one
     /// that lacks what the `witness` file records. `purged` is the last entry before the log.
-    pub(in crate::storage) fn shows_older_release(
+    pub(crate) fn shows_older_release(
         &self,
         witness: WitnessRecord,
         purged: Option<LogId>,
@@ -95,7 +95,7 @@ impl MirrorContent {
 
     /// Checks the entries that both the database's `log` and the mirror have. An entry with another log ID is fine if
     /// it has replaced the mirror's entry, but then all later entries must differ too.
-    pub(in crate::storage) fn check(&self, log: Scan) -> Result<(), DbError> {
+    pub(crate) fn check(&self, log: Scan) -> Result<(), DbError> {
         let mut replaced = None;
         for stored in log {
             let (key, value) = stored?;

@@ -2,10 +2,10 @@
 
 use std::io;
 
+use keswick_machine::codec;
 use sha2::{Digest, Sha256};
 
-use crate::machine::codec;
-use crate::storage::types::Vote;
+use crate::types::Vote;
 
 const ENTRY: u8 = 1;
 const TRUNCATION: u8 = 2;
@@ -36,14 +36,14 @@ pub(super) enum Record<'a> {
 
 /// Encoded records that are written together.
 #[derive(Default)]
-pub(in crate::storage) struct MirrorRecords {
+pub(crate) struct MirrorRecords {
     bytes: Vec<u8>,
     end: u64,
 }
 
 impl MirrorRecords {
     /// Adds the log entry at `index`, encoded as in the database.
-    pub(in crate::storage) fn push_entry(&mut self, index: u64, encoded: &[u8]) {
+    pub(crate) fn push_entry(&mut self, index: u64, encoded: &[u8]) {
         self.end = self.end.max(index.saturating_add(1));
         self.push(ENTRY, &[&index.to_be_bytes(), encoded]);
     }

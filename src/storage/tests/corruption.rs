@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use super::crash::copy_directory;
 use super::*;
-use crate::storage::db::Tables;
-use crate::storage::log_mirror::is_mirror_file;
-use crate::storage::log_table::{encode_entry, put};
+use crate::db::Tables;
+use crate::log_mirror::is_mirror_file;
+use crate::log_table::{encode_entry, put};
 
 /// Hooks for a machine that was restarted since the storage was written.
 struct AfterReboot;

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
+use keswick_base::task;
+use keswick_machine::{LoggedCommand, State};
 use openraft::StorageHelper;
 
 use super::*;
-use crate::base::task;
-use crate::machine::{LoggedCommand, State};
 
 /// Copies a directory as a crash at this moment would leave it.
 pub(super) fn copy_directory(from: &Path, to: &Path) {

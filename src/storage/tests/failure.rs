@@ -5,10 +5,11 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Mutex;
 
+use keswick_base::disk_reads::{disk_reads, folder_on_disk};
+use keswick_base::limits::ENCODED_BYTES_MAX;
+
 use super::crash::copy_directory;
 use super::*;
-use crate::base::disk_reads::{disk_reads, folder_on_disk};
-use crate::base::limits::ENCODED_BYTES_MAX;
 
 /// Hooks that make the configured writes and fsyncs fail.
 #[derive(Default)]

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use keswick_machine::codec::{decode, encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::machine::codec::{decode, encode};
-use crate::storage::checksum::StateChecksum;
-use crate::storage::clean_mark::LastCleanupRecord;
-use crate::storage::state_table::Position;
-use crate::storage::witness::WitnessRecord;
+use crate::checksum::StateChecksum;
+use crate::clean_mark::LastCleanupRecord;
+use crate::state_table::Position;
+use crate::witness::WitnessRecord;
 
 /// Collects the current encodings, and checks that the recorded ones still decode.
 struct Golden {

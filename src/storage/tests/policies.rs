@@ -1,7 +1,8 @@
 //! Checks that watchers of policies and identities are notified of those changes, and of no others.
 
+use keswick_machine::{PolicyRecord, RecordId, RecordKind};
+
 use super::*;
-use crate::machine::{PolicyRecord, RecordId, RecordKind};
 
 fn at(index: u64, op: Op) -> Entry {
     Entry {

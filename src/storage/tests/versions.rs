@@ -1,13 +1,14 @@
 //! Checks that data from a newer version of this program is rejected by its version number, and left unchanged.
 
+use keswick_machine::MinimumRelease;
+use keswick_machine::codec::VERSION;
+use keswick_machine::level::supported;
+
 use super::*;
-use crate::machine::MinimumRelease;
-use crate::machine::codec::VERSION;
-use crate::machine::level::supported;
-use crate::storage::db::{DurableDb, SledEngine, Tables};
-use crate::storage::error::DbError;
-use crate::storage::log_table::{PURGED, VOTE};
-use crate::storage::table::{Batch, Table};
+use crate::db::{DurableDb, SledEngine, Tables};
+use crate::error::DbError;
+use crate::log_table::{PURGED, VOTE};
+use crate::table::{Batch, Table};
 
 const NEWER: u8 = 99;
 
@@ -163,9 +164,9 @@ async fn the_version_file_is_updated_before_newer_data_is_written() {
 #[tokio::test]
 #[cfg(debug_assertions)]
 async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
-    use crate::base::task;
-    use crate::machine::LoggedCommand;
-    use crate::machine::level::TEST_ONLY_LEVEL;
+    use keswick_base::task;
+    use keswick_machine::LoggedCommand;
+    use keswick_machine::level::TEST_ONLY_LEVEL;
 
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());

@@ -4,6 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::EXPORT_FLUSH_TIMEOUT;
+use keswick_base::task;
 use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -11,12 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{Metrics, MetricsSnapshot, otlp};
-use crate::base::clock::Timestamp;
-use crate::base::limits::EXPORT_FLUSH_TIMEOUT;
-use crate::base::task;
-use crate::telemetry::otlp::{
-    ExportFailureLog, ExportSettings, ExportSettingsError, MetricsClient,
-};
+use crate::otlp::{ExportFailureLog, ExportSettings, ExportSettingsError, MetricsClient};
 
 /// Destination and interval of the metrics export.
 #[derive(Clone, PartialEq)]

@@ -131,7 +131,7 @@ impl HistogramView {
     }
 
     /// Returns the upper bound of each bucket, in the exported unit, with its cumulative count.
-    pub fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
+    pub(crate) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
         let mut below = 0;
         self.bounds
             .values

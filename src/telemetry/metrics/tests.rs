@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::histogram::{COUNT, Histogram, HistogramView, LATENCY};
 use super::*;
-use crate::telemetry::keystore::{KeystoreCallStats, RemoteKeystoreStats};
+use crate::keystore::{KeystoreCallStats, RemoteKeystoreStats};
 
 const ROUTES: [MeasuredRoute; 2] = [
     MeasuredRoute {

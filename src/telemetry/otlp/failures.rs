@@ -8,7 +8,7 @@ use tokio::time::Instant;
 const EXPORT_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Rate limiter for log messages about failed exports. Logs the first failure, then at most one per interval.
-pub(in crate::telemetry) struct ExportFailureLog {
+pub(crate) struct ExportFailureLog {
     what: &'static str,
     logged: Option<Instant>,
     last: Option<Instant>,
@@ -18,7 +18,7 @@ pub(in crate::telemetry) struct ExportFailureLog {
 
 impl ExportFailureLog {
     /// Creates the rate limiter. `what` names the exported data in log messages, such as "traces".
-    pub(in crate::telemetry) fn new(what: &'static str) -> Self {
+    pub(crate) fn new(what: &'static str) -> Self {
         Self {
             what,
             logged: None,
@@ -28,12 +28,7 @@ impl ExportFailureLog {
     }
 
     /// Records a failed export of `items` items, and logs it if the rate limit allows.
-    pub(in crate::telemetry) fn record_failure(
-        &mut self,
-        items: usize,
-        reason: &str,
-        endpoint: &str,
-    ) {
+    pub(crate) fn record_failure(&mut self, items: usize, reason: &str, endpoint: &str) {
         self.items += items;
         self.last = Some(Instant::now());
         if self.logged.is_none_or(has_log_interval_elapsed) {
@@ -46,7 +41,7 @@ impl ExportFailureLog {
 
     /// Records a successful export. Logs the recovery only after a whole interval without failures, because the
     /// receiver may be flapping.
-    pub(in crate::telemetry) fn record_success(&mut self) {
+    pub(crate) fn record_success(&mut self) {
         if self.last.is_some_and(has_log_interval_elapsed) {
             tracing::info!("{} are exported again", self.what);
             *self = Self::new(self.what);
@@ -63,7 +58,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::telemetry::error_log::tests::capture_log_lines;
+    use crate::error_log::testing::capture_log_lines;
 
     #[test]
     fn a_flapping_receiver_is_logged_once_a_minute() {

@@ -3,6 +3,8 @@
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
+use keswick_base::os_error;
+use keswick_base::watched_files::Reloaded;
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
 use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsServiceRequest, ExportMetricsServiceResponse,
@@ -14,14 +16,12 @@ use tonic::transport::{Channel, Endpoint};
 use super::{
     ExportSettings, ExportSettingsError, Protocol, headers, http_client, renewing_client, tls,
 };
-use crate::base::os_error;
-use crate::base::watched_files::Reloaded;
 
 /// Maximum size of a receiver's response.
 const EXPORT_RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Client for an OTLP metrics receiver. The caller must apply a timeout.
-pub(in crate::telemetry) struct MetricsClient {
+pub(crate) struct MetricsClient {
     endpoint: String,
     headers: HeaderMap,
     transport: Reloaded<Transport>,
@@ -35,9 +35,7 @@ enum Transport {
 
 impl MetricsClient {
     /// Creates a client without connecting. Must be called within a Tokio runtime.
-    pub(in crate::telemetry) fn new(
-        settings: &ExportSettings,
-    ) -> Result<Self, ExportSettingsError> {
+    pub(crate) fn new(settings: &ExportSettings) -> Result<Self, ExportSettingsError> {
         let failed = |reason| ExportSettingsError::new(settings, reason);
         Ok(Self {
             endpoint: settings.endpoint.clone(),
@@ -46,15 +44,12 @@ impl MetricsClient {
         })
     }
 
-    pub(in crate::telemetry) fn endpoint(&self) -> &str {
+    pub(crate) fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
     /// Sends metrics to the receiver. Fails with a reason if any of them are not accepted.
-    pub(in crate::telemetry) async fn send(
-        &self,
-        message: ExportMetricsServiceRequest,
-    ) -> Result<(), String> {
+    pub(crate) async fn send(&self, message: ExportMetricsServiceRequest) -> Result<(), String> {
         let answer = match self.transport.current() {
             Transport::Grpc(client) => self.send_grpc(client, message).await?,
             Transport::Http(client) => self.send_http(&client, &message).await?,

@@ -7,7 +7,7 @@ mod metrics_client;
 mod settings;
 mod transport;
 
-pub(super) use failures::ExportFailureLog;
-pub(super) use metrics_client::MetricsClient;
+pub(crate) use failures::ExportFailureLog;
+pub(crate) use metrics_client::MetricsClient;
 pub use settings::{ExportSettings, ExportSettingsError, Protocol};
-pub(super) use transport::{headers, http_client, renewing_client, tls};
+pub(crate) use transport::{headers, http_client, renewing_client, tls};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::base::secret::SecretString;
+use keswick_base::secret::SecretString;
 
 /// Transport protocol of the OTLP receiver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,7 +65,7 @@ pub struct ExportSettingsError {
 }
 
 impl ExportSettingsError {
-    pub(in crate::telemetry) fn new(settings: &ExportSettings, reason: String) -> Self {
+    pub(crate) fn new(settings: &ExportSettings, reason: String) -> Self {
         Self {
             endpoint: settings.endpoint.clone(),
             reason,

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use keswick_base::watched_files::Reloaded;
+use keswick_base::{os_error, text};
 use opentelemetry_otlp::tonic_types::transport::{Certificate, ClientTlsConfig};
 
 use super::{ExportSettings, ExportSettingsError};
-use crate::base::watched_files::Reloaded;
-use crate::base::{os_error, text};
 
 /// Returns the headers to send with each request.
-pub(in crate::telemetry) fn headers(settings: &ExportSettings) -> Result<HeaderMap, String> {
+pub(crate) fn headers(settings: &ExportSettings) -> Result<HeaderMap, String> {
     let headers = settings.headers.iter().map(|(name, value)| {
         let invalid = || format!("the header '{name}' is invalid");
         let mut value = HeaderValue::from_str(value.expose()).map_err(|_| invalid())?;
@@ -22,7 +22,7 @@ pub(in crate::telemetry) fn headers(settings: &ExportSettings) -> Result<HeaderM
 }
 
 /// Builds a client with `build`, and builds it again when the file with the trusted CA certificates has changed.
-pub(in crate::telemetry) fn renewing_client<T: Clone + 'static>(
+pub(crate) fn renewing_client<T: Clone + 'static>(
     settings: &ExportSettings,
     build: fn(&ExportSettings) -> Result<T, String>,
 ) -> Result<Reloaded<T>, ExportSettingsError> {
@@ -41,9 +41,7 @@ fn ca_certificates(settings: &ExportSettings) -> Result<Option<Vec<u8>>, String>
 }
 
 /// Returns the TLS configuration for gRPC, or `None` if the endpoint is not `https`.
-pub(in crate::telemetry) fn tls(
-    settings: &ExportSettings,
-) -> Result<Option<ClientTlsConfig>, String> {
+pub(crate) fn tls(settings: &ExportSettings) -> Result<Option<ClientTlsConfig>, String> {
     if !settings.endpoint.starts_with("https:") {
         return Ok(None);
     }
@@ -54,9 +52,7 @@ pub(in crate::telemetry) fn tls(
 }
 
 /// Builds an HTTP client that follows no redirects and uses no proxy.
-pub(in crate::telemetry) fn http_client(
-    settings: &ExportSettings,
-) -> Result<reqwest::Client, String> {
+pub(crate) fn http_client(settings: &ExportSettings) -> Result<reqwest::Client, String> {
     let mut client = reqwest::Client::builder()
         .redirect(reqwest::redirect::Policy::none())
         .no_proxy();

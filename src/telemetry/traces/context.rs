@@ -1,12 +1,12 @@
 //! Converts between this crate's trace context and that of OpenTelemetry.
 
+use keswick_base::trace::{SpanId, TraceContext, TraceId};
 use opentelemetry::Context;
 use opentelemetry::trace::{self, SpanContext, TraceContextExt as _, TraceFlags, TraceState};
 use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 
 use super::ids;
-use crate::base::trace::{SpanId, TraceContext, TraceId};
 
 /// Starts `span` as a child of `parent`. Without a parent, it becomes the root span of `trace`.
 pub(super) fn start(span: Span, trace: TraceId, parent: Option<TraceContext>) -> Span {

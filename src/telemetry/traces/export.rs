@@ -5,6 +5,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use keswick_base::limits::EXPORT_FLUSH_TIMEOUT;
+use keswick_base::task;
 use opentelemetry::Context;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{Span, SpanData, SpanExporter as _, SpanProcessor};
@@ -14,9 +16,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::exporter::Exporter;
-use crate::base::limits::EXPORT_FLUSH_TIMEOUT;
-use crate::base::task;
-use crate::telemetry::otlp::ExportFailureLog;
+use crate::otlp::ExportFailureLog;
 
 /// Maximum number of spans queued for export, about a kilobyte each. Further spans are dropped and counted.
 const TRACE_QUEUE_SPANS: usize = 4096;
@@ -57,10 +57,7 @@ impl SpanCounters {
     /// # Errors
     ///
     /// If metrics with these names are already registered.
-    pub(in crate::telemetry) fn register(
-        &self,
-        registry: &Registry,
-    ) -> Result<(), prometheus::Error> {
+    pub(crate) fn register(&self, registry: &Registry) -> Result<(), prometheus::Error> {
         registry.register(Box::new(self.exported.clone()))?;
         registry.register(Box::new(self.dropped.clone()))
     }

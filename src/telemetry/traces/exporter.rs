@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use keswick_base::watched_files::Reloaded;
 use opentelemetry::KeyValue;
 use opentelemetry_otlp::tonic_types::metadata::MetadataMap;
 use opentelemetry_otlp::{
@@ -11,8 +12,7 @@ use opentelemetry_otlp::{
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SpanExporter as _;
 
-use crate::base::watched_files::Reloaded;
-use crate::telemetry::otlp::{
+use crate::otlp::{
     ExportSettings, ExportSettingsError, Protocol, headers, http_client, renewing_client, tls,
 };
 

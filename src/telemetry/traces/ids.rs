@@ -2,10 +2,9 @@
 
 use std::cell::Cell;
 
+use keswick_base::trace;
 use opentelemetry::trace::{SpanId, TraceId};
 use opentelemetry_sdk::trace::IdGenerator;
-
-use crate::base::trace;
 
 thread_local! {
     /// Trace ID for the next root span that this thread starts.

@@ -17,6 +17,7 @@ mod tests;
 
 use std::sync::{Arc, OnceLock};
 
+use keswick_base::trace::{RequestTrace, TraceContext};
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider};
 use tokio::runtime::Handle;
@@ -24,8 +25,7 @@ use tracing::{Metadata, Span, Subscriber};
 use tracing_opentelemetry::OpenTelemetryLayer;
 use tracing_subscriber::registry::LookupSpan;
 
-use super::otlp::{ExportSettings, ExportSettingsError};
-use crate::base::trace::{RequestTrace, TraceContext};
+use crate::otlp::{ExportSettings, ExportSettingsError};
 pub use context::context_of;
 pub use export::SpanCounters;
 use export::{Queue, Worker};
@@ -37,30 +37,32 @@ pub const SPAN_TARGET: &str = "keswick::span";
 
 /// Creates a child of the current span, or a disabled span if the current span is not recorded. Takes the same
 /// arguments as `tracing::info_span!`, without the target.
+#[macro_export]
 macro_rules! child_span {
     ($($arguments:tt)*) => {
-        if tracing::span_enabled!(target: $crate::telemetry::traces::SPAN_TARGET, tracing::Level::INFO)
+        if tracing::span_enabled!(target: $crate::traces::SPAN_TARGET, tracing::Level::INFO)
             && !tracing::Span::current().is_disabled()
         {
-            tracing::info_span!(target: $crate::telemetry::traces::SPAN_TARGET, $($arguments)*)
+            tracing::info_span!(target: $crate::traces::SPAN_TARGET, $($arguments)*)
         } else {
             tracing::Span::none()
         }
     };
 }
-pub(crate) use child_span;
+pub use child_span;
 
 /// Creates a span without a parent, which [`TracingState::begin`] or `resume` then attaches to its trace.
+#[macro_export]
 macro_rules! entry_span {
     ($($arguments:tt)*) => {
         tracing::info_span!(
-            target: $crate::telemetry::traces::SPAN_TARGET,
+            target: $crate::traces::SPAN_TARGET,
             parent: None,
             $($arguments)*
         )
     };
 }
-pub(crate) use entry_span;
+pub use entry_span;
 
 /// Settings for distributed tracing.
 #[derive(Clone, PartialEq)]
@@ -167,7 +169,7 @@ impl TracingState {
 
     /// Exports the finished spans and stops exporting, waiting at most [`EXPORT_FLUSH_TIMEOUT`].
     ///
-    /// [`EXPORT_FLUSH_TIMEOUT`]: crate::base::limits::EXPORT_FLUSH_TIMEOUT
+    /// [`EXPORT_FLUSH_TIMEOUT`]: keswick_base::limits::EXPORT_FLUSH_TIMEOUT
     pub async fn stop(&self) {
         if let Some(running) = self.0.running.get() {
             running.worker.stop().await;
@@ -175,12 +177,12 @@ impl TracingState {
     }
 
     /// Returns whether tracing is on and the callsite's target is `SPAN_TARGET`.
-    pub(super) fn is_enabled_for(&self, metadata: &Metadata<'_>) -> bool {
+    pub(crate) fn is_enabled_for(&self, metadata: &Metadata<'_>) -> bool {
         metadata.target() == SPAN_TARGET && self.is_on()
     }
 
     /// Returns the subscriber layer that records spans.
-    pub(super) fn layer<S>(&self) -> OpenTelemetryLayer<S, SdkTracer>
+    pub(crate) fn layer<S>(&self) -> OpenTelemetryLayer<S, SdkTracer>
     where
         S: Subscriber + for<'a> LookupSpan<'a>,
     {

@@ -1,6 +1,6 @@
 //! Decides which requests are traced, from their trace context alone and before any span is built.
 
-use crate::base::trace::{RequestTrace, TraceId};
+use keswick_base::trace::{RequestTrace, TraceId};
 
 /// Rule that selects the requests to trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,10 +1,10 @@
 //! Tests which spans are created, and which trace they belong to.
 
+use keswick_base::trace::RequestTrace;
 use tracing_subscriber::layer::SubscriberExt as _;
 
 use super::*;
-use crate::base::trace::RequestTrace;
-use crate::telemetry::error_log::tests::run_with_subscriber;
+use crate::error_log::testing::run_with_subscriber;
 
 const CALLED: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 

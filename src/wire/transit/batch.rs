@@ -2,13 +2,13 @@
 
 use std::fmt::{Display, Write as _};
 
+use keswick_base::base64;
+use keswick_base::secret::SecretBytes;
 use serde::de::MapAccess;
 use serde_json::Value;
 
 use super::{PREFIX, TransitRequest, encode_envelope, encoded_length};
-use crate::base::base64;
-use crate::base::secret::SecretBytes;
-use crate::wire::object::{self, Members, is_field};
+use crate::object::{self, Members, is_field};
 
 /// Buffer space for the field names and the key version of one result.
 const RESULT_BYTES: usize = 96;
@@ -112,11 +112,11 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
 
 #[cfg(test)]
 mod tests {
+    use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
     use serde_json::json;
 
     use super::*;
-    use crate::base::limits::TRANSIT_BATCH_ITEMS_MAX;
-    use crate::wire::transit::parse_crypto_request;
+    use crate::transit::parse_crypto_request;
 
     #[test]
     fn the_number_of_stored_items_is_limited_and_batches_do_not_nest() {

@@ -2,11 +2,10 @@
 
 use std::fmt;
 
+use keswick_base::duration::GoDuration;
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-
-use crate::base::duration::GoDuration;
 
 const SECONDS_PER_DAY: u64 = 24 * 3600;
 

@@ -1,17 +1,17 @@
 //! Tests of migrations between a simulated cluster and its simulated external keystore. Some tests add clients,
 //! crashes, lost responses and delayed writes.
 
+use keswick_base::task;
+use keswick_keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition, RestoreMode};
+use keswick_keystore::memory::Rotate as _;
+use keswick_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
+use keswick_machine::{KeyLocation, MigrationStep};
+use keswick_raft::request_id;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::*;
-use crate::base::task;
-use crate::cluster::migration::{CutOverError, MigratableKeyStore, MigrationProgress};
-use crate::keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition, RestoreMode};
-use crate::keystore::memory::Rotate as _;
-use crate::machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
-use crate::machine::{KeyLocation, MigrationStep};
-use crate::raft::request_id;
+use crate::migration::{CutOverError, MigratableKeyStore, MigrationProgress};
 
 type Migratable = MigratableKeyStore<Node>;
 

@@ -7,19 +7,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_base::task;
+use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::{
+    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,
+};
+use keswick_machine::{Command, Op, Outcome, Proposal, RequestId, State};
+use keswick_raft::{ClusterError, ProposeError};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use crate::base::name::KeyName;
-use crate::base::secret::SecretBytes;
-use crate::base::task;
-use crate::cluster::replica::Replica;
-use crate::keystore::command::{ChangeOutcome, KeyCommand};
-use crate::keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,
-};
-use crate::machine::{Command, Op, Outcome, Proposal, RequestId, State};
-use crate::raft::{ClusterError, ProposeError};
+use crate::replica::Replica;
 
 /// Deterministic random number generator (SplitMix64).
 #[derive(Clone)]

@@ -1,9 +1,10 @@
 //! Follows descriptions, tags, aliases and the deletion protection through the lifecycle of a key.
 
+use keswick_keystore::command::AliasChange;
+use keswick_machine::{KeyAttributes, KeyEdit};
+
 use super::*;
-use crate::cluster::restore::MergeConflict;
-use crate::keystore::command::AliasChange;
-use crate::machine::{KeyAttributes, KeyEdit};
+use crate::restore::MergeConflict;
 
 const ALIAS: &str = "team/backups";
 

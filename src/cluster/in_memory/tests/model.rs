@@ -267,11 +267,11 @@ impl Key {
 }
 
 impl Model {
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(super) fn has(&self, name: &str) -> bool {
         self.keys.contains_key(name)
     }
 
-    pub(crate) fn is_disabled(&self, name: &str) -> bool {
+    pub(super) fn is_disabled(&self, name: &str) -> bool {
         self.keys[name].is_disabled
     }
 
@@ -316,7 +316,7 @@ impl Model {
     }
 
     /// Applies `step` to the model and returns the expected result.
-    pub(crate) fn expect(&mut self, step: &Step, kept: u32) -> StepResult {
+    pub(super) fn expect(&mut self, step: &Step, kept: u32) -> StepResult {
         let until = self.hours + u64::from(kept) + 1;
         match step {
             Step::Create(name) if self.has(name) => StepResult::Exists,

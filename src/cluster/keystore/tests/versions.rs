@@ -1,9 +1,10 @@
 //! Tests of keys with several versions.
 
+use keswick_base::task;
+use keswick_keystore::memory::Rotate as _;
+use keswick_keystore::versions::{StoredKey, VersionState};
+
 use super::*;
-use crate::base::task;
-use crate::keystore::memory::Rotate as _;
-use crate::keystore::versions::{StoredKey, VersionState};
 
 fn name(name: &str) -> KeyName<'_> {
     KeyName::parse(name).expect("a name")

@@ -1,8 +1,9 @@
 //! Tests that incremental policy updates, even if many revisions are skipped, give the same result as a rebuild from
 //! the whole state.
 
+use keswick_access::authz::policy_set::PolicySet;
+
 use super::*;
-use crate::authz::policy_set::PolicySet;
 
 const POLICIES: [&str; 4] = ["app", "backup", "ops", "reader"];
 const IDENTITIES: [&str; 6] = ["amy", "bob", "dan", "eve", "root", "zoe"];

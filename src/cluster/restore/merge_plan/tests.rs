@@ -1,16 +1,16 @@
 //! Tests of merge plans. They apply the plans directly to states, without a running cluster.
 
-use proptest::prelude::*;
-
-use super::*;
-use crate::cluster::restore::merge::{MergeReport, compare};
-use crate::cluster::samples;
-use crate::crypto::aws_secret_record::{Salts, name_of};
-use crate::machine::level::KEY_VERSIONS_LEVEL;
-use crate::machine::{
+use keswick_crypto::aws_secret_record::{Salts, name_of};
+use keswick_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_machine::{
     Command, KeyRecord, Level, Outcome, Proposal, Rejection, SealedVersion, SettingChange,
     VersionChange,
 };
+use proptest::prelude::*;
+
+use super::*;
+use crate::restore::merge::{MergeReport, compare};
+use crate::samples;
 
 /// A cluster state, with helpers that perform client operations on it.
 #[derive(Clone)]

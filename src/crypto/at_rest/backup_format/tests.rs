@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::crypto::at_rest::RootKey;
-use crate::crypto::vectors::{self, Vector as _};
+use crate::at_rest::RootKey;
+use crate::vectors::{self, Vector as _};
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 const RANDOM: [u8; BACKUP_RANDOM_BYTES] = [9; BACKUP_RANDOM_BYTES];

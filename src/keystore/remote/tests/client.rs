@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use keswick_base::limits::{
+    CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX,
+};
+use keswick_base::polling;
+use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
 use tokio::time::Instant;
 
 use super::{client, get, respond_ok, settings};
-use crate::base::limits::{
-    CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX,
-};
-use crate::base::polling;
-use crate::keystore::remote::circuit::CircuitPhase;
-use crate::keystore::remote::fake::{FakeRequest, FakeResponse, FakeServer, Fault};
-use crate::keystore::remote::{ClientSettings, HttpClient, RemoteError, Request, RetryPolicy};
+use crate::remote::circuit::CircuitPhase;
+use crate::remote::{ClientSettings, HttpClient, RemoteError, Request, RetryPolicy};
 
 /// Returns a client with a short attempt timeout, so that it retries a hanging request soon.
 fn short_timeout_client(servers: &[&FakeServer]) -> HttpClient {

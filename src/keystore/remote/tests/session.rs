@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::HeaderMap;
+use keswick_base::secret::SecretString;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, advance};
 use zeroize::Zeroizing;
 
-use crate::base::secret::SecretString;
-use crate::keystore::remote::{
+use crate::remote::{
     Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse, Session, Token,
     TokenCheckFuture,
 };

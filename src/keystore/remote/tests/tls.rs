@@ -1,9 +1,10 @@
 //! Tests of server verification and client certificates.
 
+use keswick_test_services::server::FakeServer;
+
 use super::{get, respond_ok, settings};
-use crate::keystore::remote::fake::FakeServer;
-use crate::keystore::remote::pki::TempCertificateDirectory;
-use crate::keystore::remote::{HttpClient, RemoteError, Roots, TlsOptions};
+use crate::remote::pki::TempCertificateDirectory;
+use crate::remote::{HttpClient, RemoteError, Roots, TlsOptions};
 
 /// Sends a request to a TLS server with a certificate from `pki`, and returns the status.
 async fn status(

@@ -2,17 +2,18 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use keswick_base::limits::{CLUSTER_POLICIES_MAX, CLUSTER_RESPONSES_MAX, RECORD_BYTES_MAX};
+use keswick_crypto::at_rest::ClusterId;
+
 use super::apply_one;
-use crate::base::limits::{CLUSTER_POLICIES_MAX, CLUSTER_RESPONSES_MAX, RECORD_BYTES_MAX};
-use crate::crypto::at_rest::ClusterId;
-use crate::machine::apply::CLUSTER_ROOTS_MAX;
-use crate::machine::codec;
-use crate::machine::level::FINAL_REJECTIONS_LEVEL;
-use crate::machine::samples::{
+use crate::apply::CLUSTER_ROOTS_MAX;
+use crate::codec;
+use crate::level::FINAL_REJECTIONS_LEVEL;
+use crate::samples::{
     CLUSTER, assignment, claim, command, founding_proposal, founding_proposal_with, key, policy,
     proposal, put_claim, reservation, root, sealed,
 };
-use crate::machine::{
+use crate::{
     KeyLocation, MigrationStep, Op, Outcome, PendingKeyChange, Proposal, Rejection, RootKeyInfo,
     Sealed, State,
 };
@@ -44,7 +45,7 @@ fn rejected(rejection: Rejection) -> Outcome {
     Outcome::Rejected(rejection)
 }
 
-fn create(name: &str, record: crate::machine::KeyRecord) -> Op {
+fn create(name: &str, record: crate::KeyRecord) -> Op {
     let name = name.to_owned();
     Op::CreateKey { name, record }
 }
@@ -345,7 +346,7 @@ fn the_older_half_of_the_remembered_outcomes_is_dropped() {
     let removed = changes.iter().filter(|change| change.value.is_none());
     assert_eq!(removed.count(), half);
     for (request, is_known) in [(half, false), (half + 1, true)] {
-        let name = crate::machine::record::StoredRequestOutcome::name(request as u128);
+        let name = crate::record::StoredRequestOutcome::name(request as u128);
         assert_eq!(state.answers.contains_key(&name), is_known);
     }
 }
@@ -701,7 +702,7 @@ fn a_cut_over_that_waits_for_a_claim_keeps_the_key_that_its_holder_creates() {
     );
     let (_, kept) = state.deleted_keys_of("k").next().expect("a removed key");
     let until = state.hour_after(30 * 24);
-    assert_eq!(kept.stage, crate::machine::DeletedStage::Kept { until });
+    assert_eq!(kept.stage, crate::DeletedStage::Kept { until });
 }
 
 #[test]

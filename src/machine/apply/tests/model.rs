@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::name::is_valid_name;
-use crate::crypto::at_rest::Epoch;
-use crate::machine::{
+use keswick_base::name::is_valid_name;
+use keswick_crypto::at_rest::Epoch;
+
+use crate::{
     AssignmentRecord, KeyLocation, KeyRecord, Op, Outcome, PendingKeyChange, PolicyRecord,
     Proposal, Rejection, RequestId, Reservation, RootKeyInfo, Sealed, State, VersionRecord,
     VersionStage,

@@ -1,12 +1,13 @@
 //! Tests of the rules for removed keys. Where feature level 3 changes what an existing operation does, they also check
 //! that level 2 behaves like the release that introduced it.
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_DELETED_MAX;
+
 use super::versions::{add, create, rejected, retire, run, with_key};
-use crate::base::clock::Timestamp;
-use crate::base::limits::KEY_DELETED_MAX;
-use crate::machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use crate::machine::samples::{key, proposal};
-use crate::machine::{Level, Op, Outcome, Proposal, Rejection, RequestId, State};
+use crate::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use crate::samples::{key, proposal};
+use crate::{Level, Op, Outcome, Proposal, Rejection, RequestId, State};
 
 const LEVELS: [(Level, bool); 2] = [(KEY_VERSIONS_LEVEL, false), (REMOVED_KEY_RULES_LEVEL, true)];
 

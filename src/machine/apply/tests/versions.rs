@@ -1,13 +1,14 @@
 //! Tests of key versions for cases that the randomized tests are unlikely to reach.
 
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::{KEY_DELETED_MAX, KEY_VERSIONS_MAX};
+use keswick_crypto::at_rest::ClusterId;
+
 use super::apply_one;
-use crate::base::clock::Timestamp;
-use crate::base::limits::{KEY_DELETED_MAX, KEY_VERSIONS_MAX};
-use crate::crypto::at_rest::ClusterId;
-use crate::machine::samples::{
+use crate::samples::{
     command, founding_proposal, key, proposal, raise_level_proposal, root, sealed, version,
 };
-use crate::machine::{
+use crate::{
     Op, Outcome, Proposal, Rejection, RequestId, Sealed, SettingChange, State, VersionRecord,
     VersionStage,
 };
@@ -217,7 +218,7 @@ fn versions_are_rejected_below_their_feature_level() {
 
 #[test]
 fn enabling_a_version_that_was_never_active_does_not_activate_it() {
-    use crate::machine::VersionChange;
+    use crate::VersionChange;
     let mut state = with_key();
     run(&mut state, &add(2, 1, 2));
     for (id, change) in [(3, VersionChange::Disable), (4, VersionChange::Enable)] {

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use keswick_base::limits::CLUSTER_CONNECT_TIMEOUT;
+use keswick_storage::NodeId;
+
 use super::DialAddressMapper;
-use crate::base::limits::CLUSTER_CONNECT_TIMEOUT;
-use crate::raft::transport::channel::{Connection, Connector, DialError};
-use crate::raft::transport::tls::ClusterTls;
-use crate::storage::NodeId;
+use crate::transport::channel::{Connection, Connector, DialError};
+use crate::transport::tls::ClusterTls;
 
 /// The address to connect to, and the node expected there.
 #[derive(Clone)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
+use keswick_base::task;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -14,9 +15,8 @@ use tonic::{Code, Request, Response, Status};
 use super::destination::Route;
 use super::failures::DialFailures;
 use super::pause::DialBackoff;
-use crate::base::task;
-use crate::raft::transport::channel::{Channel, Connection, DialError};
-use crate::raft::transport::refusal::is_exclusion;
+use crate::transport::channel::{Channel, Connection, DialError};
+use crate::transport::refusal::is_exclusion;
 
 /// How long calls wait for a new connection after the certificates are renewed, before they fall back to the old
 /// connection.
@@ -24,7 +24,7 @@ const REPLACEMENT_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reason why a call to another node failed.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(in super::super) enum CallError {
+pub(in crate::transport) enum CallError {
     /// No connection could be opened, so the node didn't receive the call.
     #[error("the node cannot be reached: {0}")]
     Unreachable(String),
@@ -58,7 +58,7 @@ struct OldConnection {
 }
 
 /// One connection to a node, opened on demand.
-pub(in super::super) struct Link {
+pub(in crate::transport) struct Link {
     route: Route,
     runtime: Handle,
     connections: Mutex<Connections>,
@@ -85,7 +85,7 @@ impl Link {
     }
 
     /// Makes an RPC with an overall `timeout`. Opening a connection may take up to `connect_timeout` of that time.
-    pub(in super::super) async fn call<T, F>(
+    pub(in crate::transport) async fn call<T, F>(
         &self,
         connect_timeout: Duration,
         timeout: Duration,
@@ -223,7 +223,7 @@ fn is_grpc_timeout(status: &Status) -> bool {
 }
 
 /// Wraps `message` in a request with a gRPC timeout, so that the other node also stops working on it.
-pub(in super::super) fn request_with_timeout<T>(message: T, timeout: Duration) -> Request<T> {
+pub(in crate::transport) fn request_with_timeout<T>(message: T, timeout: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(timeout);
     request

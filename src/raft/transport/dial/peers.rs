@@ -2,30 +2,30 @@
 
 use std::time::Duration;
 
+use keswick_crypto::at_rest::ClusterId;
+use keswick_machine::{Command, Reply, codec};
+use keswick_storage::{LogId, Member, NodeId};
+use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use tokio::time::Instant;
 use tonic::Code;
 use tracing::Instrument as _;
 
 use super::Dialer;
 use super::link::{CallError, call_over, not_connected, request_with_timeout};
-use crate::crypto::at_rest::ClusterId;
-use crate::machine::{Command, Reply, codec};
-use crate::raft::BackupStatus;
-use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::levels::LevelSupport;
-use crate::raft::member_settings::MemberSettings;
-use crate::raft::messages::CommittedBatch;
-use crate::raft::peers::{NodeDescription, PeerClient, PeerFuture};
-use crate::raft::pre_vote::PreVoteReply;
-use crate::raft::transport::channel::Connection;
-use crate::raft::transport::proto::describe_response::State;
-use crate::raft::transport::proto::report_request::Scope;
-use crate::raft::transport::refusal::{cluster_error, is_exclusion};
-use crate::raft::transport::root_keys::ids_from;
-use crate::raft::transport::traced::{call_span, inject_trace_context};
-use crate::raft::transport::{convert, proto};
-use crate::storage::{LogId, Member, NodeId};
-use crate::wire::diagnosis::{NodeReport, ReportScope};
+use crate::BackupStatus;
+use crate::error::{ClusterError, ProposeError};
+use crate::levels::LevelSupport;
+use crate::member_settings::MemberSettings;
+use crate::messages::CommittedBatch;
+use crate::peers::{NodeDescription, PeerClient, PeerFuture};
+use crate::pre_vote::PreVoteReply;
+use crate::transport::channel::Connection;
+use crate::transport::proto::describe_response::State;
+use crate::transport::proto::report_request::Scope;
+use crate::transport::refusal::{cluster_error, is_exclusion};
+use crate::transport::root_keys::ids_from;
+use crate::transport::traced::{call_span, inject_trace_context};
+use crate::transport::{convert, proto};
 
 impl PeerClient for Dialer {
     fn describe<'a>(
@@ -239,7 +239,7 @@ impl Dialer {
     /// sides have excluded each other in a disaster recovery. `excludes` checks this cluster's side.
     ///
     /// Unlike other calls, this one doesn't make this node leave the cluster if the peer reports it as excluded.
-    pub(in crate::raft) async fn is_duplicate(
+    pub(crate) async fn is_duplicate(
         &self,
         address: &str,
         own_name: &str,
@@ -337,8 +337,9 @@ fn description(
 
 #[cfg(test)]
 mod tests {
+    use keswick_crypto::at_rest::RootKeyId;
+
     use super::*;
-    use crate::crypto::at_rest::RootKeyId;
 
     #[test]
     fn a_description_must_match_the_id_in_the_certificate() {

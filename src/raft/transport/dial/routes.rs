@@ -3,13 +3,14 @@
 
 use std::collections::HashMap;
 
+use keswick_storage::Member;
+
 use super::DialAddressMapper;
-use crate::raft::wildcard_addresses::is_wildcard;
-use crate::storage::Member;
+use crate::wildcard_addresses::is_wildcard;
 
 /// Maps configured addresses to the addresses to dial instead, and leaves all others unchanged. The peer must still
 /// prove that it is the intended node.
-pub(in crate::raft) struct DialAddressOverrides {
+pub(crate) struct DialAddressOverrides {
     routes: HashMap<String, String>,
     /// Maps a member's stored address to its configured address, if the two differ.
     moved: HashMap<String, String>,
@@ -20,7 +21,7 @@ pub(in crate::raft) struct DialAddressOverrides {
 impl DialAddressOverrides {
     /// Creates the address map. `routes` are overrides that always apply. `moved` are fallbacks for unreachable
     /// addresses. Addresses are case-insensitive, like host names.
-    pub(in crate::raft) fn new(routes: &[(String, String)], moved: &[(String, String)]) -> Self {
+    pub(crate) fn new(routes: &[(String, String)], moved: &[(String, String)]) -> Self {
         let by_address = |pairs: &[(String, String)]| {
             let pairs = pairs.iter();
             pairs
@@ -35,7 +36,7 @@ impl DialAddressOverrides {
     }
 
     /// Sets the configured names and addresses of the members.
-    pub(in crate::raft) fn with_members(self, members: Vec<(String, String)>) -> Self {
+    pub(crate) fn with_members(self, members: Vec<(String, String)>) -> Self {
         Self { members, ..self }
     }
 }

@@ -8,6 +8,11 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use keswick_base::limits::{
+    CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_PING_INTERVAL,
+    CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES,
+};
+use keswick_storage::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -17,13 +22,8 @@ use tonic::transport::{self, Endpoint};
 use tower::ServiceExt as _;
 
 use super::addresses::connect_to_any;
-use crate::base::limits::{
-    CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_PING_INTERVAL,
-    CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES,
-};
-use crate::raft::transport::channel::{Channel, Connection, Connector, DialError};
-use crate::raft::transport::tls::{ClusterTls, placeholder_server_name, speaks_h2};
-use crate::storage::NodeId;
+use crate::transport::channel::{Channel, Connection, Connector, DialError};
+use crate::transport::tls::{ClusterTls, placeholder_server_name, speaks_h2};
 
 /// Placeholder origin for requests. It has no effect, because nodes are identified by their certificates.
 const ORIGIN: &str = "http://kes-node";
@@ -32,7 +32,7 @@ const ORIGIN: &str = "http://kes-node";
 const BUFFERED_CALLS: usize = 256;
 
 /// Connects to other nodes over TCP.
-pub(in crate::raft) struct TcpConnector;
+pub(crate) struct TcpConnector;
 
 impl Connector for TcpConnector {
     fn connect<'a>(

@@ -4,11 +4,11 @@
 //! sends the second half of the log again. Nothing is committed meanwhile, so on a slow link each failover would take
 //! longer. A member that accepts the entries after an entry also has all entries up to that one.
 
+use keswick_base::limits::APPEND_BYTES_MAX;
+use keswick_storage::TypeConfig;
 use openraft::raft::AppendEntriesRequest;
 
-use crate::base::limits::APPEND_BYTES_MAX;
-use crate::raft::transport::convert;
-use crate::storage::TypeConfig;
+use crate::transport::convert;
 
 /// Returns `request` without the committed entries at its beginning, but with at least one entry.
 ///
@@ -35,11 +35,11 @@ pub(super) fn without_committed_entries(
 
 #[cfg(test)]
 mod tests {
+    use keswick_machine::{Command, Op, Proposal};
+    use keswick_storage::{LogId, Vote};
     use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
     use super::*;
-    use crate::machine::{Command, Op, Proposal};
-    use crate::storage::{LogId, Vote};
 
     fn log_id(index: u64) -> LogId {
         LogId::new(CommittedLeaderId::new(3, 1), index)

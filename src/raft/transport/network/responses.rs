@@ -1,10 +1,10 @@
 //! Checks the responses to calls with log entries, before openraft sees them.
 
+use keswick_storage::{NodeId, TypeConfig};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
-use crate::raft::transport::convert::{self, ConvertError};
-use crate::raft::transport::proto;
-use crate::storage::{NodeId, TypeConfig};
+use crate::transport::convert::{self, ConvertError};
+use crate::transport::proto;
 
 /// Returns whether `answer` is a higher vote in response to a heartbeat for a member that lacks committed entries.
 ///

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use keswick_base::limits::MEMBER_SILENCE_MAX;
+use keswick_storage::Vote;
 use tokio::time::Instant;
-
-use crate::base::limits::MEMBER_SILENCE_MAX;
-use crate::storage::Vote;
 
 /// Tracks how long a member has not responded to this node during one term as leader.
 #[derive(Default)]

@@ -1,11 +1,11 @@
 //! Tests of rejecting impossible responses, and of converting valid ones for openraft.
 
+use keswick_base::secret::Key256;
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
 use super::*;
-use crate::base::secret::Key256;
-use crate::raft::transport::dial::DialAddressOverrides;
-use crate::raft::transport::tls::{Authority, ClusterTls};
+use crate::transport::dial::DialAddressOverrides;
+use crate::transport::tls::{Authority, ClusterTls};
 
 fn log_id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(3, 1), index)

@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
+use keswick_base::limits::{
+    CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
+};
+use keswick_base::name::is_valid_name;
+use keswick_machine::{LoggedCommand, Reply, codec};
+use keswick_wire::diagnosis::ReportScope;
 use tonic::{Request, Response, Status};
 use tracing::Instrument as _;
 
 use super::{NodeServer, with_time_limit};
-use crate::base::limits::{
-    CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
-};
-use crate::base::name::is_valid_name;
-use crate::machine::{LoggedCommand, Reply, codec};
-use crate::raft::error::ClusterError;
-use crate::raft::membership::RemovalRequest;
-use crate::raft::transport::proto::control_service_server::ControlService;
-use crate::raft::transport::proto::report_request::Scope;
-use crate::raft::transport::refusal::excludes_caller;
-use crate::raft::transport::traced::server_span;
-use crate::raft::transport::{convert, probe, proto, root_keys};
-use crate::wire::diagnosis::ReportScope;
+use crate::error::ClusterError;
+use crate::membership::RemovalRequest;
+use crate::transport::proto::control_service_server::ControlService;
+use crate::transport::proto::report_request::Scope;
+use crate::transport::refusal::excludes_caller;
+use crate::transport::traced::server_span;
+use crate::transport::{convert, probe, proto, root_keys};
 
 #[tonic::async_trait]
 impl ControlService for NodeServer {

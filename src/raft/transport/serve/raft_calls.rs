@@ -3,6 +3,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use keswick_base::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
+use keswick_base::version::VERSION;
+use keswick_machine::LoggedCommand;
+use keswick_machine::codec::CodecError;
+use keswick_storage::{Entry, LogId, NodeId, TypeConfig};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::Semaphore;
@@ -10,15 +15,10 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{NodeServer, stopped, with_time_limit};
-use crate::base::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
-use crate::base::version::VERSION;
-use crate::machine::LoggedCommand;
-use crate::machine::codec::CodecError;
-use crate::raft::error::ClusterError;
-use crate::raft::transport::proto::raft_service_server::RaftService;
-use crate::raft::transport::traced::received_proposal_spans;
-use crate::raft::transport::{convert, proto, snapshot};
-use crate::storage::{Entry, LogId, NodeId, TypeConfig};
+use crate::error::ClusterError;
+use crate::transport::proto::raft_service_server::RaftService;
+use crate::transport::traced::received_proposal_spans;
+use crate::transport::{convert, proto, snapshot};
 
 /// gRPC service for votes, log entries and Raft snapshots.
 pub(super) struct RaftApi {

@@ -3,17 +3,17 @@
 use std::convert::Infallible;
 
 use futures_util::future::BoxFuture;
+use keswick_base::limits::{
+    CLUSTER_CONNECTION_AGE_MAX, CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX,
+    CLUSTER_PING_INTERVAL, CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES, SHUTDOWN_GRACE,
+};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tonic::transport::Server;
 
-use crate::base::limits::{
-    CLUSTER_CONNECTION_AGE_MAX, CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX,
-    CLUSTER_PING_INTERVAL, CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES, SHUTDOWN_GRACE,
-};
-use crate::raft::transport::accept::Acceptor;
-use crate::raft::transport::channel::{Listener, Services};
-use crate::raft::transport::tls::ClusterTls;
+use crate::transport::accept::Acceptor;
+use crate::transport::channel::{Listener, Services};
+use crate::transport::tls::ClusterTls;
 
 /// Maximum number of concurrent calls on one connection between nodes.
 const CLUSTER_STREAMS_MAX: u32 = 256;
@@ -73,7 +73,7 @@ async fn close_after_grace_period(
     std::future::pending().await
 }
 
-pub(in crate::raft::transport) fn builder() -> Server {
+pub(in crate::transport) fn builder() -> Server {
     Server::builder()
         .max_concurrent_streams(CLUSTER_STREAMS_MAX)
         .http2_max_header_list_size(CLUSTER_HEADER_LIST_BYTES_MAX)

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keswick_machine::{Command, Op, Proposal};
+use keswick_storage::{
+    Entry, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership, Vote,
+};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use proptest::prelude::*;
 use prost::Message as _;
 
-use crate::machine::{Command, Op, Proposal};
-use crate::raft::transport::{convert, proto};
-use crate::storage::{
-    Entry, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership, Vote,
-};
+use crate::transport::{convert, proto};
 
 fn log_id() -> impl Strategy<Value = LogId> {
     (any::<u64>(), any::<u64>(), any::<u64>())
@@ -55,7 +55,7 @@ fn membership() -> impl Strategy<Value = Membership<NodeId, Member>> {
     })
 }
 
-fn payload() -> impl Strategy<Value = EntryPayload<crate::storage::TypeConfig>> {
+fn payload() -> impl Strategy<Value = EntryPayload<keswick_storage::TypeConfig>> {
     let command = prop::collection::vec((any::<u128>(), "[a-z]{1,9}"), 0..4);
     prop_oneof![
         Just(EntryPayload::Blank),

@@ -7,6 +7,12 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
+use keswick_crypto::at_rest::ClusterId;
+use keswick_machine::{Command, KeyRecord, Op, Outcome, Proposal, RootKeyInfo, SealedVersion};
+use keswick_storage::{
+    DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Snapshot, TypeConfig, Vote,
+};
 use openraft::error::{Fatal, Infallible, RPCError, RaftError, ReplicationClosed, StreamingError};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -15,13 +21,7 @@ use openraft::raft::{
 use tokio::task::JoinSet;
 
 use super::harness::{Node, config, option, within_test_timeout};
-use crate::base::clock::Timestamp;
-use crate::crypto::at_rest::ClusterId;
-use crate::machine::{Command, KeyRecord, Op, Outcome, Proposal, RootKeyInfo, SealedVersion};
-use crate::raft::transport::network::{Network, NodeClient};
-use crate::storage::{
-    DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Snapshot, TypeConfig, Vote,
-};
+use crate::transport::network::{Network, NodeClient};
 
 type Failure = RPCError<NodeId, Member, RaftError<NodeId, Infallible>>;
 

@@ -1,8 +1,9 @@
 //! Tests of when nodes campaign, vote and step down.
 
+use keswick_base::polling;
+use keswick_storage::NodeId;
+
 use super::harness::{Node, form_cluster, within_test_timeout};
-use crate::base::polling;
-use crate::storage::NodeId;
 
 pub(super) async fn start_three_voters() -> Vec<Node> {
     let mut nodes = Vec::new();

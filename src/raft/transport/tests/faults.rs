@@ -4,6 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use keswick_base::limits::{CLUSTER_HANDSHAKES_MAX, SHUTDOWN_GRACE};
+use keswick_base::task;
+use keswick_machine::Command;
+use keswick_storage::{TypeConfig, Vote};
 use openraft::error::RPCError;
 use openraft::network::{RaftNetwork as _, RaftNetworkFactory as _};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -12,12 +16,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::harness::{Node, option, within_test_timeout};
-use crate::base::limits::{CLUSTER_HANDSHAKES_MAX, SHUTDOWN_GRACE};
-use crate::base::task;
-use crate::machine::Command;
-use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::peers::PeerClient as _;
-use crate::storage::{TypeConfig, Vote};
+use crate::error::{ClusterError, ProposeError};
+use crate::peers::PeerClient as _;
 
 const LONG: Duration = Duration::from_secs(30);
 

@@ -7,41 +7,41 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use keswick_base::secret::Key256;
+use keswick_base::task;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_machine::{Command, Op, Proposal};
+use keswick_storage::{
+    DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
+};
+use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::base::secret::Key256;
-use crate::base::task;
-use crate::crypto::at_rest::RootKeyId;
-use crate::machine::{Command, Op, Proposal};
-use crate::raft::elections::{CampaignController, Timing};
-use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::handle::Raft;
-use crate::raft::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use crate::raft::levels::LevelSupport;
-use crate::raft::log_divergence::LeaderRejectionTracker;
-use crate::raft::membership::{MembershipError, RemovalRequest};
-use crate::raft::messages::CommittedBatch;
-use crate::raft::peers::NodeDescription;
-use crate::raft::root_key_request::RootKeyRequest;
-use crate::raft::transport::dial::{DialAddressMapper, Dialer};
-use crate::raft::transport::network::{Network, NodeClient};
-use crate::raft::transport::serve::{ControlRpc, NodeServer, RpcFuture};
-use crate::raft::transport::tls::{Authority, ClusterTls};
-use crate::raft::view::QuorumContactTracker;
-use crate::storage::{
-    DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
-};
-use crate::wire::diagnosis::{NodeReport, ReportScope};
+use crate::elections::{CampaignController, Timing};
+use crate::error::{ClusterError, ProposeError};
+use crate::handle::Raft;
+use crate::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+use crate::levels::LevelSupport;
+use crate::log_divergence::LeaderRejectionTracker;
+use crate::membership::{MembershipError, RemovalRequest};
+use crate::messages::CommittedBatch;
+use crate::peers::NodeDescription;
+use crate::root_key_request::RootKeyRequest;
+use crate::transport::dial::{DialAddressMapper, Dialer};
+use crate::transport::network::{Network, NodeClient};
+use crate::transport::serve::{ControlRpc, NodeServer, RpcFuture};
+use crate::transport::tls::{Authority, ClusterTls};
+use crate::view::QuorumContactTracker;
 
 /// Timeout that is longer than any step of a test may take.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Awaits `future`, and panics instead of hanging.
-pub(in crate::raft) async fn within_test_timeout<T>(future: impl Future<Output = T>) -> T {
+pub(crate) async fn within_test_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, future)
         .await
         .expect("in time")
@@ -355,14 +355,14 @@ pub(super) async fn form_cluster(nodes: &[Node]) {
     within_test_timeout(voting).await.expect("voters");
 }
 
-pub(in crate::raft) async fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Storage {
+pub(crate) async fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Storage {
     let path = path.to_owned();
     let opened = task::spawn_blocking(move || Storage::open(&path, hooks));
     opened.await.expect("a task").expect("a storage")
 }
 
 /// Returns a Raft configuration with generous timeouts, because the machine may be busy with other tests.
-pub(in crate::raft) fn config() -> Arc<openraft::Config> {
+pub(crate) fn config() -> Arc<openraft::Config> {
     let config = openraft::Config {
         heartbeat_interval: 100,
         election_timeout_min: 1000,

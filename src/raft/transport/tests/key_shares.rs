@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::task;
+use keswick_storage::{Member, NoopDiskHooks};
 use tokio::net::TcpListener;
 
 use super::harness::{Node, authorities, open};
-use crate::base::task;
-use crate::raft::peers::PeerClient as _;
-use crate::raft::transport::key_shares::SealedServer;
-use crate::raft::transport::tls::ClusterTls;
-use crate::storage::{Member, NoopDiskHooks};
+use crate::peers::PeerClient as _;
+use crate::transport::key_shares::SealedServer;
+use crate::transport::tls::ClusterTls;
 
 /// A sealed node can't compare logs. It must not be mistaken for an older release, whose pre-vote counts as granted.
 #[tokio::test]

@@ -5,7 +5,7 @@ mod disks;
 mod duplicates;
 mod elections;
 mod faults;
-pub(in crate::raft) mod harness;
+pub(crate) mod harness;
 mod key_shares;
 mod new_leader;
 mod nodes;

@@ -1,13 +1,13 @@
 //! Tests which entries a new leader sends before it knows how much of its log a member has.
 
+use keswick_base::limits::APPEND_BYTES_MAX;
+use keswick_machine::{Command, Op, Proposal};
+use keswick_storage::{LogId, TypeConfig, Vote};
 use openraft::network::RaftNetwork as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
 use super::harness::{Node, option};
-use crate::base::limits::APPEND_BYTES_MAX;
-use crate::machine::{Command, Op, Proposal};
-use crate::storage::{LogId, TypeConfig, Vote};
 
 /// Term in which all entries were written.
 const OLD_TERM: u64 = 3;

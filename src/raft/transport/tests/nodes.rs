@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::task;
+use keswick_machine::Command;
+use keswick_storage::{TypeConfig, Vote};
 use openraft::error::{RPCError, Unreachable};
 use openraft::network::RaftNetwork as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use tokio::runtime::{Builder, Handle};
 
 use super::harness::{Node, authorities, option, within_test_timeout};
-use crate::base::task;
-use crate::machine::Command;
-use crate::raft::error::{ClusterError, ProposeError};
-use crate::raft::membership::{MembershipError, RemovalRequest};
-use crate::raft::peers::PeerClient as _;
-use crate::raft::transport::dial::{DialAddressOverrides, Dialer};
-use crate::raft::transport::tls::{ClusterTls, placeholder_server_name};
-use crate::storage::{TypeConfig, Vote};
+use crate::error::{ClusterError, ProposeError};
+use crate::membership::{MembershipError, RemovalRequest};
+use crate::peers::PeerClient as _;
+use crate::transport::dial::{DialAddressOverrides, Dialer};
+use crate::transport::tls::{ClusterTls, placeholder_server_name};
 
 const SHORT: Duration = Duration::from_secs(10);
 

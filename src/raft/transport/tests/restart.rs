@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keswick_base::polling;
+use keswick_storage::fake_voter::FakeVoter;
+use keswick_storage::{Entry, LogId, Member, NoopDiskHooks, Storage, Vote};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 
 use super::harness::{config, open, within_test_timeout};
-use crate::base::polling;
-use crate::raft::handle::Raft;
-use crate::storage::fake_voter::FakeVoter;
-use crate::storage::{Entry, LogId, Member, NoopDiskHooks, Storage, Vote};
+use crate::handle::Raft;
 
 /// The log entries are durable, but the commit index is not. Reads must wait for all entries, because each may have
 /// been acknowledged.

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use keswick_base::secret::Key256;
+use keswick_crypto::at_rest::{ClusterId, FIRST_EPOCH, Keyring, RootKey};
+use keswick_machine::level::ROOT_KEY_PROOFS_LEVEL;
+use keswick_machine::{Command, Op, Proposal, RootKeyInfo};
+use keswick_storage::{Entry, LogId, Vote};
 use openraft::network::RaftNetwork as _;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, EntryPayload};
 
 use super::harness::{Node, form_cluster, option};
-use crate::base::secret::Key256;
-use crate::crypto::at_rest::{ClusterId, FIRST_EPOCH, Keyring, RootKey};
-use crate::machine::level::ROOT_KEY_PROOFS_LEVEL;
-use crate::machine::{Command, Op, Proposal, RootKeyInfo};
-use crate::raft::peers::PeerClient as _;
-use crate::storage::{Entry, LogId, Vote};
+use crate::peers::PeerClient as _;
 
 fn keyring(seed: u8) -> Keyring {
     Keyring::new(vec![RootKey::from_bytes(Key256::new([seed; 32]))]).expect("a keyring")

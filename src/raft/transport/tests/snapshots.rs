@@ -2,6 +2,8 @@
 //! calls.
 
 use bytes::Bytes;
+use keswick_base::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOTS_RECEIVED_MAX};
+use keswick_storage::{LeaderHistory, LogId, SnapshotMeta, StoredMembership, Vote};
 use openraft::network::RaftNetwork as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{CommittedLeaderId, Membership};
@@ -11,12 +13,10 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::elections::{start_three_voters, would_vote};
 use super::harness::{Node, option, within_test_timeout};
-use crate::base::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOTS_RECEIVED_MAX};
-use crate::raft::transport::dial::link::CallError;
-use crate::raft::transport::proto::install_snapshot_request::Part;
-use crate::raft::transport::proto::raft_service_client::RaftServiceClient;
-use crate::raft::transport::{convert, proto};
-use crate::storage::{LeaderHistory, LogId, SnapshotMeta, StoredMembership, Vote};
+use crate::transport::dial::link::CallError;
+use crate::transport::proto::install_snapshot_request::Part;
+use crate::transport::proto::raft_service_client::RaftServiceClient;
+use crate::transport::{convert, proto};
 
 const LONG: std::time::Duration = std::time::Duration::from_secs(30);
 

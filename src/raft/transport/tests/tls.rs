@@ -4,6 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use keswick_base::secret::Key256;
+use keswick_base::task;
+use keswick_crypto::api_key::ApiKey;
+use keswick_storage::NodeId;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::aws_lc_rs::sign::any_eddsa_type;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
@@ -14,13 +18,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::base::secret::Key256;
-use crate::base::task;
-use crate::crypto::api_key::ApiKey;
-use crate::raft::transport::tls::{
+use crate::transport::tls::{
     Authority, ClusterTls, Peer, PeerCertificateError, handshake_failure, placeholder_server_name,
 };
-use crate::storage::NodeId;
 
 /// A clock that a test sets, in seconds since 1970.
 #[derive(Debug, Clone)]

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::harness::{Node, within_test_timeout};
-use crate::raft::transport::proto;
-use crate::raft::transport::proto::append_entries_response::Outcome;
-use crate::raft::transport::proto::entry::Payload;
-use crate::raft::transport::proto::raft_service_client::RaftServiceClient;
+use crate::transport::proto;
+use crate::transport::proto::append_entries_response::Outcome;
+use crate::transport::proto::entry::Payload;
+use crate::transport::proto::raft_service_client::RaftServiceClient;
 
 const LONG: Duration = Duration::from_secs(30);
 

@@ -7,6 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use hkdf::Hkdf;
+use keswick_base::secret::Key256;
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::random;
+use keswick_storage::NodeId;
 use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DistinguishedName, DnType,
@@ -22,10 +26,6 @@ use zeroize::Zeroizing;
 use super::TlsError;
 use super::node_uri::NodeUri;
 use super::root_key_proofs::{ProofKeys, RootKeyProofs};
-use crate::base::secret::Key256;
-use crate::crypto::api_key::ApiKey;
-use crate::crypto::random;
-use crate::storage::NodeId;
 
 /// Binds the derived key to its purpose and algorithm.
 const KEY_LABEL: &[u8] = b"kes cluster authority v1: ed25519 seed";

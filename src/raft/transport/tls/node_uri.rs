@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::storage::NodeId;
+use keswick_storage::NodeId;
 
 const PREFIX: &str = "kes://node/";
 

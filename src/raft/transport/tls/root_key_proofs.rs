@@ -3,13 +3,12 @@
 //! A join secret admits a node, but must not be enough to change policies, which would give access to all keys. Each
 //! proof is an HMAC of the certificate's public key, so it is useless in any other certificate.
 
+use keswick_base::secret::Key256;
+use keswick_crypto::at_rest::Keyring;
+use keswick_crypto::hmac::sum_with;
 use rcgen::CustomExtension;
 use subtle::ConstantTimeEq as _;
 use x509_parser::certificate::X509Certificate;
-
-use crate::base::secret::Key256;
-use crate::crypto::at_rest::Keyring;
-use crate::crypto::hmac::sum_with;
 
 /// Object identifier of the certificate extension, below the arc for self-assigned identifiers. Older releases ignore
 /// the extension, because it is not critical.
@@ -55,7 +54,7 @@ impl ProofKeys {
 
 /// The unverified proofs of one certificate. They are verified at each use, because a reload changes the root keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct RootKeyProofs {
+pub(super) struct RootKeyProofs {
     public_key: [u8; 32],
     proofs: [Option<[u8; PROOF_BYTES]>; PROOFS_MAX],
 }
@@ -94,8 +93,9 @@ impl RootKeyProofs {
 
 #[cfg(test)]
 mod tests {
+    use keswick_crypto::at_rest::RootKey;
+
     use super::*;
-    use crate::crypto::at_rest::RootKey;
 
     fn keys(seeds: &[u8]) -> ProofKeys {
         let key = |seed: &u8| RootKey::from_bytes(Key256::new([*seed; 32]));

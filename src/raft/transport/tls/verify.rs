@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use keswick_base::clock::Timestamp;
+use keswick_storage::NodeId;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
@@ -21,8 +23,6 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::authority::{Authority, AuthorityId};
 use super::node_uri::NodeUri;
 use super::root_key_proofs::RootKeyProofs;
-use crate::base::clock::Timestamp;
-use crate::storage::NodeId;
 
 /// Authenticated node at the other end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
+use keswick_base::secret::Key256;
 use rcgen::string::Ia5String;
 use rcgen::{CertificateParams, Issuer, KeyPair, PKCS_ED25519, PublicKeyData as _, SanType};
 
 use super::*;
-use crate::base::secret::Key256;
-use crate::raft::transport::tls::authority::{
-    VALID_AFTER, VALID_BEFORE, authority_params, node_params,
-};
+use crate::transport::tls::authority::{VALID_AFTER, VALID_BEFORE, authority_params, node_params};
 
 const NODE: NodeId = 0x1234;
 

@@ -1,0 +1,49 @@
+//! Audit events and the audit log, which record which client did what.
+//!
+//! Each successful change emits an [`AuditEvent`] to the console and to the subscribers of `/v1/log/audit`. If an audit
+//! log is configured, each request that reaches authentication also gets one [`RequestRecord`]. The audit log is a file
+//! with a hash chain of signed batches. `docs::audit_format` specifies it, and [`verify`] checks it.
+//!
+//! Neither events nor records ever contain key material, plaintext or ciphertext.
+
+pub mod actor;
+mod archive;
+mod audit_log;
+mod chain;
+mod check;
+mod envelope;
+mod error;
+mod event;
+mod handle;
+mod head;
+mod intake;
+mod key;
+mod line;
+mod log_file;
+mod own_changes;
+mod preallocation;
+mod rate_limit;
+mod record;
+#[cfg(any(test, feature = "test-util"))]
+pub mod recorder;
+mod recovery;
+mod settings;
+mod slot;
+mod syslog;
+#[cfg(test)]
+mod tests;
+pub mod verify;
+pub mod writer;
+
+pub use archive::log_files_in;
+pub use audit_log::{AuditLog, PendingWrite};
+pub use check::check;
+pub use error::{AuditLogError, AuditLogUnwritable};
+pub use event::AuditEvent;
+pub use handle::{AuditSink, Overloaded};
+pub use key::load_key;
+pub use own_changes::{OwnChange, OwnChangeRecorder};
+pub use record::{CLIENT_CLOSED_REQUEST, Detail, RequestOutcome, RequestRecord, ResponseDelivery};
+pub use settings::{
+    AuditLogSettings, FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget,
+};

@@ -1,0 +1,107 @@
+//! Audit records for changes to keys that no request names: scheduled rotations, expired keys, predefined keys and
+//! the keys of a merge.
+
+use std::borrow::Cow;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use keswick_base::clock::Timestamp;
+use keswick_base::trace::RequestTrace;
+
+use super::audit_log::{AuditLog, PendingWrite};
+use super::record::{Detail, RequestOutcome, RequestRecord, ResponseDelivery};
+
+/// Value of the `method` field. No route has this method.
+const METHOD: &str = "SERVER";
+
+/// A change that the server has made to a key.
+pub struct OwnChange<'a> {
+    /// Path of the route that makes the same change, without the key name.
+    pub route: &'static str,
+    /// Name of the key.
+    pub key: &'a str,
+    /// Number of the version that was added or erased, or `None` if the change concerns the whole key.
+    pub version: Option<u32>,
+    /// Why the server has made the change.
+    pub cause: &'static str,
+}
+
+/// Writes the audit records of the server's own changes. Clones share their state.
+#[derive(Clone, Default)]
+pub struct OwnChangeRecorder(Arc<Mutex<Destination>>);
+
+enum Destination {
+    /// The audit log is not open yet. Only predefined keys are created that early, so the list is short.
+    Waiting(Vec<RequestRecord<'static>>),
+    /// The audit log, or `None` if the server has none.
+    Known(Option<AuditLog>),
+}
+
+impl Default for Destination {
+    fn default() -> Self {
+        Self::Waiting(Vec::new())
+    }
+}
+
+impl OwnChangeRecorder {
+    /// Writes the records so far and all later ones to `log`. Discards them if `log` is `None`.
+    pub fn connect(&self, log: Option<&AuditLog>) {
+        let earlier = std::mem::replace(&mut *self.lock(), Destination::Known(log.cloned()));
+        if let (Destination::Waiting(records), Some(log)) = (earlier, log) {
+            records.iter().for_each(|record| log.submit(record));
+        }
+    }
+
+    /// Returns whether changes must be postponed, because records are required and can't be written.
+    pub fn must_wait(&self) -> bool {
+        matches!(&*self.lock(), Destination::Known(Some(log)) if log.refuses(Instant::now()))
+    }
+
+    /// Writes the record of `change`.
+    pub async fn record(&self, change: OwnChange<'_>) {
+        self.record_all([change]).await;
+    }
+
+    /// Writes a record for each of `changes`, and waits for the disk once.
+    pub async fn record_all(&self, changes: impl IntoIterator<Item = OwnChange<'_>>) {
+        let pending = changes.into_iter().map(|change| self.submit(&change));
+        let last = pending.flatten().last();
+        if let Some(last) = last {
+            // Ignore the error: the records wait in memory, and the changes can't be undone.
+            let _ = last.done().await;
+        }
+    }
+
+    fn submit(&self, change: &OwnChange<'_>) -> Option<PendingWrite> {
+        let mut details = vec![("cause", Detail::text(change.cause))];
+        details.extend(
+            change
+                .version
+                .map(|number| ("version", Detail::Text(number.to_string()))),
+        );
+        let record = RequestRecord {
+            time: Timestamp::now(),
+            identity: Cow::Borrowed(""),
+            method: Cow::Borrowed(METHOD),
+            path: Cow::Owned(format!("{}{}", change.route, change.key)),
+            key_at: Some(change.route.len()),
+            details,
+            outcome: RequestOutcome::Allowed,
+            status: 200,
+            answer: ResponseDelivery::Sent,
+            latency: Duration::ZERO,
+            remote: None,
+            trace: RequestTrace::begin(None),
+        };
+        match &mut *self.lock() {
+            Destination::Waiting(records) => records.push(record),
+            Destination::Known(log) => return log.as_ref()?.submit_change(&record),
+        }
+        None
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Destination> {
+        // Ignore poisoning: no operation leaves the value half-updated.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,116 @@
+//! Test helper that captures audit records and audit events for the tests of other modules.
+
+#![allow(missing_docs, reason = "all of this is test code")]
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::exit::ActorExitGuard;
+use keswick_telemetry::metrics::Metrics;
+use keswick_telemetry::process::Uptime;
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::sync::{broadcast, mpsc};
+
+use super::audit_log::AuditLog;
+use super::event::AuditEvent;
+use super::handle::AuditSink;
+use super::settings::{AuditLogSettings, FileSettings, Mode, SyncPolicy};
+use super::writer;
+
+/// Returns test settings for an audit log in `dir`, with limits that a test never reaches, so files aren't rotated or
+/// deleted.
+pub(super) fn audit_log_settings(dir: &Path, mode: Mode) -> AuditLogSettings {
+    AuditLogSettings {
+        mode,
+        key: dir.join("key"),
+        file: FileSettings {
+            path: dir.join("audit.jsonl"),
+            rotate_bytes: 1 << 40,
+            rotate_age: Duration::from_secs(3600),
+            keep_files: usize::MAX,
+            keep_bytes: u64::MAX,
+            compress: false,
+            sync: SyncPolicy::Never,
+            neighbor: None,
+        },
+        syslog: None,
+        node: "node1".to_owned(),
+    }
+}
+
+/// Captures everything that is sent to an [`AuditSink`]. Its audit log runs in required mode.
+pub struct CapturingAuditSink {
+    dir: TempDir,
+    trail: AuditLog,
+    queue: mpsc::Sender<AuditEvent>,
+    events: mpsc::Receiver<AuditEvent>,
+}
+
+impl CapturingAuditSink {
+    /// Starts a recorder with a queue capacity of `room` audit events.
+    pub fn start(room: usize) -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        let metrics = Metrics::new(Uptime::start(), std::iter::empty()).expect("metrics");
+        let settings = audit_log_settings(dir.path(), Mode::Required);
+        let figures = Arc::new(metrics.register_audit_metrics().expect("figures"));
+        let watch = ActorExitGuard::new("audit log", |_| {});
+        let trail = writer::start(settings, figures, watch).expect("a log");
+        let (queue, events) = mpsc::channel(room);
+        Self {
+            dir,
+            trail,
+            queue,
+            events,
+        }
+    }
+
+    pub fn sink(&self) -> AuditSink {
+        let subscribers = broadcast::channel(1).0;
+        AuditSink::new(self.queue.clone(), subscribers).with_audit_log(Some(self.trail.clone()))
+    }
+
+    /// Waits for the next event and returns its message, path and identity.
+    pub async fn event(&mut self) -> String {
+        let event = self.events.recv().await.expect("an event");
+        assert_eq!((event.status, event.method.as_str()), (200, "PUT"));
+        format!("{}, {}, {}", event.message, event.path, event.identity)
+    }
+
+    /// Returns whether there is an unread event.
+    pub fn has_event(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    fn path(&self) -> PathBuf {
+        self.dir.path().join("audit.jsonl")
+    }
+
+    /// Makes all further writes to the audit log fail.
+    pub fn make_unwritable(&self) {
+        std::fs::rename(self.path(), self.dir.path().join("moved")).expect("moved");
+        std::fs::create_dir(self.path()).expect("in the way");
+    }
+
+    /// Closes the audit log and returns one summary per request, in order. A summary lists the path, key, identity,
+    /// outcome, status and response delivery.
+    pub async fn requests(&self) -> Vec<String> {
+        self.trail.close(Duration::from_secs(10)).await;
+        let text = std::fs::read_to_string(self.path()).expect("the log");
+        let records = text
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+        let requests = records.filter(|record| record["type"] == "request");
+        let text = |value: &Value| match value.as_str() {
+            None | Some("") => "-".to_owned(),
+            Some(text) => text.to_owned(),
+        };
+        let requests = requests.map(|record| {
+            let fields = ["path", "key", "identity", "outcome"].map(|name| text(&record[name]));
+            let answer = record["answer"].as_str().unwrap_or("sent");
+            format!("{} {} {answer}", fields.join(" "), record["status"])
+        });
+        requests.collect()
+    }
+}

@@ -1,0 +1,308 @@
+//! Sends a copy of every audit log line to a syslog server (RFC 5424), where an attacker who controls this host can't
+//! alter it.
+//!
+//! While the server is unreachable or slow, lines wait in a bounded queue. Lines that don't fit are dropped and
+//! counted. Neither requests nor the audit log ever wait for syslog.
+
+mod connection;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::time::{Duration, Instant};
+
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::AUDIT_SYSLOG_BYTES;
+use keswick_base::os_error;
+use keswick_telemetry::audit::AuditMetrics;
+use rustix::io::Errno;
+
+use self::connection::{Connection, split_line};
+use super::error::AuditLogError;
+use super::settings::{SyslogSettings, SyslogTarget};
+
+/// Timeout for connecting and for writing to the syslog server.
+const AUDIT_SYSLOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Facility 13 (log audit), severity 6 (informational).
+const PRIORITY: u8 = 13 * 8 + 6;
+
+/// Minimum interval between error logs about a failing syslog server.
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Time allowed for sending the queued lines when the audit log is closed.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout and reconnect interval for the syslog sender thread.
+#[derive(Clone, Copy)]
+struct SenderTiming {
+    /// Timeout for connecting and for writing.
+    timeout: Duration,
+    /// Interval between connection attempts.
+    reconnect: Duration,
+}
+
+impl SenderTiming {
+    const DEFAULT: Self = Self {
+        timeout: AUDIT_SYSLOG_TIMEOUT,
+        reconnect: Duration::from_secs(1),
+    };
+}
+
+/// Handle that queues lines for the syslog server, up to [`AUDIT_SYSLOG_BYTES`].
+pub(super) struct Syslog {
+    /// Sending end of the line queue; `None` only during drop. The channel is unbounded, but the `waiting` counter
+    /// limits the queued bytes.
+    queue: Option<Sender<Vec<u8>>>,
+    /// Dropping this sender signals shutdown immediately. Closing `queue` isn't enough, because the sender thread
+    /// notices that only after draining it.
+    running: Option<Sender<Infallible>>,
+    /// Channel that disconnects when the sender thread has exited.
+    ended: Receiver<Infallible>,
+    waiting: Arc<AtomicUsize>,
+    figures: Arc<AuditMetrics>,
+}
+
+impl Syslog {
+    /// Starts the sender thread, which exits when the returned handle is dropped.
+    pub(super) fn start(
+        settings: SyslogSettings,
+        node: &str,
+        figures: Arc<AuditMetrics>,
+    ) -> Result<Self, AuditLogError> {
+        let (syslog, courier) = Self::new(settings, node, figures, SenderTiming::DEFAULT);
+        std::thread::Builder::new()
+            .name("audit-syslog".to_owned())
+            .spawn(move || courier.run())
+            .map_err(AuditLogError::Thread)?;
+        Ok(syslog)
+    }
+
+    fn new(
+        settings: SyslogSettings,
+        node: &str,
+        figures: Arc<AuditMetrics>,
+        pace: SenderTiming,
+    ) -> (Self, SyslogSender) {
+        let (queue, groups) = channel();
+        let (running, stop) = channel();
+        let (end, ended) = channel();
+        let waiting = Arc::new(AtomicUsize::new(0));
+        let courier = SyslogSender {
+            groups,
+            stop,
+            _end: end,
+            waiting: Arc::clone(&waiting),
+            figures: Arc::clone(&figures),
+            source: format!(
+                "{} {} {} audit -",
+                header_field(node),
+                header_field(&settings.app_name),
+                std::process::id()
+            ),
+            target: settings.target,
+            pace,
+            connection: None,
+            connect_at: Instant::now(),
+            logged_at: None,
+            is_away: false,
+            is_oversize_reported: false,
+        };
+        let syslog = Self {
+            queue: Some(queue),
+            running: Some(running),
+            ended,
+            waiting,
+            figures,
+        };
+        (syslog, courier)
+    }
+
+    /// Queues complete lines. If the queue is full, drops them and counts them as lost.
+    pub(super) fn send(&self, lines: &[u8]) {
+        let before = self.waiting.fetch_add(lines.len(), Ordering::Relaxed);
+        let has_room = before < AUDIT_SYSLOG_BYTES;
+        let queue = self.queue.as_ref().filter(|_| has_room);
+        if queue.is_none_or(|queue| queue.send(lines.to_vec()).is_err()) {
+            self.waiting.fetch_sub(lines.len(), Ordering::Relaxed);
+            self.figures.count_syslog_lost(count(lines));
+        }
+    }
+}
+
+impl Drop for Syslog {
+    /// Waits up to `FLUSH_TIMEOUT` for the queue to drain, so that the syslog server receives the node's last lines at
+    /// shutdown.
+    fn drop(&mut self) {
+        self.queue = None;
+        self.running = None;
+        let _ = self.ended.recv_timeout(FLUSH_TIMEOUT);
+    }
+}
+
+fn count(lines: &[u8]) -> u64 {
+    let breaks = lines.iter().filter(|byte| **byte == b'\n').count();
+    u64::try_from(breaks).unwrap_or(u64::MAX)
+}
+
+/// Converts `text` to a valid syslog header field: at most 48 printable ASCII characters, or `-` if empty.
+fn header_field(text: &str) -> String {
+    let word: String = text
+        .chars()
+        .filter(char::is_ascii_graphic)
+        .take(48)
+        .collect();
+    match word.is_empty() {
+        true => "-".to_owned(),
+        false => word,
+    }
+}
+
+/// The thread that sends queued lines to the syslog server.
+struct SyslogSender {
+    groups: Receiver<Vec<u8>>,
+    /// Channel that disconnects when the audit log is closed.
+    stop: Receiver<Infallible>,
+    _end: Sender<Infallible>,
+    waiting: Arc<AtomicUsize>,
+    figures: Arc<AuditMetrics>,
+    /// The syslog header fields that follow the timestamp.
+    source: String,
+    target: SyslogTarget,
+    pace: SenderTiming,
+    connection: Option<Connection>,
+    /// Earliest time of the next connection attempt.
+    connect_at: Instant,
+    logged_at: Option<Instant>,
+    /// Whether the current syslog outage has already been logged.
+    is_away: bool,
+    /// Whether an oversized line has already been reported.
+    is_oversize_reported: bool,
+}
+
+impl SyslogSender {
+    fn run(mut self) {
+        let mut has_given_up = false;
+        while let Ok(group) = self.groups.recv() {
+            let unsent = match has_given_up {
+                true => &group[..],
+                false => self.send_batch(&group),
+            };
+            has_given_up = !unsent.is_empty();
+            self.figures.count_syslog_lost(count(unsent));
+            self.waiting.fetch_sub(group.len(), Ordering::Relaxed);
+        }
+        if let Some(connection) = self.connection.take() {
+            connection.close();
+        }
+    }
+
+    /// Sends a batch of lines, retrying indefinitely. If the audit log is closed first, returns the unsent lines.
+    fn send_batch<'a>(&mut self, group: &'a [u8]) -> &'a [u8] {
+        self.drop_closed_connection();
+        let head = self.head();
+        let mut rest = group;
+        while !rest.is_empty() {
+            match self.send_some(&head, &mut rest) {
+                Ok(()) => self.succeeded(),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if error.raw_os_error() == Some(Errno::MSGSIZE.raw_os_error()) => {
+                    rest = split_line(rest).1;
+                    self.report_oversized_line();
+                }
+                Err(error) => {
+                    self.failed(&error);
+                    if self.is_stopping() {
+                        break;
+                    }
+                }
+            }
+        }
+        rest
+    }
+
+    /// Drops the connection if the server has closed it, because data written to it would be lost without an error.
+    fn drop_closed_connection(&mut self) {
+        match self
+            .connection
+            .as_mut()
+            .map(Connection::is_closed_by_server)
+        {
+            None | Some(Ok(false)) => {}
+            // Servers routinely close idle connections, so this is not a failure.
+            Some(Ok(true)) => self.connection = None,
+            Some(Err(error)) => self.failed(&error),
+        }
+    }
+
+    fn send_some(&mut self, head: &[u8], lines: &mut &[u8]) -> io::Result<()> {
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            None => {
+                let pause = self.connect_at.saturating_duration_since(Instant::now());
+                // The pause ends early if the audit log is closed.
+                let _ = self.stop.recv_timeout(pause);
+                self.connect_at = Instant::now() + self.pace.reconnect;
+                let connection = Connection::open(&self.target, self.pace.timeout)?;
+                self.connection.insert(connection)
+            }
+        };
+        connection.send(head, lines)
+    }
+
+    /// Returns the syslog header that precedes each line.
+    fn head(&self) -> Vec<u8> {
+        let now = Timestamp::now();
+        let time = Timestamp {
+            // RFC 5424 allows at most six fractional digits.
+            nanos: now.nanos / 1000 * 1000,
+            ..now
+        };
+        format!("<{PRIORITY}>1 {time} {} ", self.source).into_bytes()
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.stop.try_recv() == Err(TryRecvError::Disconnected)
+    }
+
+    fn succeeded(&mut self) {
+        if self.is_away {
+            self.is_away = false;
+            tracing::warn!("syslog server reachable again; resuming audit records");
+        }
+    }
+
+    fn failed(&mut self, error: &io::Error) {
+        let is_slow = error.kind() == io::ErrorKind::WouldBlock;
+        // Keep the connection after a timeout: a slow server may resume reading, and then no line is lost.
+        if !is_slow && let Some(connection) = self.connection.take() {
+            self.figures
+                .count_syslog_lost(connection.lost_before(error));
+        }
+        let is_due = |told: Instant| told.elapsed() >= ERROR_LOG_INTERVAL;
+        if self.is_away || !self.logged_at.is_none_or(is_due) {
+            return;
+        }
+        self.is_away = true;
+        self.logged_at = Some(Instant::now());
+        let reason = match is_slow {
+            true => "no response".to_owned(),
+            false => os_error::reason(error),
+        };
+        tracing::error!("failed to send audit records to the syslog server: {reason}");
+    }
+
+    fn report_oversized_line(&mut self) {
+        self.figures.count_syslog_lost(1);
+        if !self.is_oversize_reported {
+            self.is_oversize_reported = true;
+            tracing::error!(
+                "audit record too long for a datagram to the syslog server; use tcp or tls"
+            );
+        }
+    }
+}

@@ -1,0 +1,477 @@
+//! Tests against real sockets: the server receives exactly the lines of the file, and lost lines are counted.
+
+use std::io::{BufRead, BufReader};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::sync::Mutex;
+
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::polling;
+use keswick_telemetry::error_log::testing::run_with_subscriber;
+use keswick_telemetry::metrics::{Format, Metrics, NodeStats};
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use socket2::SockRef;
+use tempfile::NamedTempFile;
+
+use super::*;
+use crate::audit::settings::Mode;
+use crate::audit::tests::{TestLog, audit_metrics, write_one};
+use crate::audit::writer;
+
+const LIMIT: Duration = Duration::from_secs(30);
+const FAILURE_MESSAGE: &str = "failed to send audit records to the syslog server";
+const RECOVERY_MESSAGE: &str = "syslog server reachable again; resuming audit records";
+
+/// Returns a loopback address that is unique to this process, so that no other test takes it while the server is down.
+fn address(number: u8) -> String {
+    let [_, _, high, low] = std::process::id().to_be_bytes();
+    format!("127.{high}.{low}.{number}:1514")
+}
+
+fn settings(target: SyslogTarget) -> SyslogSettings {
+    SyslogSettings {
+        target,
+        app_name: "kes".to_owned(),
+    }
+}
+
+fn unix_server(path: &Path) -> UnixDatagram {
+    let server = UnixDatagram::bind(path).expect("a socket");
+    server.set_read_timeout(Some(LIMIT)).expect("a limit");
+    server
+}
+
+fn udp_server(address: &str) -> UdpSocket {
+    let server = UdpSocket::bind(address).expect("a socket");
+    server.set_read_timeout(Some(LIMIT)).expect("a limit");
+    server
+}
+
+fn tcp_server(address: &str) -> TcpListener {
+    let server = TcpListener::bind(address).expect("a socket");
+    let limited = SockRef::from(&server).set_read_timeout(Some(LIMIT));
+    limited.expect("a limit");
+    server
+}
+
+fn accept(server: &TcpListener) -> TcpStream {
+    let (stream, _) = server.accept().expect("a connection");
+    stream.set_read_timeout(Some(LIMIT)).expect("a limit");
+    stream
+}
+
+/// Returns a TLS server configuration for `host`, and a file with its certificate.
+fn tls_server(host: &str) -> (Arc<ServerConfig>, NamedTempFile) {
+    let made = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
+    let file = NamedTempFile::new().expect("a file");
+    std::fs::write(file.path(), made.cert.pem()).expect("written");
+    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], PrivateKeyDer::Pkcs8(key))
+        .expect("a certificate and its key");
+    (Arc::new(config), file)
+}
+
+fn accept_tls(server: &TcpListener, config: &Arc<ServerConfig>) -> impl BufRead + use<> {
+    let session = ServerConnection::new(Arc::clone(config)).expect("a session");
+    BufReader::new(StreamOwned::new(session, accept(server)))
+}
+
+fn datagram(receive: impl Fn(&mut [u8]) -> io::Result<usize>) -> Vec<u8> {
+    let mut message = vec![0; 1 << 16];
+    let length = receive(&mut message).expect("a datagram");
+    message.truncate(length);
+    message
+}
+
+/// Reads the next length-prefixed message. Returns `None` if the connection is closed.
+fn frame(stream: &mut impl BufRead) -> Option<Vec<u8>> {
+    let mut length = Vec::new();
+    stream.read_until(b' ', &mut length).ok()?;
+    length.pop()?;
+    let length = String::from_utf8(length).expect("a length");
+    let mut message = vec![0; length.parse().expect("a length")];
+    stream.read_exact(&mut message).ok()?;
+    Some(message)
+}
+
+/// Checks the syslog header of `message` and returns the line that follows it.
+fn line_of(message: &[u8]) -> &str {
+    let text = std::str::from_utf8(message).expect("UTF-8");
+    let parts: Vec<&str> = text.splitn(8, ' ').collect();
+    let [first, time, header @ .., line] = &parts[..] else {
+        panic!("{text}");
+    };
+    assert_eq!(*first, "<110>1");
+    assert!(Timestamp::parse_rfc3339(time).is_some(), "{time}");
+    let digits = time.split_once('.').map_or("", |(_, digits)| digits);
+    assert!(digits.trim_end_matches('Z').len() <= 6, "{time}");
+    let process = std::process::id().to_string();
+    assert_eq!(header, ["node1", "kes", &process, "audit", "-"]);
+    line
+}
+
+/// Writes an audit log and asserts that `receive` yields the same lines.
+async fn assert_copied(target: SyslogTarget, mut receive: impl FnMut() -> Vec<u8>) {
+    let log = TestLog::new();
+    let (metrics, figures) = audit_metrics();
+    let mut trail_settings = log.audit_log_settings(Mode::Required);
+    trail_settings.syslog = Some(settings(target));
+    let watch = ActorExitGuard::new("audit log", |_| {});
+    let trail = writer::start(trail_settings, figures, watch).expect("started");
+    for number in 0..50 {
+        write_one(&trail, number).await.expect("written");
+    }
+    trail.close(LIMIT).await;
+    let file = String::from_utf8(log.text()).expect("UTF-8");
+    assert!(file.lines().count() >= 52, "{file}");
+    for line in file.lines() {
+        assert_eq!(line_of(&receive()), line);
+    }
+    assert_eq!(lost(&metrics), 0);
+}
+
+#[tokio::test]
+async fn every_line_arrives_as_it_is_in_the_file_over_each_transport() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("log");
+    let server = unix_server(&path);
+    assert_copied(SyslogTarget::Unix(path), || datagram(|to| server.recv(to))).await;
+
+    let server = udp_server(&address(1));
+    let target = SyslogTarget::Udp(address(1));
+    assert_copied(target, || datagram(|to| server.recv(to))).await;
+
+    let server = tcp_server(&address(1));
+    let mut stream = None;
+    let mut next = || frame(stream.get_or_insert_with(|| BufReader::new(accept(&server))));
+    let target = SyslogTarget::Tcp(address(1));
+    assert_copied(target, || next().expect("a message")).await;
+    assert_eq!(frame(&mut stream.expect("a connection")), None, "no more");
+
+    let server = tcp_server("127.0.0.1:0");
+    let (config, ca) = tls_server("localhost");
+    let mut stream = None;
+    let mut next = || frame(stream.get_or_insert_with(|| accept_tls(&server, &config)));
+    let target = SyslogTarget::Tls {
+        // On most hosts, `localhost` also resolves to an address on which nothing listens.
+        address: format!("localhost:{}", server.local_addr().expect("bound").port()),
+        ca: Some(ca.path().to_owned()),
+    };
+    assert_copied(target, || next().expect("a message")).await;
+    assert_eq!(frame(&mut stream.expect("a connection")), None, "no more");
+}
+
+fn lost(metrics: &Metrics) -> u64 {
+    let text = metrics.snapshot(&NodeStats::default()).render(Format::Text);
+    let text = text.expect("metrics");
+    let mut lines = text.lines();
+    let value = lines.find_map(|line| line.strip_prefix("kes_audit_syslog_lost "));
+    value.expect("the figure").parse().expect("a number")
+}
+
+/// Test fixture that sends numbered lines and captures the sender thread's log.
+struct SyslogFixture {
+    syslog: Syslog,
+    metrics: Metrics,
+    log: NamedTempFile,
+}
+
+impl SyslogFixture {
+    fn start(target: SyslogTarget, timeout: Duration) -> Self {
+        let (metrics, figures) = audit_metrics();
+        let pace = SenderTiming {
+            timeout,
+            reconnect: Duration::from_millis(20),
+        };
+        let (syslog, courier) = Syslog::new(settings(target), "node1", figures, pace);
+        let log = NamedTempFile::new().expect("a file");
+        let subscriber = tracing_subscriber::fmt()
+            .with_writer(Mutex::new(log.reopen().expect("a file")))
+            .with_ansi(false)
+            .finish();
+        std::thread::spawn(|| run_with_subscriber(subscriber, || courier.run()));
+        Self {
+            syslog,
+            metrics,
+            log,
+        }
+    }
+
+    /// Sends a batch with one line per number, zero-padded to `length`.
+    fn send(&self, numbers: std::ops::Range<usize>, length: usize) {
+        let lines: String = numbers.map(|n| format!("{n:0length$}\n")).collect();
+        self.syslog.send(lines.as_bytes());
+    }
+
+    fn count_logged(&self, what: &str) -> usize {
+        let text = std::fs::read_to_string(self.log.path()).expect("the log");
+        text.matches(what).count()
+    }
+
+    #[track_caller]
+    fn wait_until_logged(&self, what: &str) {
+        let deadline = Instant::now() + LIMIT;
+        while self.count_logged(what) == 0 {
+            assert!(Instant::now() < deadline, "not told: {what}");
+            polling::pause_thread();
+        }
+    }
+}
+
+fn number_of(message: &[u8]) -> usize {
+    line_of(message).parse().expect("a number")
+}
+
+#[test]
+fn a_line_too_long_for_a_datagram_is_the_only_one_lost() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("log");
+    let unix = unix_server(&path);
+    let udp = udp_server(&address(2));
+    let from_unix = || datagram(|to| unix.recv(to));
+    let from_udp = || datagram(|to| udp.recv(to));
+    let cases: [(_, &dyn Fn() -> Vec<u8>); 2] = [
+        (SyslogTarget::Unix(path), &from_unix),
+        (SyslogTarget::Udp(address(2)), &from_udp),
+    ];
+    for (target, receive) in cases {
+        let copies = SyslogFixture::start(target, LIMIT);
+        for group in [0, 2] {
+            let long = "x".repeat(1 << 20);
+            let lines = format!("{group}\n{long}\n{}\n", group + 1);
+            copies.syslog.send(lines.as_bytes());
+        }
+        for number in 0..4 {
+            assert_eq!(number_of(&receive()), number);
+        }
+        assert_eq!(lost(&copies.metrics), 2);
+        assert_eq!(copies.count_logged("too long"), 1);
+        assert_eq!(copies.count_logged(FAILURE_MESSAGE), 0);
+    }
+}
+
+/// Servers and load balancers close idle connections.
+#[test]
+fn no_line_is_lost_when_the_server_closes_an_idle_connection() {
+    let server = tcp_server(&address(3));
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(3)), LIMIT);
+    for number in 0..5 {
+        copies.send(number..number + 1, 1);
+        let mut stream = BufReader::new(accept(&server));
+        assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
+    }
+    assert_eq!(
+        (lost(&copies.metrics), copies.count_logged("audit")),
+        (0, 0)
+    );
+
+    let server = tcp_server(&address(4));
+    let (config, ca) = tls_server(address(4).trim_end_matches(":1514"));
+    let target = SyslogTarget::Tls {
+        address: address(4),
+        ca: Some(ca.path().to_owned()),
+    };
+    let copies = SyslogFixture::start(target, LIMIT);
+    for number in 0..5 {
+        copies.send(number..number + 1, 1);
+        let mut stream = accept_tls(&server, &config);
+        assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
+    }
+    assert_eq!(
+        (lost(&copies.metrics), copies.count_logged("audit")),
+        (0, 0)
+    );
+}
+
+/// Tests a server that is down at first, starts, stops, and starts again. Returns the numbers of the lines that it
+/// missed.
+fn assert_queued_during_outage<S>(
+    target: SyslogTarget,
+    serve: impl Fn() -> S,
+    receive: impl Fn(&mut S) -> Vec<u8>,
+) -> std::ops::Range<usize> {
+    let copies = SyslogFixture::start(target, LIMIT);
+    copies.send(0..3, 1);
+    copies.wait_until_logged(FAILURE_MESSAGE);
+    copies.send(3..6, 1);
+    let mut server = serve();
+    for number in 0..6 {
+        assert_eq!(number_of(&receive(&mut server)), number);
+    }
+    copies.wait_until_logged(RECOVERY_MESSAGE);
+    drop(server);
+    copies.send(6..20, 1);
+    let mut server = serve();
+    let next = number_of(&receive(&mut server));
+    for number in next + 1..20 {
+        assert_eq!(number_of(&receive(&mut server)), number);
+    }
+    copies.send(20..21, 1);
+    assert_eq!(number_of(&receive(&mut server)), 20);
+    assert_eq!(
+        (
+            copies.count_logged(FAILURE_MESSAGE),
+            copies.count_logged(RECOVERY_MESSAGE)
+        ),
+        (1, 1)
+    );
+    assert_eq!(lost(&copies.metrics), u64::from(next > 6));
+    6..next
+}
+
+#[test]
+fn lines_are_queued_while_the_server_is_unreachable() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("log");
+    let serve = || {
+        // Remove the socket file of the previous server.
+        let _ = std::fs::remove_file(&path);
+        unix_server(&path)
+    };
+    let receive = |server: &mut UnixDatagram| datagram(|to| server.recv(to));
+    let target = SyslogTarget::Unix(path.clone());
+    assert_eq!(assert_queued_during_outage(target, serve, receive), 6..6);
+
+    let serve = || (tcp_server(&address(5)), None);
+    let receive = |(server, stream): &mut (TcpListener, Option<BufReader<TcpStream>>)| {
+        let stream = stream.get_or_insert_with(|| BufReader::new(accept(server)));
+        frame(stream).expect("a message")
+    };
+    let target = SyslogTarget::Tcp(address(5));
+    assert_eq!(assert_queued_during_outage(target, serve, receive), 6..6);
+
+    let serve = || udp_server(&address(5));
+    let receive = |server: &mut UdpSocket| datagram(|to| server.recv(to));
+    let target = SyslogTarget::Udp(address(5));
+    // The sender notices that nothing listens only after a datagram was refused.
+    assert!(assert_queued_during_outage(target, serve, receive).len() < 14);
+}
+
+#[test]
+fn a_stalled_server_loses_lines_but_does_not_block_the_writer() {
+    const LINE: usize = 8 << 10;
+    const GROUP: usize = 8;
+    let server = tcp_server(&address(6));
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(6)), Duration::from_millis(50));
+    let mut stream = BufReader::new({
+        copies.send(0..1, LINE);
+        accept(&server)
+    });
+    copies.send(1..GROUP, LINE);
+    let groups = 3 * AUDIT_SYSLOG_BYTES / LINE / GROUP;
+    for group in 1..groups {
+        copies.send(group * GROUP..(group + 1) * GROUP, LINE);
+        let waiting = copies.syslog.waiting.load(Ordering::Relaxed);
+        assert!(waiting < AUDIT_SYSLOG_BYTES + GROUP * (LINE + 1));
+    }
+    copies.wait_until_logged(FAILURE_MESSAGE);
+    let lost_lines = usize::try_from(lost(&copies.metrics)).expect("a number");
+    assert!(lost_lines > 0);
+
+    // The server resumes reading and receives, in order, all lines that were not counted as lost.
+    let mut last = None;
+    for _ in lost_lines..groups * GROUP {
+        let number = number_of(&frame(&mut stream).expect("a message"));
+        assert!(last < Some(number), "{number} after {last:?}");
+        last = Some(number);
+    }
+    let next = groups * GROUP;
+    copies.send(next..next + 1, LINE);
+    assert_eq!(
+        number_of(&frame(&mut stream).expect("a message")),
+        next,
+        "nothing twice"
+    );
+    copies.wait_until_logged(RECOVERY_MESSAGE);
+    assert_eq!(
+        (
+            copies.count_logged(FAILURE_MESSAGE),
+            copies.count_logged(RECOVERY_MESSAGE)
+        ),
+        (1, 1)
+    );
+}
+
+#[test]
+fn a_connection_that_breaks_in_a_batch_loses_only_lines_in_flight() {
+    const LINES: usize = 3000;
+    let server = tcp_server(&address(7));
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(7)), LIMIT);
+    copies.send(0..LINES, 8 << 10);
+    let mut stream = BufReader::new(accept(&server));
+    for number in 0..10 {
+        assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
+    }
+    drop(stream);
+    let mut stream = BufReader::new(accept(&server));
+    let next = number_of(&frame(&mut stream).expect("a whole line"));
+    assert!((10..LINES).contains(&next), "{next}");
+    for number in next + 1..LINES {
+        assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
+    }
+    assert_eq!(lost(&copies.metrics), 0);
+    assert_eq!(copies.count_logged(FAILURE_MESSAGE), 1);
+}
+
+#[test]
+fn a_renewed_ca_is_used_for_the_next_connection() {
+    let (server, host) = (tcp_server(&address(20)), address(20).replace(":1514", ""));
+    let (mut config, ca) = tls_server(&host);
+    let target = SyslogTarget::Tls {
+        address: address(20),
+        ca: Some(ca.path().to_owned()),
+    };
+    let copies = SyslogFixture::start(target, LIMIT);
+    for number in 0..3 {
+        copies.send(number..number + 1, 1);
+        let line = frame(&mut accept_tls(&server, &config));
+        assert_eq!(number_of(&line.expect("a line")), number);
+        let renewed;
+        (config, renewed) = tls_server(&host);
+        std::fs::copy(renewed.path(), ca.path()).expect("a copy");
+    }
+    assert_eq!(lost(&copies.metrics), 0);
+}
+
+#[test]
+fn a_server_with_an_untrusted_certificate_gets_no_lines() {
+    let server = tcp_server(&address(8));
+    let (config, _) = tls_server(address(8).trim_end_matches(":1514"));
+    let (_, other) = tls_server(address(8).trim_end_matches(":1514"));
+    let target = SyslogTarget::Tls {
+        address: address(8),
+        ca: Some(other.path().to_owned()),
+    };
+    let copies = SyslogFixture::start(target, LIMIT);
+    copies.send(0..1, 1);
+    assert_eq!(frame(&mut accept_tls(&server, &config)), None);
+    copies.wait_until_logged("invalid peer certificate");
+}
+
+#[test]
+fn closing_flushes_queued_lines_unless_the_server_is_unreachable() {
+    let server = tcp_server(&address(9));
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(9)), LIMIT);
+    copies.send(0..100, 100);
+    let end = std::thread::spawn(|| drop(copies.syslog));
+    let mut stream = BufReader::new(accept(&server));
+    for number in 0..100 {
+        assert_eq!(number_of(&frame(&mut stream).expect("a line")), number);
+    }
+    assert_eq!(frame(&mut stream), None);
+    drop((server, stream));
+    end.join().expect("no panic");
+
+    let copies = SyslogFixture::start(SyslogTarget::Tcp(address(9)), LIMIT);
+    copies.send(0..2, 1);
+    copies.send(2..3, 1);
+    drop(copies.syslog);
+    assert_eq!(lost(&copies.metrics), 3);
+}

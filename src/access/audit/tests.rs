@@ -1,0 +1,748 @@
+//! Tests of the audit log: written logs pass verification, and tampering is detected and classified.
+
+use std::borrow::Cow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use keswick_base::clock::Timestamp;
+use keswick_base::disk_reads::{disk_reads, folder_on_disk};
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::polling;
+use keswick_base::trace::RequestTrace;
+use keswick_telemetry::audit::AuditMetrics;
+use keswick_telemetry::metrics::Metrics;
+use keswick_telemetry::process::Uptime;
+use proptest::prelude::*;
+use tempfile::TempDir;
+
+use super::archive::RotatedFileArchiver;
+use super::audit_log::AuditLog;
+use super::chain::Chain;
+use super::check::check;
+use super::error::{AuditLogError, AuditLogUnwritable};
+use super::head::head_path;
+use super::key::KeyFile;
+use super::line::{self, TimestampFormatter};
+use super::log_file::LogFile;
+use super::record::{RequestOutcome, RequestRecord, ResponseDelivery};
+use super::recorder::audit_log_settings;
+use super::settings::{AuditLogSettings, FileSettings, Mode, SyncPolicy};
+use super::verify::{Options, Problem, Report, VerificationFailure, verify};
+use super::writer;
+
+pub(super) fn record(number: usize) -> RequestRecord<'static> {
+    RequestRecord {
+        time: Timestamp {
+            seconds: 1_764_068_700,
+            nanos: 5,
+        },
+        identity: Cow::Borrowed("3ecf"),
+        method: Cow::Borrowed("PUT"),
+        path: format!("/v1/key/decrypt/key-{number}").into(),
+        key_at: Some("/v1/key/decrypt/".len()),
+        details: Vec::new(),
+        outcome: RequestOutcome::Allowed,
+        status: 200,
+        answer: ResponseDelivery::Sent,
+        latency: Duration::from_micros(77),
+        remote: Some([192, 0, 2, 7].into()),
+        trace: RequestTrace::begin(None),
+    }
+}
+
+/// Appends the audit log line for the test request `number`.
+fn request(chain: &mut Chain, out: &mut Vec<u8>, number: usize) {
+    let record = record(number);
+    let mut text = Vec::new();
+    line::request(
+        &mut text,
+        &record,
+        b"\"node1\"",
+        &mut TimestampFormatter::default(),
+    );
+    chain.request(out, &text, record.answer);
+}
+
+/// An audit log in its own temporary directory.
+pub(super) struct TestLog {
+    dir: TempDir,
+    settings: FileSettings,
+}
+
+impl TestLog {
+    pub(super) fn new() -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        let settings = audit_log_settings(dir.path(), Mode::Required).file;
+        Self { dir, settings }
+    }
+
+    pub(super) fn open(&self) -> LogFile {
+        let (_, key) = KeyFile::open(&self.key(), self.path()).expect("a key");
+        let archive = RotatedFileArchiver::new(&self.settings);
+        LogFile::open(self.settings.clone(), key, "node1", archive).expect("a log")
+    }
+
+    pub(super) fn audit_log_settings(&self, mode: Mode) -> AuditLogSettings {
+        AuditLogSettings {
+            file: self.settings.clone(),
+            ..audit_log_settings(self.dir.path(), mode)
+        }
+    }
+
+    fn path(&self) -> &Path {
+        &self.settings.path
+    }
+
+    fn key(&self) -> PathBuf {
+        self.dir.path().join("key")
+    }
+
+    pub(super) fn text(&self) -> Vec<u8> {
+        std::fs::read(self.path()).expect("the log")
+    }
+
+    pub(super) fn put(&self, text: &[u8]) {
+        std::fs::write(self.path(), text).expect("written");
+    }
+
+    pub(super) fn head(&self) -> Vec<u8> {
+        std::fs::read(head_path(self.path())).expect("the head")
+    }
+
+    pub(super) fn put_head(&self, text: &[u8]) {
+        std::fs::write(head_path(self.path()), text).expect("written");
+    }
+
+    fn lines(&self) -> Vec<Vec<u8>> {
+        let text = self.text();
+        let lines = text.split_inclusive(|byte| *byte == b'\n');
+        lines.map(<[u8]>::to_vec).collect()
+    }
+
+    /// Returns all files of the log, oldest first.
+    fn files(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(self.dir.path()).expect("a directory");
+        let mut files: Vec<PathBuf> = entries
+            .map(|entry| entry.expect("an entry").path())
+            .filter(|path| {
+                let name = path
+                    .file_name()
+                    .expect("a name")
+                    .to_string_lossy()
+                    .into_owned();
+                name.strip_prefix("audit.jsonl.")
+                    .is_some_and(|rest| rest.starts_with('0') && !rest.ends_with("new"))
+            })
+            .collect();
+        files.sort();
+        files.extend(self.path().exists().then(|| self.path().to_owned()));
+        files
+    }
+
+    pub(super) fn verify(&self) -> Report {
+        verify_files(self.files())
+    }
+
+    fn finding(&self) -> VerificationFailure {
+        self.verify().finding.expect("something is wrong")
+    }
+}
+
+fn verify_files(files: Vec<PathBuf>) -> Report {
+    verify(&Options {
+        files,
+        public_key: None,
+        head: None,
+        without_head: false,
+    })
+}
+
+/// Writes batches of three requests each, with a `seal` line after every second batch.
+pub(super) fn write(log: &mut LogFile, groups: std::ops::Range<usize>) {
+    for group in groups {
+        let written = log.write(|chain, out| {
+            for number in 0..3 {
+                request(chain, out, group * 3 + number);
+            }
+        });
+        written.expect("written");
+        if group % 2 == 1 {
+            log.sync().expect("sealed");
+        }
+    }
+}
+
+/// Returns a closed log: a header, 24 requests, 4 `seal` lines and a `close` line.
+fn closed_log() -> TestLog {
+    closed_log_with_batches(8)
+}
+
+/// Returns a closed log with `groups` batches of three requests, and a `seal` line after every second batch.
+fn closed_log_with_batches(groups: usize) -> TestLog {
+    let log = TestLog::new();
+    let mut file = log.open();
+    write(&mut file, 0..groups);
+    file.close().expect("ended");
+    log
+}
+
+fn number_of(line: &[u8]) -> u64 {
+    let value: serde_json::Value = serde_json::from_slice(line).expect("JSON");
+    value["seq"].as_u64().expect("a number")
+}
+
+#[test]
+fn a_written_log_passes_verification() {
+    let report = closed_log().verify();
+    assert_eq!(report.finding, None);
+    assert_eq!((report.lines, report.requests), (30, 24));
+    assert_eq!((report.first, report.last), (Some(0), Some(29)));
+    assert_eq!(report.notes, [""; 0]);
+}
+
+#[test]
+fn a_bit_flip_in_any_byte_is_detected() {
+    // Use a short log, because it is verified once per byte. It still has lines before and after a `seal` line.
+    let log = closed_log_with_batches(3);
+    let text = log.text();
+    // Flip one bit in each byte.
+    for at in 0..text.len() {
+        let mut changed = text.clone();
+        changed[at] ^= 1 << (at % 8);
+        log.put(&changed);
+        let line = 1 + text[..at].iter().filter(|byte| **byte == b'\n').count();
+        let finding = log.verify().finding;
+        let Some(finding) = finding else {
+            panic!("byte {at} of line {line}");
+        };
+        let line = u64::try_from(line).expect("a line");
+        // A changed newline merges two lines, and the finding names the first one.
+        assert_eq!(finding.line, line, "byte {at}: {finding:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+    #[test]
+    fn any_modification_is_detected(at in any::<prop::sample::Index>(), new in any::<u8>()) {
+        let log = closed_log();
+        let mut text = log.text();
+        let at = at.index(text.len());
+        prop_assume!(text[at] != new);
+        text[at] = new;
+        log.put(&text);
+        prop_assert!(log.verify().finding.is_some(), "byte {} as {}", at, new);
+    }
+}
+
+#[test]
+fn dropped_lines_are_reported() {
+    let log = closed_log();
+    let lines = log.lines();
+    for from in 1..lines.len() - 1 {
+        for count in 1..(lines.len() - from).min(5) {
+            let mut rest = lines.clone();
+            rest.drain(from..from + count);
+            log.put(&rest.concat());
+            let finding = log.finding();
+            let seq = u64::try_from(from).expect("a number");
+            assert_eq!(finding.seq, Some(seq), "{from} {count}: {finding:?}");
+            let expected = match from + count == lines.len() {
+                true => Problem::CutOff,
+                false => Problem::Dropped,
+            };
+            assert_eq!(finding.problem, expected, "{from} {count}");
+            assert_eq!(finding.line, seq + u64::from(expected == Problem::Dropped));
+        }
+    }
+}
+
+#[test]
+fn swapped_lines_are_reported() {
+    let log = closed_log();
+    let lines = log.lines();
+    for first in 1..lines.len() {
+        for second in first + 1..lines.len() {
+            let mut swapped = lines.clone();
+            swapped.swap(first, second);
+            log.put(&swapped.concat());
+            let finding = log.finding();
+            assert_eq!(finding.problem, Problem::Reordered, "{first} {second}");
+            assert_eq!(finding.seq, Some(number_of(&lines[first])));
+        }
+    }
+    let mut repeated = lines.clone();
+    repeated.insert(9, lines[7].clone());
+    log.put(&repeated.concat());
+    let finding = log.finding();
+    assert_eq!((finding.problem, finding.line), (Problem::Reordered, 10));
+}
+
+#[test]
+fn truncation_is_reported() {
+    let log = closed_log();
+    let text = log.text();
+    let lines = log.lines();
+    for kept in 1..lines.len() {
+        log.put(&lines[..kept].concat());
+        let finding = log.finding();
+        assert_eq!(finding.problem, Problem::CutOff, "{kept}");
+        assert_eq!(finding.seq, u64::try_from(kept).ok());
+    }
+    for bytes in [0, 1, 100, text.len() / 2, text.len() - 1] {
+        log.put(&text[..bytes]);
+        assert_eq!(log.finding().problem, Problem::CutOff, "{bytes} bytes");
+    }
+    // Without a head file, truncation can't be ruled out, so verification must fail.
+    log.put(&lines[..5].concat());
+    std::fs::remove_file(head_path(log.path())).expect("removed");
+    assert_eq!(log.finding().problem, Problem::CutOff);
+}
+
+#[test]
+fn spliced_lines_are_reported() {
+    let (log, other) = (closed_log(), closed_log());
+    let (lines, alien) = (log.lines(), other.lines());
+    for at in 1..lines.len() {
+        let spliced = [&lines[..at], &alien[at..]].concat();
+        log.put(&spliced.concat());
+        let finding = log.finding();
+        assert_eq!(finding.problem, Problem::Spliced, "{at}: {finding:?}");
+        assert_eq!(finding.line, u64::try_from(at + 1).expect("a line"));
+    }
+    // Verify together with a complete file from another node.
+    let report = verify_files(vec![other.path().to_owned(), log.path().to_owned()]);
+    let problem = report.finding.expect("a finding").problem;
+    assert_eq!(problem, Problem::OtherKey);
+}
+
+#[test]
+fn verification_fails_with_a_different_public_key() {
+    let (log, other) = (closed_log(), closed_log());
+    let report = other.verify();
+    let public_key = super::verify::parse_public_key(&report.public_key);
+    assert!(public_key.is_some());
+    let report = verify(&Options {
+        files: vec![log.path().to_owned()],
+        public_key,
+        head: None,
+        without_head: false,
+    });
+    assert_eq!(
+        report.finding.expect("a finding").problem,
+        Problem::OtherKey
+    );
+}
+
+#[test]
+fn a_killed_node_is_not_reported_as_tampering() {
+    let log = TestLog::new();
+    let mut file = log.open();
+    write(&mut file, 0..3);
+    drop(file);
+    // Simulate a kill during a write, which leaves an incomplete last line.
+    let mut text = log.text();
+    text.truncate(text.len() - 17);
+    log.put(&text);
+    let before = log.verify();
+    assert_eq!(before.finding, None, "the seal is older than the tear");
+    let mut file = log.open();
+    write(&mut file, 3..4);
+    file.close().expect("ended");
+    let report = log.verify();
+    assert_eq!(report.finding, None);
+    let told = report.notes.iter().any(|note| note.contains("killed"));
+    assert!(told, "{:?}", report.notes);
+    assert_eq!(report.requests, 8 + 3);
+}
+
+#[test]
+fn a_log_truncated_while_the_node_was_down_keeps_failing_verification() {
+    let log = closed_log();
+    let lines = log.lines();
+    log.put(&lines[..10].concat());
+    let mut file = log.open();
+    write(&mut file, 8..10);
+    file.close().expect("ended");
+    let finding = log.finding();
+    assert_eq!((finding.problem, finding.seq), (Problem::CutOff, Some(10)));
+    assert_eq!(
+        log.files().len(),
+        1,
+        "the evidence goes on in the same file"
+    );
+}
+
+#[test]
+fn a_head_file_removed_while_the_node_was_down_is_reported() {
+    let log = TestLog::new();
+    let mut file = log.open();
+    write(&mut file, 0..4);
+    drop(file);
+    std::fs::remove_file(head_path(log.path())).expect("removed");
+    let mut file = log.open();
+    write(&mut file, 4..6);
+    file.close().expect("ended");
+    assert_eq!(log.finding().problem, Problem::CutOff);
+}
+
+#[test]
+fn a_log_modified_while_the_node_was_down_is_rotated_and_reported() {
+    let log = TestLog::new();
+    let mut file = log.open();
+    write(&mut file, 0..4);
+    drop(file);
+    let mut lines = log.lines();
+    lines.remove(4);
+    log.put(&lines.concat());
+    let mut file = log.open();
+    write(&mut file, 4..6);
+    file.close().expect("ended");
+    assert_eq!(log.files().len(), 2);
+    let finding = log.finding();
+    assert_eq!((finding.problem, finding.seq), (Problem::Dropped, Some(4)));
+}
+
+#[test]
+fn rotated_files_form_one_chain() {
+    let mut log = TestLog::new();
+    log.settings.rotate_bytes = 3000;
+    let mut file = log.open();
+    write(&mut file, 0..12);
+    file.close().expect("ended");
+    drop(file);
+    let mut file = log.open();
+    write(&mut file, 12..14);
+    drop(file);
+    let files = log.files();
+    assert!(files.len() >= 4, "{files:?}");
+    let report = log.verify();
+    assert_eq!((report.finding, report.requests), (None, 42));
+
+    let mut wrong = files.clone();
+    wrong.remove(1);
+    let finding = verify_files(wrong).finding.expect("a finding");
+    assert_eq!((finding.problem, finding.line), (Problem::Dropped, 1));
+    assert_eq!(finding.file, files[2]);
+    let mut wrong = files.clone();
+    wrong.swap(1, 2);
+    let finding = verify_files(wrong).finding.expect("a finding");
+    assert_eq!(finding.problem, Problem::Dropped);
+    // Without the first file, the rest verifies, and a note says that the beginning is missing.
+    let report = verify_files(files[1..].to_vec());
+    assert_eq!(report.finding, None);
+    assert!(
+        report
+            .notes
+            .iter()
+            .any(|note| note.contains("begins before"))
+    );
+}
+
+#[test]
+fn older_files_are_compressed_and_the_oldest_removed() {
+    let mut log = TestLog::new();
+    log.settings.rotate_bytes = 3000;
+    log.settings.keep_files = 3;
+    log.settings.compress = true;
+    let mut file = log.open();
+    let is_tidy = |log: &TestLog| {
+        let files = log.files();
+        let ended = |path: &PathBuf| path.extension().is_some_and(|end| end == "zst");
+        files.len() == 4 && files.iter().filter(|path| ended(path)).count() == 3
+    };
+    // Write in small steps: writing outpaces compression, and a file that is rotated during a cleanup is not compressed
+    // until the next cleanup.
+    let comes_to_rest = |log: &TestLog| {
+        let began = Instant::now();
+        while began.elapsed() < Duration::from_millis(100) && !is_tidy(log) {
+            polling::pause_thread();
+        }
+        is_tidy(log)
+    };
+    let mut group = 0;
+    while !comes_to_rest(&log) {
+        write(&mut file, group..group + 1);
+        group += 1;
+        assert!(group < 1_000, "{:?}", log.files());
+    }
+    file.sync().expect("sealed");
+    let report = log.verify();
+    assert_eq!(report.finding, None);
+    assert!(report.requests >= 9, "{report:?}");
+}
+
+#[test]
+fn a_new_file_is_started_if_the_log_is_moved_or_removed() {
+    let log = TestLog::new();
+    let mut file = log.open();
+    write(&mut file, 0..2);
+    let moved = log.dir.path().join("audit.jsonl.0-moved");
+    std::fs::rename(log.path(), &moved).expect("moved");
+    write(&mut file, 2..4);
+    let report = log.verify();
+    assert_eq!((report.finding, report.requests), (None, 12));
+
+    // Truncate the file in place, as a cleanup tool would.
+    log.put(b"");
+    write(&mut file, 4..6);
+    let finding = log.finding();
+    assert_eq!(finding.problem, Problem::CutOff, "{finding:?}");
+    let last = vec![log.path().to_owned()];
+    assert_eq!(verify_files(last.clone()).finding, None);
+
+    std::fs::remove_file(log.path()).expect("removed");
+    write(&mut file, 6..8);
+    let report = verify_files(last);
+    assert_eq!((report.finding, report.requests), (None, 6));
+}
+
+#[test]
+fn a_moved_file_that_reappears_is_rotated() {
+    let log = TestLog::new();
+    let mut file = log.open();
+    write(&mut file, 0..2);
+    let moved = log.dir.path().join("moved");
+    std::fs::rename(log.path(), &moved).expect("moved");
+    // Block the creation of a new file, as a mount that hides the log would.
+    std::fs::create_dir(log.path()).expect("in the way");
+    let refused = file.write(|chain, out| request(chain, out, 6));
+    assert!(refused.is_err());
+    std::fs::remove_dir(log.path()).expect("out of the way");
+    std::fs::rename(&moved, log.path()).expect("back");
+    write(&mut file, 2..4);
+    let report = log.verify();
+    assert_eq!((report.finding, report.requests), (None, 12));
+}
+
+#[test]
+fn an_unrelated_file_is_not_modified() {
+    let log = TestLog::new();
+    let mut file = log.open();
+    write(&mut file, 0..2);
+    std::fs::rename(log.path(), log.dir.path().join("moved")).expect("moved");
+    log.put(b"precious\n");
+    let refused = file.write(|chain, out| request(chain, out, 0));
+    assert!(refused.is_err());
+    assert_eq!(log.text(), b"precious\n");
+    std::fs::remove_file(log.path()).expect("removed");
+    write(&mut file, 2..4);
+    assert_eq!(log.verify().finding, None);
+}
+
+/// Returns a metrics registry and its audit metrics.
+pub(super) fn audit_metrics() -> (Metrics, Arc<AuditMetrics>) {
+    let metrics = Metrics::new(Uptime::start(), std::iter::empty()).expect("metrics");
+    let figures = Arc::new(metrics.register_audit_metrics().expect("figures"));
+    (metrics, figures)
+}
+
+/// Starts the writer thread for `log`, and returns it with the metrics.
+fn start_writer(log: &TestLog, mode: Mode) -> (AuditLog, Metrics) {
+    let (metrics, figures) = audit_metrics();
+    let settings = log.audit_log_settings(mode);
+    let watch = ActorExitGuard::new("audit log", |_| {});
+    (
+        writer::start(settings, figures, watch).expect("started"),
+        metrics,
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn records_of_many_threads_are_each_written_once() {
+    let log = TestLog::new();
+    let (trail, _metrics) = start_writer(&log, Mode::Required);
+    let mut tasks = tokio::task::JoinSet::new();
+    for number in 0..500 {
+        let trail = trail.clone();
+        tasks.spawn(async move {
+            let record = record(number);
+            let written = match number % 3 {
+                0 => trail.submit_success(&record),
+                1 => trail.submit_change(&record),
+                _ => {
+                    trail.submit(&record);
+                    None
+                }
+            };
+            match written {
+                Some(written) => written.done().await,
+                None => Ok(()),
+            }
+        });
+    }
+    assert!(tasks.join_all().await.iter().all(Result::is_ok));
+    trail.close(Duration::from_secs(10)).await;
+    let report = log.verify();
+    assert_eq!((report.finding, report.requests), (None, 500));
+    for number in 0..500 {
+        let key = format!("\"key\":\"key-{number}\"");
+        let text = String::from_utf8(log.text()).expect("UTF-8");
+        assert_eq!(text.matches(&key).count(), 1, "{key}");
+    }
+}
+
+/// Submits the record of a change and waits until it is written.
+pub(super) async fn write_one(trail: &AuditLog, number: usize) -> Result<(), AuditLogUnwritable> {
+    let written = trail.submit_change(&record(number));
+    written.expect("something to wait for").done().await
+}
+
+/// While a directory blocks the log's path, requests are rejected. Their records stay buffered and are written later.
+#[tokio::test]
+async fn an_unwritable_log_rejects_requests_until_it_recovers() {
+    let log = TestLog::new();
+    let (trail, _metrics) = start_writer(&log, Mode::Required);
+    write_one(&trail, 0).await.expect("written");
+    let away = log.dir.path().join("audit.jsonl.0-moved");
+    std::fs::rename(log.path(), &away).expect("moved");
+    std::fs::create_dir(log.path()).expect("in the way");
+    assert!(write_one(&trail, 1).await.is_err(), "not written");
+    let refuses = || trail.check(Instant::now()).is_err();
+    assert!(refuses(), "refused before anything is done");
+    std::fs::remove_dir(log.path()).expect("out of the way");
+    while refuses() {
+        polling::pause().await;
+    }
+    write_one(&trail, 2).await.expect("written");
+    trail.close(Duration::from_secs(10)).await;
+    let report = log.verify();
+    assert_eq!((report.finding, report.requests), (None, 3));
+    let text = String::from_utf8(log.text()).expect("UTF-8");
+    let withheld = text
+        .lines()
+        .find(|line| line.contains("key-1"))
+        .expect("kept");
+    assert!(withheld.contains("\"answer\":\"withheld\""), "{withheld}");
+    assert!(report.notes.iter().any(|note| note.contains("refused")));
+}
+
+/// Without a rate limit, any client that can create a certificate could push all other records out.
+#[tokio::test]
+async fn records_of_unknown_clients_are_rate_limited_and_counted() {
+    let log = TestLog::new();
+    let (trail, _metrics) = start_writer(&log, Mode::Required);
+    for number in 0..3000 {
+        if trail.should_record_unknown_client(RequestOutcome::Denied) {
+            trail.submit(&record(number));
+        }
+    }
+    write_one(&trail, 3000).await.expect("written");
+    trail.close(Duration::from_secs(10)).await;
+    let report = log.verify();
+    assert_eq!(report.finding, None);
+    // The rate limit allows a burst of 1000 records, plus a few more if the test runs slowly.
+    assert!((1001..2500).contains(&report.requests), "{report:?}");
+    let text = String::from_utf8(log.text()).expect("UTF-8");
+    let records = text.lines().map(|line| {
+        let record: serde_json::Value = serde_json::from_str(line).expect("JSON");
+        record["denied"].as_u64().unwrap_or(0)
+    });
+    assert_eq!(records.sum::<u64>() + report.requests, 3001);
+    let is_logged = |note: &String| note.contains("clients that no policy knows");
+    assert!(report.notes.iter().any(is_logged), "{:?}", report.notes);
+}
+
+/// A cleanup job may mistake the key for an old log file.
+#[tokio::test]
+async fn a_key_that_is_removed_is_written_again() {
+    let log = TestLog::new();
+    let (trail, _metrics) = start_writer(&log, Mode::Required);
+    write_one(&trail, 0).await.expect("written");
+    let key = std::fs::read(log.key()).expect("a key");
+    std::fs::remove_file(log.key()).expect("removed");
+    write_one(&trail, 1).await.expect("written");
+    while !log.key().exists() {
+        polling::pause().await;
+    }
+    std::fs::remove_file(log.key()).expect("removed");
+    trail.close(Duration::from_secs(10)).await;
+    assert!(std::fs::read(log.key()).expect("a key") == key);
+    let mut file = log.open();
+    write(&mut file, 1..2);
+    file.close().expect("ended");
+    let report = log.verify();
+    assert_eq!((report.finding, report.requests), (None, 5));
+}
+
+#[test]
+fn check_reports_startup_errors_without_modifying_files() {
+    let log = TestLog::new();
+    let settings = log.audit_log_settings(Mode::Required);
+    check(&settings).expect("a new log");
+    assert!(!log.key().exists() && !log.path().exists());
+    let mut file = log.open();
+    write(&mut file, 0..1);
+    let text = log.text();
+    check(&settings).expect("a log in use");
+    assert!(log.text() == text);
+    log.put(b"precious\n");
+    let refused = check(&settings).expect_err("another file");
+    assert!(matches!(refused, AuditLogError::NotALog(_)), "{refused}");
+    std::fs::remove_file(log.key()).expect("removed");
+    let refused = check(&settings).expect_err("no key");
+    assert!(matches!(refused, AuditLogError::NoKey { .. }), "{refused}");
+}
+
+#[test]
+fn no_new_key_is_created_for_an_existing_log() {
+    let log = closed_log();
+    std::fs::remove_file(log.key()).expect("removed");
+    let refused = || {
+        let opened = KeyFile::open(&log.key(), log.path());
+        opened.map(|_| ()).expect_err("refused").to_string()
+    };
+    let (key, path) = (log.key(), log.path().display());
+    let key = key.display();
+    let expected = format!(
+        "audit: {key} is missing, and {path} was signed with it; restore the key from a copy, or \
+         move {path} and {path}.head away to start a new chain"
+    );
+    assert_eq!(refused(), expected);
+    std::fs::remove_file(log.path()).expect("removed");
+    assert_eq!(refused(), expected, "the head remains");
+    assert!(!log.key().exists());
+    std::fs::remove_file(head_path(log.path())).expect("removed");
+    // An empty file doesn't count as an existing log.
+    log.put(b"");
+    assert!(KeyFile::open(&log.key(), log.path()).is_ok());
+}
+
+/// After a failed write, the page cache has records that the disk lacks.
+#[test]
+#[ignore = "needs a target directory on a disk whose reads the kernel counts"]
+fn startup_compares_the_page_cache_with_the_disk() {
+    let dir = folder_on_disk();
+    let settings = FileSettings {
+        sync: SyncPolicy::Always,
+        ..audit_log_settings(dir.path(), Mode::Required).file
+    };
+    let log = TestLog { dir, settings };
+    write(&mut log.open(), 0..40);
+    let length = u64::try_from(log.text().len()).expect("a length");
+    let before = disk_reads();
+    log.open();
+    let read = disk_reads() - before;
+    assert!(read >= length, "read {read} bytes of {length}");
+}
+
+#[test]
+fn a_new_chain_keeps_the_rotated_files_of_the_former_chain() {
+    let log = TestLog::new();
+    let mut rotated = Vec::new();
+    for _chain in 0..2 {
+        let mut file = log.open();
+        write(&mut file, 0..1);
+        file.close().expect("ended");
+        rotated.push(log.text());
+        // A start rotates the closed file.
+        let mut file = log.open();
+        write(&mut file, 1..2);
+        file.close().expect("ended");
+        std::fs::remove_file(log.path()).expect("removed");
+        std::fs::remove_file(head_path(log.path())).expect("removed");
+    }
+    let read = |path: PathBuf| std::fs::read(path).expect("a file");
+    assert_eq!(Vec::from_iter(log.files().into_iter().map(read)), rotated);
+}

@@ -1,0 +1,594 @@
+//! The thread that writes the audit log. Each batch consists of the records that arrived while the previous batch was
+//! written.
+//!
+//! A batch that can't be written stays in memory and is retried. As long as the buffers have space, no record is lost
+//! when the disk recovers.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use keswick_base::exit::ActorExitGuard;
+use keswick_telemetry::audit::AuditMetrics;
+use tokio::sync::oneshot;
+
+use super::archive::RotatedFileArchiver;
+use super::audit_log::{AuditLog, AuditLogState, StopRequest, UnrecordedRequestCounts};
+use super::chain::Chain;
+use super::error::AuditLogError;
+use super::intake::RecordBatch;
+use super::key::KeyFile;
+use super::line::{self, LineType};
+use super::log_file::LogFile;
+use super::settings::{AuditLogSettings, Mode, SyncPolicy};
+use super::syslog::Syslog;
+
+/// Pause between batches if no request is waiting. Larger batches cost less per record.
+const AUDIT_BATCH_PAUSE: Duration = Duration::from_millis(10);
+
+/// Interval between signature (`seal`) lines when no sync interval is configured.
+const AUDIT_SEAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval between retries after a failed write.
+const AUDIT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Minimum interval between `lost` lines that report rate-limited requests from unknown clients.
+const AUDIT_UNKNOWN_CLIENT_REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Minimum interval between error logs about an unwritable audit log.
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long the writer thread sleeps if nothing is due.
+const IDLE_SLEEP: Duration = Duration::from_secs(3600);
+
+/// How many times longer than a failed attempt to open the audit log the following pause is. Each attempt may read the
+/// whole log file.
+const OPEN_PAUSE_FACTOR: u32 = 10;
+
+/// Opens the audit log and starts its writer thread. A full, read-only or failing disk is not an error here: the thread
+/// retries until it is writable, so that the node can take part in its cluster in the meantime.
+///
+/// # Errors
+///
+/// [`AuditLogError`] if the key or the file is permanently unusable, or the thread can't be started. Also fails if the
+/// key can't be created, because a disk that was never writable suggests a wrong setting.
+pub fn start(
+    settings: AuditLogSettings,
+    figures: Arc<AuditMetrics>,
+    mut watch: ActorExitGuard,
+) -> Result<AuditLog, AuditLogError> {
+    let mut syslog = match settings.syslog.clone() {
+        Some(syslog) => Some(Syslog::start(syslog, &settings.node, Arc::clone(&figures))?),
+        None => None,
+    };
+    let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
+    let opened = match open(&settings, &shared, &mut syslog) {
+        Ok(writer) => Some(writer),
+        Err(error) if error.is_transient() && settings.key.try_exists().unwrap_or(true) => {
+            report_open_failure(&shared, &error);
+            None
+        }
+        Err(error) => return Err(error),
+    };
+    let audit_log = AuditLog::new(Arc::clone(&shared));
+    let run = move || {
+        shared.intake.register_writer();
+        match opened.map_or_else(|| retry_open(&settings, &shared, syslog), Ok) {
+            Ok(writer) => writer.run(watch),
+            Err(request) => {
+                watch.disarm();
+                if let StopRequest::Close(closed) = request {
+                    tracing::error!(
+                        "the audit log was never opened, so its buffered records are lost"
+                    );
+                    let _ = closed.send(());
+                }
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("audit-writer".to_owned());
+    thread.spawn(run).map_err(AuditLogError::Thread)?;
+    Ok(audit_log)
+}
+
+/// Opens the audit log, logs the public key that verifies its signatures, and takes `syslog`. Submitted records are not
+/// written until the returned writer runs.
+fn open(
+    settings: &AuditLogSettings,
+    shared: &Arc<AuditLogState>,
+    syslog: &mut Option<Syslog>,
+) -> Result<Writer, AuditLogError> {
+    let path = &settings.file.path;
+    let (key_file, key) = KeyFile::open(&settings.key, path)?;
+    let archive = RotatedFileArchiver::new(&settings.file);
+    let mut log = LogFile::open(settings.file.clone(), key, &settings.node, archive)?;
+    log.swap_syslog(syslog);
+    // Write the header and any `recovered` line before the first record.
+    let opened = log.write(|_, _| {}).and_then(|()| log.sync());
+    let failure = match opened.map_err(|source| AuditLogError::io("write", path, source)) {
+        Ok(()) => None,
+        Err(error) if error.is_transient() => Some(error),
+        Err(error) => {
+            log.swap_syslog(syslog);
+            return Err(error);
+        }
+    };
+    let mut public_key = Vec::new();
+    line::hex(&mut public_key, &log.public_key());
+    let (file, public_key) = (
+        path.display().to_string(),
+        String::from_utf8_lossy(&public_key),
+    );
+    // Log filters that were written for released versions expect this record in the module `node`.
+    tracing::info!(target: "keswick::node", file, public_key = &*public_key, "audit log opened");
+    let mut writer = Writer {
+        log,
+        key_file,
+        shared: Arc::clone(shared),
+        group: RecordBatch::default(),
+        failure: None,
+        sync: settings.file.sync,
+        sync_due: None,
+        lost_since: Instant::now(),
+        denials_reported_at: None,
+    };
+    if let Some(error) = failure {
+        writer.failed(&error.to_string(), false);
+    }
+    Ok(writer)
+}
+
+/// Tries to open the audit log until that succeeds. Returns the request to stop if one arrives first.
+fn retry_open(
+    settings: &AuditLogSettings,
+    shared: &Arc<AuditLogState>,
+    mut syslog: Option<Syslog>,
+) -> Result<Writer, StopRequest> {
+    let failed_at = Instant::now();
+    let (mut retry_at, mut logged_at) = (failed_at + AUDIT_RETRY_INTERVAL, failed_at);
+    loop {
+        shared.intake.fail_waiters();
+        if let Some(request) = shared.take_stop_request() {
+            return Err(request);
+        }
+        let began = Instant::now();
+        if began < retry_at {
+            std::thread::park_timeout(retry_at - began);
+            continue;
+        }
+        match open(settings, shared, &mut syslog) {
+            Ok(mut writer) => {
+                writer.lost_since = failed_at;
+                // Continue as after any failure: write what is buffered, and then accept requests again.
+                writer.failure.get_or_insert(Failure {
+                    is_ahead: false,
+                    retry_at,
+                    logged_at,
+                });
+                return Ok(writer);
+            }
+            Err(error) if logged_at.elapsed() >= ERROR_LOG_INTERVAL => {
+                report_open_failure(shared, &error);
+                logged_at = began;
+            }
+            Err(_) => {}
+        }
+        retry_at = Instant::now() + AUDIT_RETRY_INTERVAL.max(began.elapsed() * OPEN_PAUSE_FACTOR);
+    }
+}
+
+fn report_open_failure(shared: &AuditLogState, error: &AuditLogError) {
+    shared.set_writable(false);
+    let effect = shared.mode.failure_consequence(false);
+    tracing::error!("failed to open the audit log: {error}; {effect}");
+}
+
+struct Writer {
+    log: LogFile,
+    key_file: KeyFile,
+    shared: Arc<AuditLogState>,
+    /// The batch that is being written, or whose write has failed.
+    group: RecordBatch,
+    failure: Option<Failure>,
+    sync: SyncPolicy,
+    sync_due: Option<Instant>,
+    lost_since: Instant,
+    /// When rate-limited requests from unknown clients were last reported in a `lost` line.
+    denials_reported_at: Option<Instant>,
+}
+
+struct Failure {
+    /// Whether the failure affects only preallocation, so that audit records for in-flight requests can still be
+    /// written.
+    is_ahead: bool,
+    retry_at: Instant,
+    logged_at: Instant,
+}
+
+impl Writer {
+    fn run(mut self, mut watch: ActorExitGuard) {
+        loop {
+            // Read the stop request first, so that the final iteration sees every record submitted before the stop.
+            let end = self.shared.take_stop_request();
+            let mut has_written = self.run_once(end.is_some());
+            while has_written && end.is_some() {
+                has_written = self.run_once(true);
+            }
+            match end {
+                Some(StopRequest::Close(closed)) => return self.close(closed, watch),
+                Some(StopRequest::Abandoned) => {
+                    watch.disarm();
+                    return;
+                }
+                None => self.wait_for_work(has_written),
+            }
+        }
+    }
+
+    fn wait_for_work(&self, has_written: bool) {
+        // The pause ends early only if a request is waiting for its audit record to be written.
+        match has_written {
+            true => std::thread::park_timeout(AUDIT_BATCH_PAUSE),
+            false if self.is_blocked() => std::thread::park_timeout(self.time_until_due()),
+            false => self.shared.intake.sleep(self.time_until_due()),
+        }
+    }
+
+    /// Returns whether writes to the audit log are failing. A preallocation failure alone doesn't count.
+    fn is_blocked(&self) -> bool {
+        self.failure
+            .as_ref()
+            .is_some_and(|failure| !failure.is_ahead)
+    }
+
+    fn has_preallocation_failed(&self) -> bool {
+        self.failure.is_some() && !self.is_blocked()
+    }
+
+    /// Writes the next batch, and signs the audit log if a signature is due. Returns whether any records were written.
+    fn run_once(&mut self, is_last: bool) -> bool {
+        let now = Instant::now();
+        let is_due = |failure: &Failure| failure.retry_at <= now;
+        if self.is_blocked() && !is_last && !self.failure.as_ref().is_some_and(is_due) {
+            self.shared.intake.fail_waiters();
+            return false;
+        }
+        let shared = Arc::clone(&self.shared);
+        let _calling = shared.begin_disk_operation();
+        let has_records = !self.group.is_empty() || shared.intake.take(&mut self.group);
+        let tells_denials = self.denials_due().is_some_and(|due| due <= now);
+        if has_records || tells_denials || self.failure.is_some() {
+            self.write_batch();
+        }
+        // Sign even if more records are waiting, because under load the buffers are never empty.
+        if !self.is_blocked() && self.sync_due.is_some_and(|due| due <= now) {
+            self.seal();
+        }
+        has_records && !self.is_blocked()
+    }
+
+    /// Returns the time until the next retry, signature or `lost` line is due.
+    fn time_until_due(&self) -> Duration {
+        let due = match &self.failure {
+            Some(failure) => Some(failure.retry_at),
+            None => self.sync_due.into_iter().chain(self.denials_due()).min(),
+        };
+        due.map_or(IDLE_SLEEP, |due| {
+            due.saturating_duration_since(Instant::now())
+        })
+    }
+
+    /// Returns when the next report of rate-limited requests from unknown clients is due, or `None` if there is nothing
+    /// to report.
+    fn denials_due(&self) -> Option<Instant> {
+        let told = self.denials_reported_at;
+        let due = told.map_or(self.lost_since, |told| {
+            told + AUDIT_UNKNOWN_CLIENT_REPORT_INTERVAL
+        });
+        (self.shared.unrecorded_counts().denied > 0).then_some(due)
+    }
+
+    /// Returns the counts of unrecorded requests that the next batch should report.
+    fn unrecorded_to_report(&self) -> UnrecordedRequestCounts {
+        if self.has_preallocation_failed() {
+            // Report unrecorded requests only after the disk recovers. The remaining space is reserved for request
+            // records.
+            return UnrecordedRequestCounts::default();
+        }
+        let is_due = |due| due <= Instant::now();
+        let missing = self.shared.unrecorded_counts();
+        match self.denials_due().is_some_and(is_due) {
+            true => missing,
+            false => UnrecordedRequestCounts {
+                denied: 0,
+                ..missing
+            },
+        }
+    }
+
+    fn write_batch(&mut self) {
+        if let Err(error) = self.try_write_batch() {
+            return self.failed(&error.to_string(), false);
+        }
+        match self.preallocate() {
+            Ok(()) => self.succeeded(),
+            Err(error) => self.failed(&error.to_string(), true),
+        }
+    }
+
+    fn try_write_batch(&mut self) -> io::Result<()> {
+        if self.is_blocked() {
+            // Retry the sync first, because the earlier failure may have left the head file out of date.
+            self.log.sync()?;
+        }
+        if self.shared.mode == Mode::BestEffort {
+            // Best-effort mode keeps accepting requests, so only this check stops the audit log from using up the
+            // cluster storage's disk space.
+            self.log.check_free_space(self.group.bytes())?;
+        }
+        // Requests that timed out while this thread was blocked on the disk have responded with 503.
+        self.group.mark_abandoned_as_withheld();
+        let missing = self.unrecorded_to_report();
+        let (group, since) = (&self.group, self.lost_since);
+        let began = Instant::now();
+        self.log.write(|chain, out| {
+            append_lost_line(chain, out, missing, since);
+            for (text, answer) in group.iter() {
+                chain.request(out, text, answer);
+            }
+        })?;
+        self.shared.subtract_reported(missing);
+        if missing.denied > 0 {
+            self.denials_reported_at = Some(began);
+        }
+        let is_synced = match self.sync {
+            SyncPolicy::Always => self.log.sync_data(),
+            SyncPolicy::Interval(_) | SyncPolicy::Never => Ok(()),
+        };
+        // The records are in the file, so notify the waiting requests.
+        self.shared
+            .figures
+            .count_written(self.group.len(), began.elapsed());
+        self.group.end(is_synced.is_ok());
+        is_synced
+    }
+
+    /// Preallocates disk space so that responses don't have to wait for their audit records. If space can't be
+    /// preallocated, makes responses wait.
+    fn preallocate(&mut self) -> io::Result<()> {
+        let has_room = self.log.reserve(self.shared.mode)?;
+        self.shared
+            .set_responses_wait(self.sync == SyncPolicy::Always || !has_room);
+        Ok(())
+    }
+
+    fn succeeded(&mut self) {
+        if self.failure.take().is_some() {
+            tracing::warn!("audit log is writable again");
+        }
+        self.lost_since = Instant::now();
+        self.shared.set_writable(true);
+        if self.log.take_foreign_change() {
+            self.shared.record_foreign_change();
+        }
+        if self.sync_due.is_none() && self.log.is_dirty() {
+            let interval = match self.sync {
+                SyncPolicy::Interval(interval) => interval,
+                SyncPolicy::Always | SyncPolicy::Never => AUDIT_SEAL_INTERVAL,
+            };
+            self.sync_due = Some(Instant::now() + interval);
+        }
+    }
+
+    fn seal(&mut self) {
+        self.sync_due = None;
+        self.key_file.rewrite_if_missing();
+        if let Err(error) = self.log.sync() {
+            self.failed(&error.to_string(), false);
+        }
+    }
+
+    fn failed(&mut self, reason: &str, is_ahead: bool) {
+        let now = Instant::now();
+        let logged_at = self.failure.as_ref().map(|failure| failure.logged_at);
+        let is_due = logged_at.is_none_or(|told| now.duration_since(told) >= ERROR_LOG_INTERVAL);
+        if is_due {
+            let effect = self.shared.mode.failure_consequence(is_ahead);
+            tracing::error!("failed to write the audit log: {reason}; {effect}");
+        }
+        self.failure = Some(Failure {
+            is_ahead,
+            retry_at: now + AUDIT_RETRY_INTERVAL,
+            logged_at: logged_at.filter(|_| !is_due).unwrap_or(now),
+        });
+        self.shared.last_error.publish(reason.to_owned());
+        self.shared.set_writable(false);
+        if !is_ahead {
+            self.group.fail_waiters();
+            self.shared.intake.fail_waiters();
+        }
+    }
+
+    fn close(mut self, closed: oneshot::Sender<()>, mut watch: ActorExitGuard) {
+        self.key_file.rewrite_if_missing();
+        if let Err(error) = self.close_log() {
+            tracing::error!("failed to close the audit log: {error}");
+        }
+        // Dropping the log waits for the last lines to be sent to the syslog server.
+        drop(self.log);
+        watch.disarm();
+        let _ = closed.send(());
+    }
+
+    fn close_log(&mut self) -> io::Result<()> {
+        let dropped = match (self.is_blocked(), self.shared.mode) {
+            (false, _) => 0,
+            (true, Mode::Required) => return Err(io::Error::other("the file is not writable")),
+            // Space reserved for the cluster storage may still be free. Drop the audit records, but use that space for
+            // the short closing lines.
+            (true, Mode::BestEffort) => self.drop_records(),
+        };
+        let (missing, since) = (self.shared.unrecorded_counts(), self.lost_since);
+        if missing != UnrecordedRequestCounts::default() {
+            // Ignore the error: there may still be space for the `close` line.
+            let _ = self
+                .log
+                .write(|chain, out| append_lost_line(chain, out, missing, since));
+        }
+        self.log.close()?;
+        match dropped {
+            0 => Ok(()),
+            _ => Err(io::Error::other(format!(
+                "{dropped} buffered records were not written"
+            ))),
+        }
+    }
+
+    /// Discards all buffered records and returns their number.
+    fn drop_records(&mut self) -> u64 {
+        let mut dropped = 0;
+        while !self.group.is_empty() || self.shared.intake.take(&mut self.group) {
+            dropped += u64::try_from(self.group.len()).unwrap_or(u64::MAX);
+            self.group.end(false);
+        }
+        self.shared.count_lost(dropped);
+        dropped
+    }
+}
+
+/// Appends a `lost` line with the counts of unrecorded requests, if there are any.
+fn append_lost_line(
+    chain: &mut Chain,
+    out: &mut Vec<u8>,
+    missing: UnrecordedRequestCounts,
+    since: Instant,
+) {
+    if missing == UnrecordedRequestCounts::default() {
+        return;
+    }
+    chain.append_signed(out, LineType::Lost, |out| {
+        line::number_field(out, "lost", missing.lost);
+        line::number_field(out, "refused", missing.refused);
+        if missing.denied > 0 {
+            line::number_field(out, "denied", missing.denied);
+        }
+        line::number_field(out, "within_s", since.elapsed().as_secs());
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+
+    use keswick_base::limits::AUDIT_WRITE_TIMEOUT;
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::audit::tests::{TestLog, audit_metrics, record};
+
+    fn open_writer(settings: &AuditLogSettings) -> (Writer, AuditLog) {
+        let (_metrics, figures) = audit_metrics();
+        let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
+        let writer = open(settings, &shared, &mut None).expect("a log");
+        (writer, AuditLog::new(shared))
+    }
+
+    /// Simulates a writer thread that is blocked for longer than the write timeout.
+    #[tokio::test(start_paused = true)]
+    async fn requests_time_out_on_a_hung_writer_and_are_recorded_as_withheld() {
+        let log = TestLog::new();
+        let (writer, trail) = open_writer(&log.audit_log_settings(Mode::Required));
+        let shared = Arc::clone(&writer.shared);
+        let calling = shared.begin_disk_operation();
+        let before = tokio::time::Instant::now();
+        let written = trail
+            .submit_change(&record(1))
+            .expect("something to wait for");
+        assert!(written.done().await.is_err(), "nothing wrote it");
+        let waited = before.elapsed();
+        assert!(waited >= AUDIT_WRITE_TIMEOUT, "{waited:?}");
+        assert!(waited < AUDIT_WRITE_TIMEOUT * 2, "{waited:?}");
+        let now = Instant::now();
+        assert!(trail.check(now).is_ok(), "it has just begun");
+        let later = now + 2 * AUDIT_WRITE_TIMEOUT;
+        assert!(trail.check(later).is_err(), "refused at once from then on");
+
+        // The disk operation completes.
+        drop(calling);
+        assert!(trail.check(later).is_ok());
+        let watch = ActorExitGuard::new("audit log", |_| {});
+        let thread = std::thread::spawn(move || {
+            writer.shared.intake.register_writer();
+            writer.run(watch);
+        });
+        trail.submit(&record(2));
+        // Tokio's paused clock skips ahead instead of waiting for the writer thread, so join the thread.
+        trail.close(Duration::ZERO).await;
+        thread.join().expect("no panic");
+        let report = log.verify();
+        assert_eq!((report.finding, report.requests), (None, 2));
+        let text = String::from_utf8(log.text()).expect("UTF-8");
+        let line = |key: &str| text.lines().find(|line| line.contains(key)).expect("kept");
+        assert!(line("key-1").contains("\"answer\":\"withheld\""), "{text}");
+        assert!(!line("key-2").contains("\"answer\""), "{text}");
+    }
+
+    /// Creates a directory with a sparse file that is larger than the disk's free space. Truncate the returned file to
+    /// end the simulated shortage.
+    fn oversized_neighbor() -> (TempDir, File) {
+        let directory = tempfile::tempdir().expect("a directory");
+        let huge = File::create(directory.path().join("huge")).expect("created");
+        huge.set_len(1 << 43).expect("sparse");
+        (directory, huge)
+    }
+
+    /// Creates a best-effort audit log writer with two pending records. `neighbor` acts as the cluster storage on the
+    /// same disk.
+    fn writer_with_neighbor(neighbor: &TempDir, log: &TestLog) -> (Writer, AuditLog) {
+        let mut settings = log.audit_log_settings(Mode::BestEffort);
+        settings.file.neighbor = Some(neighbor.path().to_owned());
+        let (mut writer, trail) = open_writer(&settings);
+        for number in 1..3 {
+            trail.submit(&record(number));
+            assert!(!writer.run_once(true), "the neighbor needs the room");
+        }
+        (writer, trail)
+    }
+
+    #[test]
+    fn records_stay_in_memory_while_the_cluster_storage_needs_the_space() {
+        let log = TestLog::new();
+        let (neighbor, huge) = oversized_neighbor();
+        let (mut writer, trail) = writer_with_neighbor(&neighbor, &log);
+        assert_eq!(log.verify().requests, 0);
+        huge.set_len(0).expect("room");
+        while writer.run_once(true) {}
+        assert!(writer.failure.is_none());
+        trail.submit(&record(3));
+        assert!(writer.run_once(false), "written at once again");
+        writer.close_log().expect("ended");
+        let report = log.verify();
+        assert_eq!((report.finding, report.requests), (None, 3));
+    }
+
+    #[test]
+    fn records_may_fill_the_disk_without_cluster_storage() {
+        let log = TestLog::new();
+        let (mut writer, _trail) = open_writer(&log.audit_log_settings(Mode::BestEffort));
+        // Larger than any disk.
+        writer.log.check_free_space(1 << 43).expect("no neighbor");
+    }
+
+    #[test]
+    fn closing_the_log_without_space_reports_the_dropped_records() {
+        let log = TestLog::new();
+        let (neighbor, _huge) = oversized_neighbor();
+        let (mut writer, _trail) = writer_with_neighbor(&neighbor, &log);
+        let error = writer.close_log().expect_err("not all is written");
+        assert_eq!(error.to_string(), "2 buffered records were not written");
+        let report = log.verify();
+        assert_eq!((report.finding, report.requests), (None, 0));
+        let text = String::from_utf8(log.text()).expect("UTF-8");
+        assert!(text.contains("\"lost\":2"), "{text}");
+    }
+}

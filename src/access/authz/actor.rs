@@ -1,0 +1,102 @@
+//! The authorization actor. It owns the policies from the configuration and from the cluster, and publishes them as one
+//! set.
+
+use actix::{Actor, Addr, Context, Handler};
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::limits::MAILBOX_CAPACITY;
+use keswick_base::published::Published;
+
+use super::handle::Authorizer;
+use super::messages::{ReplaceConfiguredPolicies, UpdateReplicatedPolicies};
+use super::policy_set::PolicySet;
+use super::replicated::{ReplicatedChange, ReplicatedUpdate};
+use super::shadowed::ShadowedEntries;
+
+/// The only writer of the policy set.
+pub struct AuthzActor {
+    /// The currently published set.
+    set: PolicySet,
+    /// Cluster policies and assignments that the configuration overrides, as of the last warning.
+    shadowed: ShadowedEntries,
+    policies: Published<PolicySet>,
+    _watch: ActorExitGuard,
+}
+
+impl AuthzActor {
+    /// Starts the actor with the policies from the configuration file.
+    pub fn start_with(configured: PolicySet, watch: ActorExitGuard) -> (Addr<Self>, Authorizer) {
+        let policies = Published::new(configured.clone());
+        let authorizer = Authorizer::new(policies.clone());
+        let actor = Self {
+            set: configured,
+            shadowed: ShadowedEntries::default(),
+            policies,
+            _watch: watch,
+        };
+        (actor.start(), authorizer)
+    }
+
+    /// Replaces the whole policy set and publishes it.
+    fn replace(&mut self, set: PolicySet) {
+        let shadowed = ShadowedEntries::of(&set);
+        self.publish(set);
+        if self.shadowed != shadowed {
+            self.shadowed = shadowed;
+            self.shadowed.log_warning();
+        }
+    }
+
+    /// Applies `changes` from the cluster and publishes the result. The cost depends on the number of changes, not on
+    /// the number of policies.
+    fn change(&mut self, changes: Vec<ReplicatedChange>) {
+        let mut replicated = self.set.replicated().clone();
+        let mut is_news = false;
+        for change in changes {
+            is_news |= self.shadowed.record_change(&self.set, &change);
+            replicated.apply(change);
+        }
+        self.publish(self.set.with_replicated(replicated));
+        if is_news {
+            self.shadowed.log_warning();
+        }
+    }
+
+    fn publish(&mut self, set: PolicySet) {
+        self.policies.publish(set.clone());
+        self.set = set;
+    }
+}
+
+impl Actor for AuthzActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Self::Context) {
+        context.set_mailbox_capacity(MAILBOX_CAPACITY);
+    }
+}
+
+impl Handler<ReplaceConfiguredPolicies> for AuthzActor {
+    type Result = ();
+
+    fn handle(&mut self, message: ReplaceConfiguredPolicies, _: &mut Self::Context) {
+        let replicated = self.set.replicated().clone();
+        self.replace(message.policies.with_replicated(replicated));
+        // Ignore the error: the policies are in effect even if the sender has stopped waiting.
+        let _ = message.reply.send(());
+    }
+}
+
+impl Handler<UpdateReplicatedPolicies> for AuthzActor {
+    type Result = ();
+
+    fn handle(&mut self, message: UpdateReplicatedPolicies, _: &mut Self::Context) {
+        match message.update {
+            ReplicatedUpdate::All(replicated) => self.replace(self.set.with_replicated(replicated)),
+            ReplicatedUpdate::Changes(changes) => self.change(changes),
+        }
+        let _ = message.reply.send(());
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,233 @@
+//! Checks each request against the policies.
+//!
+//! Hot path: one load of the published policy set, one or two lookups, and a few prefix comparisons.
+
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use keswick_base::identity::Identity;
+use keswick_base::limits::POLICY_BARRIERS_MAX;
+use keswick_base::published::Published;
+use tokio::sync::Semaphore;
+
+use super::pattern::Pattern;
+use super::policy_set::{AssignedPolicy, PolicySet};
+
+/// Proof that a request was authorized. Only [`Authorizer::authorize`] creates one.
+#[derive(Clone, Copy, Debug)]
+pub struct Permit {
+    /// Whether the allowing policy was assigned in the cluster rather than in the configuration file.
+    is_from_cluster: bool,
+}
+
+/// Why a request was denied, with advice for the operator. The client only learns that it was denied.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum AccessDenied<'a> {
+    /// The identity has no policy and is not the admin.
+    #[error(
+        "access denied: this identity has no policy; add it to 'identities' of one that allows '{path}'"
+    )]
+    UnknownIdentity {
+        /// The requested path.
+        path: &'a str,
+    },
+    /// No rule of the policy allows the path.
+    #[error(
+        "access denied: policy '{policy}' has no rule for this path; to allow it, add '{path}' to its 'allow'"
+    )]
+    NoRule {
+        /// Name of the policy.
+        policy: Arc<str>,
+        /// The requested path.
+        path: &'a str,
+    },
+    /// A rule of the policy denies the path.
+    #[error("access denied: forbidden by the rule '{rule}' in 'deny' of policy '{policy}'")]
+    Rule {
+        /// Name of the policy.
+        policy: Arc<str>,
+        /// The matching `deny` rule.
+        rule: Pattern,
+    },
+}
+
+/// Gives the authorizer access to the cluster, which stores policies in addition to the configured ones.
+pub trait ClusterPolicySource: Send + Sync + 'static {
+    /// Returns whether this node's copy of the cluster policies is stale. If so, the node must catch up with the leader
+    /// before it allows a request.
+    ///
+    /// Hot path.
+    fn is_outdated(&self) -> bool;
+
+    /// Waits until this node has applied all policy changes that the cluster committed before the call. Returns false
+    /// if it can't confirm this.
+    fn catch_up(&self) -> BoxFuture<'_, bool>;
+}
+
+/// Authorizes requests with the currently published policies. Clones share the policies.
+#[derive(Clone)]
+pub struct Authorizer {
+    policies: Published<PolicySet>,
+    cluster: Arc<Cluster>,
+}
+
+/// An authorizer's link to the cluster.
+struct Cluster {
+    /// The cluster's policy source. Never set on a standalone server.
+    source: OnceLock<Box<dyn ClusterPolicySource>>,
+    /// Limits how many requests can wait for this node to catch up with the leader, because unauthorized clients can
+    /// trigger that wait.
+    barriers: Semaphore,
+}
+
+impl Authorizer {
+    /// Creates an authorizer that enforces `policies`.
+    pub fn new(policies: Published<PolicySet>) -> Self {
+        let cluster = Cluster {
+            source: OnceLock::new(),
+            barriers: Semaphore::new(POLICY_BARRIERS_MAX),
+        };
+        Self {
+            policies,
+            cluster: Arc::new(cluster),
+        }
+    }
+
+    /// Sets the cluster as a source of policies. Only the first call has an effect.
+    pub fn set_policy_source(&self, source: impl ClusterPolicySource) {
+        let _ = self.cluster.source.set(Box::new(source));
+    }
+
+    /// Returns whether this node must catch up with the leader before it relies on an authorization decision.
+    ///
+    /// Permissions from cluster policies are trusted for a limited time, but denials are always rechecked. Decisions
+    /// about identities in the configuration file are always trusted.
+    ///
+    /// Hot path.
+    pub(crate) fn needs_read_barrier<E>(
+        &self,
+        identity: &Identity,
+        decided: &Result<Permit, E>,
+    ) -> bool {
+        if matches!(decided, Ok(permit) if !permit.is_from_cluster) {
+            return false;
+        }
+        let Some(source) = self.cluster.source.get() else {
+            return false;
+        };
+        let is_configured = |assigned: AssignedPolicy<'_>| !assigned.origin.is_replicated;
+        match decided {
+            Ok(_) => source.is_outdated(),
+            Err(_) => !self
+                .policies
+                .load()
+                .assigned_policy(identity)
+                .is_some_and(is_configured),
+        }
+    }
+
+    /// Waits until this node has applied all policy changes that the cluster committed before the call. Returns false
+    /// if it can't confirm this, or if too many requests are already waiting.
+    pub async fn catch_up(&self) -> bool {
+        let Some(source) = self.cluster.source.get() else {
+            return true;
+        };
+        match self.cluster.barriers.try_acquire() {
+            Ok(_place) => source.catch_up().await,
+            Err(_) => false,
+        }
+    }
+
+    /// Returns whether `identity` is the admin or has a policy.
+    pub fn is_known_identity(&self, identity: &Identity) -> bool {
+        let policies = self.policies.load();
+        policies.is_admin(identity) || policies.assigned_policy(identity).is_some()
+    }
+
+    /// Decides whether `identity` may call `path`, which is percent-decoded and has a leading slash.
+    ///
+    /// # Errors
+    ///
+    /// [`AccessDenied`] if the request is not allowed. It contains the reason for the log.
+    pub fn authorize<'a>(
+        &self,
+        identity: &Identity,
+        path: &'a str,
+    ) -> Result<Permit, AccessDenied<'a>> {
+        let policies = self.policies.load();
+        if policies.is_admin(identity) {
+            return Ok(Permit {
+                is_from_cluster: false,
+            });
+        }
+        let Some(assigned) = policies.assigned_policy(identity) else {
+            return Err(AccessDenied::UnknownIdentity { path });
+        };
+        if assigned.policy.allows(path) {
+            return Ok(Permit {
+                is_from_cluster: assigned.origin.is_replicated,
+            });
+        }
+        let policy = Arc::clone(assigned.name);
+        Err(match assigned.policy.matching_deny_rule(path) {
+            Some(rule) => AccessDenied::Rule {
+                policy,
+                rule: rule.clone(),
+            },
+            None => AccessDenied::NoRule { policy, path },
+        })
+    }
+
+    /// Returns the current policies.
+    pub fn policies(&self) -> Arc<PolicySet> {
+        self.policies.load_full()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_base::clock::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_denial_message_suggests_a_fix() {
+        let rules = |patterns: &[&str]| patterns.iter().map(|&rule| rule.to_owned()).collect();
+        let app = (
+            "my-app".to_owned(),
+            rules(&["/v1/key/create/*", "/v1/key/delete/*"]),
+            rules(&["/v1/key/delete/my-*"]),
+            vec!["app".into()],
+        );
+        let policies = PolicySet::new("root".into(), Timestamp::ZERO, [app].into_iter());
+        let authorizer = Authorizer::new(Published::new(policies.expect("policies")));
+        let refused = |who: &str, path: &str| {
+            let decided = authorizer.authorize(&who.into(), path);
+            decided.map(drop).map_err(|denied| denied.to_string())
+        };
+        assert_eq!(refused("app", "/v1/key/create/my-key"), Ok(()));
+        assert_eq!(refused("root", "/v1/status"), Ok(()));
+        for (who, path, expected) in [
+            (
+                "app",
+                "/v1/key/generate/other",
+                "access denied: policy 'my-app' has no rule for this path; to allow it, add \
+                 '/v1/key/generate/other' to its 'allow'",
+            ),
+            (
+                "app",
+                "/v1/key/delete/my-key",
+                "access denied: forbidden by the rule '/v1/key/delete/my-*' in 'deny' of policy \
+                 'my-app'",
+            ),
+            (
+                "other",
+                "/v1/status",
+                "access denied: this identity has no policy; add it to 'identities' of one that allows \
+                 '/v1/status'",
+            ),
+        ] {
+            assert_eq!(refused(who, path), Err(expected.to_owned()), "{who} {path}");
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! A policy defines what its identities may do. Deny rules take precedence over allow rules, and a request that no rule
+//! allows is denied.
+
+use crate::authz::pattern::Pattern;
+
+/// A set of allow rules and a set of deny rules. The empty policy denies everything.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Policy {
+    allow: Vec<Pattern>,
+    deny: Vec<Pattern>,
+}
+
+impl Policy {
+    /// Creates a policy from its rules. Their order is irrelevant, and duplicates are removed.
+    pub fn new<P: Into<Pattern>>(
+        allow: impl IntoIterator<Item = P>,
+        deny: impl IntoIterator<Item = P>,
+    ) -> Self {
+        Self {
+            allow: sorted(allow),
+            deny: sorted(deny),
+        }
+    }
+
+    /// Returns whether `path` is allowed: no deny rule matches it, and an allow rule grants it.
+    ///
+    /// `path` is the percent-decoded URL path with its leading slash. Hot path: allocates nothing.
+    pub fn allows(&self, path: impl AsRef<[u8]>) -> bool {
+        let path = path.as_ref();
+        !any_matches(&self.deny, path) && any_grants(&self.allow, path)
+    }
+
+    /// Returns a deny rule that matches `path`, if there is one.
+    pub(crate) fn matching_deny_rule(&self, path: impl AsRef<[u8]>) -> Option<&Pattern> {
+        let path = path.as_ref();
+        self.deny.iter().find(|pattern| pattern.matches(path))
+    }
+
+    /// Returns a deny rule that matches `path`, ignoring case in the key name. Used for case-insensitive keystores.
+    pub(crate) fn matching_deny_rule_ignoring_case(&self, path: &str) -> Option<&Pattern> {
+        let name_at = key_name_at(path)?;
+        let path = path.as_bytes();
+        let mut rules = self.deny.iter();
+        rules.find(|rule| rule.matches_ignoring_case(path, name_at))
+    }
+
+    /// Returns the allow rules, sorted.
+    pub fn allow(&self) -> &[Pattern] {
+        &self.allow
+    }
+
+    /// Returns the deny rules, sorted.
+    pub fn deny(&self) -> &[Pattern] {
+        &self.deny
+    }
+}
+
+/// Returns the byte offset in `path` of the key name or list prefix. Returns `None` if the path is not a key route.
+fn key_name_at(path: &str) -> Option<usize> {
+    const KEYS: &str = "/v1/key/";
+    let operation = path.strip_prefix(KEYS)?.find('/')?;
+    Some(KEYS.len() + operation + 1)
+}
+
+/// Operations that an allow rule must name explicitly. Wildcard rules such as `/v1/key/*` don't grant them, because
+/// those rules may predate the operations.
+const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 10] = [
+    b"/v1/key/rotate",
+    b"/v1/key/rewrap",
+    b"/v1/key/schedule",
+    b"/v1/key/disable",
+    b"/v1/key/enable",
+    b"/v1/key/remove",
+    b"/v1/key/restore",
+    b"/v1/key/purge",
+    b"/v1/key/deleted",
+    b"/v1/key/edit",
+];
+
+/// Returns whether any of the given allow rules grants access to `path`.
+///
+/// Hot path.
+fn any_grants(patterns: &[Pattern], path: &[u8]) -> bool {
+    let Some(named) = EXPLICIT_ONLY_OPERATIONS
+        .iter()
+        .find(|named| path.starts_with(named))
+    else {
+        return any_matches(patterns, path);
+    };
+    let names_it = |pattern: &&Pattern| pattern.as_str().as_bytes().starts_with(named);
+    let mut naming = patterns.iter().filter(names_it);
+    naming.any(|pattern| pattern.matches(path))
+}
+
+fn any_matches(patterns: &[Pattern], path: &[u8]) -> bool {
+    patterns.iter().any(|pattern| pattern.matches(path))
+}
+
+fn sorted<P: Into<Pattern>>(patterns: impl IntoIterator<Item = P>) -> Vec<Pattern> {
+    let mut patterns: Vec<Pattern> = patterns.into_iter().map(Into::into).collect();
+    patterns.sort_unstable();
+    patterns.dedup();
+    patterns
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[derive(Deserialize)]
+    struct Decision {
+        #[serde(default)]
+        allow: Vec<String>,
+        #[serde(default)]
+        deny: Vec<String>,
+        path: String,
+        allowed: bool,
+    }
+
+    #[test]
+    fn decisions_match_minio_kes() {
+        let vectors: Vec<Decision> =
+            serde_json::from_str(include_str!("testdata/policy.json")).expect("vectors");
+        assert!(vectors.len() > 300);
+        for vector in vectors {
+            let policy = Policy::new(vector.allow, vector.deny);
+            assert_eq!(
+                policy.allows(&vector.path),
+                vector.allowed,
+                "{policy:?} {}",
+                vector.path
+            );
+        }
+    }
+
+    #[test]
+    fn no_allow_rule_overrides_a_deny_rule() {
+        let policy = Policy::new(
+            ["/v1/key/create/my-key1", "/v1/key/create/my*"],
+            ["/v1/key/create/my-key*"],
+        );
+        assert!(!policy.allows("/v1/key/create/my-key1"));
+        assert!(policy.allows("/v1/key/create/my-minio-key"));
+        assert!(!Policy::default().allows("/version"));
+    }
+
+    #[test]
+    fn deny_rules_can_ignore_the_case_of_key_names() {
+        let rules = ["/v1/key/*/x", "/v1/key/delete/prod*", "/v1/policy/read/ops"];
+        let policy = Policy::new(["/*"], rules);
+        let denying = |path| {
+            policy
+                .matching_deny_rule_ignoring_case(path)
+                .map(Pattern::as_str)
+        };
+        assert_eq!(
+            denying("/v1/key/delete/PROD-1"),
+            Some("/v1/key/delete/prod*")
+        );
+        assert_eq!(
+            denying("/v1/key/delete/prod-1"),
+            Some("/v1/key/delete/prod*")
+        );
+        assert_eq!(denying("/v1/key/decrypt/PROD-1"), None);
+        assert_eq!(denying("/v1/policy/read/OPS"), None);
+        assert!(policy.allows("/v1/key/delete/PROD-1"));
+    }
+
+    #[test]
+    fn newer_operations_need_an_explicit_allow_rule() {
+        for operation in [
+            "rotate", "rewrap", "schedule", "disable", "enable", "remove", "restore", "purge",
+            "deleted",
+        ] {
+            let path = format!("/v1/key/{operation}/my-key");
+            let allows = |allow: &str, deny: &str| Policy::new([allow], [deny]).allows(&path);
+            for rule in [
+                "*",
+                "/*",
+                "/v1/*",
+                "/v1/key/*",
+                "/v1/key/r*",
+                "/v1/key/rot*",
+                "/v1/key/delete*",
+            ] {
+                assert!(!allows(rule, ""), "{rule} {path}");
+            }
+            let named = format!("/v1/key/{operation}/*");
+            let short = format!("/v1/key/{operation}*");
+            for rule in [&named, &short, &path, &format!("/v1/key/{operation}/my*")] {
+                assert!(allows(rule, ""), "{rule} {path}");
+                for denial in ["*", "/v1/key/*", &named, &path] {
+                    assert!(!allows(rule, denial), "{rule} {denial} {path}");
+                }
+            }
+            assert!(!allows(&format!("/v1/key/{operation}/other"), ""));
+        }
+        assert!(Policy::new(["/v1/key/*"], []).allows("/v1/key/decrypt/rotate"));
+    }
+
+    #[test]
+    fn rules_are_sorted_and_unique() {
+        let policy = Policy::new(["b", "a", "b"], []);
+        let rules: Vec<_> = policy.allow().iter().map(Pattern::as_str).collect();
+        assert_eq!(rules, ["a", "b"]);
+        assert!(policy.deny().is_empty());
+    }
+}

@@ -1,0 +1,169 @@
+//! The ingress actor, which owns the HTTPS server and the TLS settings.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use actix::{Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, WrapFuture};
+use actix_server::{Server, ServerHandle};
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::limits::MAILBOX_CAPACITY;
+use keswick_base::published::Published;
+use keswick_base::task;
+use keswick_telemetry::metrics::Metrics;
+
+use super::certificate_expiry::ExpiryWarningTracker;
+use super::listener::{Listeners, server};
+use super::messages::{Drain, ReplaceTls};
+use super::tls::TlsState;
+use crate::Api;
+
+/// How often a server that is shutting down checks whether clients are still connected.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How often the TLS files are checked for changes.
+const TLS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often unchanged TLS files are read again. A certificate may have become valid, or the system's roots may have changed.
+const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(15 * 60);
+
+/// Actor that owns the HTTPS server and is the only writer of the TLS settings.
+pub struct IngressActor {
+    server: Option<Server>,
+    handle: ServerHandle,
+    tls: Published<TlsState>,
+    expiry: ExpiryWarningTracker,
+    metrics: Arc<Metrics>,
+    is_draining: bool,
+    watch: ActorExitGuard,
+}
+
+impl IngressActor {
+    /// Starts serving on bound sockets.
+    ///
+    /// # Errors
+    ///
+    /// Returns the OS error if a socket can't be used.
+    pub fn start_with(
+        listeners: Listeners,
+        workers: usize,
+        api: Api,
+        tls: Published<TlsState>,
+        watch: ActorExitGuard,
+    ) -> io::Result<Addr<Self>> {
+        let metrics = Arc::clone(&api.metrics);
+        let mut expiry = ExpiryWarningTracker::default();
+        expiry.check_expiry(tls.load().validity_seconds(), &metrics);
+        let server = server(listeners, workers, api, tls.clone())?;
+        let handle = server.handle();
+        Ok(Self {
+            server: Some(server),
+            handle,
+            tls,
+            expiry,
+            metrics,
+            is_draining: false,
+            watch,
+        }
+        .start())
+    }
+
+    /// Checks the TLS files periodically, and switches to renewed ones. `read_at` is when they were last read.
+    fn watch_tls_files(&self, read_at: Instant, context: &mut Context<Self>) {
+        let (current, is_forced) = (
+            self.tls.load_full(),
+            read_at.elapsed() >= TLS_RELOAD_INTERVAL,
+        );
+        let generation = current.generation;
+        let checked = task::spawn_blocking(move || current.reload_if_changed(is_forced));
+        context.spawn(
+            checked
+                .into_actor(self)
+                .map(move |checked, actor, context| {
+                    let read = checked.ok().flatten();
+                    let read_at = if read.is_some() {
+                        Instant::now()
+                    } else {
+                        read_at
+                    };
+                    // Discard the result if a reload of the configuration has replaced the settings in the meantime.
+                    match read.filter(|_| actor.tls.load().generation == generation) {
+                        Some(Ok(tls)) => actor.replace_tls(tls),
+                        Some(Err(error)) => {
+                            tracing::error!("Failed to reload TLS configuration: {error}");
+                        }
+                        None => {}
+                    }
+                    context.run_later(TLS_CHECK_INTERVAL, move |actor, context| {
+                        if !actor.is_draining {
+                            actor.watch_tls_files(read_at, context);
+                        }
+                    });
+                }),
+        );
+    }
+
+    fn replace_tls(&mut self, tls: TlsState) {
+        self.expiry
+            .check_expiry(tls.validity_seconds(), &self.metrics);
+        self.tls.publish(tls);
+    }
+}
+
+impl Actor for IngressActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Self::Context) {
+        context.set_mailbox_capacity(MAILBOX_CAPACITY);
+        self.watch_tls_files(Instant::now(), context);
+        if let Some(server) = self.server.take() {
+            context.spawn(server.into_actor(self).map(|result, actor, context| {
+                if !actor.is_draining {
+                    tracing::error!(result = ?result, "HTTPS server stopped unexpectedly");
+                    actix::ActorContext::stop(context);
+                }
+            }));
+        }
+    }
+}
+
+impl Handler<ReplaceTls> for IngressActor {
+    type Result = ();
+
+    fn handle(&mut self, message: ReplaceTls, _: &mut Self::Context) {
+        self.replace_tls(message.tls);
+        // Ignore the error: the sender stopped waiting, but the new settings still apply.
+        let _ = message.reply.send(());
+    }
+}
+
+/// Waits until no client is connected.
+async fn wait_for_no_connections(metrics: &Metrics) {
+    loop {
+        // Sleep first, because the most recently accepted connection may not be counted yet.
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        if metrics.connections() == 0 {
+            return;
+        }
+    }
+}
+
+impl Handler<Drain> for IngressActor {
+    type Result = ();
+
+    fn handle(&mut self, message: Drain, context: &mut Self::Context) {
+        self.is_draining = true;
+        self.watch.disarm();
+        let (stopped, metrics) = (self.handle.stop(true), Arc::clone(&self.metrics));
+        let drained = async move {
+            tokio::select! {
+                () = stopped => {}
+                // Finish early, because actix-server only checks for open connections once per second.
+                () = wait_for_no_connections(&metrics) => {}
+            }
+        };
+        context.spawn(drained.into_actor(self).map(|(), _, _| {
+            let _ = message.reply.send(());
+        }));
+    }
+}

@@ -1,0 +1,285 @@
+//! Receives request bodies. Every body is read to its end before anything else is awaited, even if the request fails.
+//! Each body has a size limit and a timeout, and needs a reservation of memory.
+
+use std::future::Future;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use keswick_base::limits::INLINE_BODY_BYTES_MAX;
+
+use super::memory::{Reservation, TINY_BODY_BYTES_MAX};
+use crate::deadline::with_lazy_timeout;
+use crate::{Body, BodyReceiver};
+
+/// Maximum number of bytes that are read and discarded for a route that takes no body.
+const IGNORED_BODY_BYTES_MAX: usize = 1_000_000;
+
+/// A body that arrives in chunks.
+pub(super) trait BodySource {
+    /// Returns the next chunk, `None` at the end of the body, or an error if the rest won't arrive.
+    fn next_chunk(&mut self) -> impl Future<Output = Option<Result<Bytes, BodyAborted>>>;
+}
+
+/// Error for a request body whose remainder won't arrive or must not be read.
+#[derive(Debug)]
+pub(super) struct BodyAborted;
+
+/// A request body that is yet to be read.
+pub(super) struct UnreadBody<'a, S> {
+    source: &'a mut S,
+    /// Whether the request has declared the length of the body.
+    has_length: bool,
+    /// Memory of the request, or `None` if the server is too overloaded to serve it.
+    pub(super) reservation: Option<Reservation>,
+    /// Whether the body was read to its end, or `None` if reading hasn't been attempted. An HTTP/1 connection can't be
+    /// reused after an incomplete read.
+    pub(super) is_finished: Option<bool>,
+}
+
+impl<'a, S> UnreadBody<'a, S> {
+    pub(super) fn new(
+        source: &'a mut S,
+        has_length: bool,
+        reservation: Option<Reservation>,
+    ) -> Self {
+        Self {
+            source,
+            has_length,
+            reservation,
+            is_finished: None,
+        }
+    }
+}
+
+impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
+    async fn receive(&mut self, keep: usize, timeout: Duration) -> Body {
+        self.is_finished = Some(false);
+        let Some(reservation) = &mut self.reservation else {
+            return Body::Overloaded;
+        };
+        let body = {
+            let all = pin!(receive_all(self.source, keep, self.has_length, reservation));
+            with_lazy_timeout(timeout, all)
+                .await
+                .unwrap_or(Body::TimedOut)
+        };
+        self.is_finished = Some(match body {
+            Body::Complete(_) => true,
+            // Read the rest, because most clients see a response only after they have sent their whole request.
+            Body::Overloaded => {
+                reservation.resize(0);
+                let rest = Box::pin(tokio::time::timeout(timeout, discard(self.source, keep)));
+                matches!(rest.await, Ok(Body::Complete(_)))
+            }
+            Body::TooLarge | Body::Aborted | Body::TimedOut => false,
+        });
+        body
+    }
+
+    fn reserve_response(&mut self, bytes: usize) -> bool {
+        bytes <= TINY_BODY_BYTES_MAX
+            || self
+                .reservation
+                .as_mut()
+                .is_some_and(|memory| memory.resize(bytes))
+    }
+}
+
+/// Reads a body of at most `limit` bytes without keeping it.
+async fn discard(source: &mut impl BodySource, limit: usize) -> Body {
+    let mut total = 0_usize;
+    while let Some(chunk) = source.next_chunk().await {
+        let Ok(chunk) = chunk else {
+            return Body::Aborted;
+        };
+        total = total.saturating_add(chunk.len());
+        if total > limit {
+            return Body::TooLarge;
+        }
+    }
+    Body::Complete(Bytes::new())
+}
+
+async fn receive_all(
+    source: &mut impl BodySource,
+    keep: usize,
+    has_length: bool,
+    memory: &mut Reservation,
+) -> Body {
+    if keep == 0 {
+        return discard(source, IGNORED_BODY_BYTES_MAX).await;
+    }
+    let mut kept = BufferedChunks::Nothing;
+    let (mut total, mut values) = (0_usize, 0);
+    while let Some(chunk) = source.next_chunk().await {
+        let Ok(chunk) = chunk else {
+            return Body::Aborted;
+        };
+        total = total.saturating_add(chunk.len());
+        if total > keep {
+            return Body::TooLarge;
+        }
+        // Reserve all of a large body early. Otherwise concurrent bodies could all be rejected halfway.
+        let expected = match has_length && total > INLINE_BODY_BYTES_MAX {
+            true => keep,
+            false => total,
+        };
+        if total > TINY_BODY_BYTES_MAX {
+            values += memchr::memchr_iter(b',', &chunk).count();
+            if !memory.cover_body(expected, values) {
+                return Body::Overloaded;
+            }
+        }
+        kept.push(chunk, expected);
+    }
+    Body::Complete(kept.into_bytes())
+}
+
+/// The chunks received so far. A body with a single chunk is not copied.
+enum BufferedChunks {
+    Nothing,
+    One(Bytes),
+    Many(BytesMut),
+}
+
+impl BufferedChunks {
+    /// Adds `chunk` to a body that will have at least `expected` bytes.
+    fn push(&mut self, chunk: Bytes, expected: usize) {
+        if chunk.is_empty() {
+            return;
+        }
+        *self = match std::mem::replace(self, Self::Nothing) {
+            Self::Nothing => Self::One(chunk),
+            Self::One(first) => {
+                let mut bytes = BytesMut::with_capacity(expected);
+                bytes.extend_from_slice(&first);
+                bytes.extend_from_slice(&chunk);
+                Self::Many(bytes)
+            }
+            Self::Many(mut bytes) => {
+                bytes.reserve(expected - bytes.len());
+                bytes.extend_from_slice(&chunk);
+                Self::Many(bytes)
+            }
+        };
+    }
+
+    fn into_bytes(self) -> Bytes {
+        match self {
+            Self::Nothing => Bytes::new(),
+            Self::One(bytes) => bytes,
+            Self::Many(bytes) => bytes.freeze(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ingress::memory::MemoryBudget;
+
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    struct Chunks(Vec<&'static [u8]>);
+
+    impl BodySource for Chunks {
+        async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
+            (!self.0.is_empty()).then(|| Ok(Bytes::from_static(self.0.remove(0))))
+        }
+    }
+
+    struct Received {
+        body: Body,
+        is_finished: bool,
+        _reserved: Option<Reservation>,
+    }
+
+    async fn receive(
+        chunks: &mut Chunks,
+        keep: usize,
+        timeout: Duration,
+        memory: &MemoryBudget,
+    ) -> Received {
+        let mut unread = UnreadBody::new(chunks, true, memory.admit(0, || true));
+        Received {
+            body: unread.receive(keep, timeout).await,
+            is_finished: unread.is_finished.expect("an attempt"),
+            _reserved: unread.reservation,
+        }
+    }
+
+    #[tokio::test]
+    async fn bodies_are_kept_up_to_the_limit() {
+        let memory = MemoryBudget::new();
+        let received = receive(
+            &mut Chunks(vec![b"ab", b"", b"cd", b"e"]),
+            5,
+            TIMEOUT,
+            &memory,
+        )
+        .await;
+        assert!(received.is_finished);
+        assert!(matches!(received.body, Body::Complete(body) if body == "abcde"));
+        let received = receive(&mut Chunks(vec![b"ab", b"cd", b"ef"]), 5, TIMEOUT, &memory).await;
+        assert!(!received.is_finished);
+        assert!(matches!(received.body, Body::TooLarge));
+    }
+
+    #[tokio::test]
+    async fn an_unused_body_is_drained() {
+        let mut chunks = Chunks(vec![b"ab", b"cd"]);
+        let received = receive(&mut chunks, 0, TIMEOUT, &MemoryBudget::new()).await;
+        assert!(received.is_finished && chunks.0.is_empty());
+        assert!(matches!(received.body, Body::Complete(body) if body.is_empty()));
+    }
+
+    #[tokio::test]
+    async fn bodies_share_a_budget_and_a_rejected_body_is_drained() {
+        static LARGE: [u8; INLINE_BODY_BYTES_MAX + 1] = [0; INLINE_BODY_BYTES_MAX + 1];
+        static VALUES: [u8; 8000] = [b','; 8000];
+        for start in [&LARGE[..], &VALUES] {
+            let (memory, mut held) = (MemoryBudget::new(), Vec::new());
+            for _ in 0..60 {
+                held.push(
+                    receive(
+                        &mut Chunks(vec![start, b"rest"]),
+                        1_000_000,
+                        TIMEOUT,
+                        &memory,
+                    )
+                    .await,
+                );
+            }
+            assert!(matches!(
+                (&held[40].body, &held[59].body),
+                (Body::Complete(_), Body::Overloaded)
+            ));
+            assert!(held[59].is_finished);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_body_of_unknown_length_reserves_only_what_it_needs() {
+        static LARGE: [u8; 1 << 20] = [0; 1 << 20];
+        let mut chunks = Chunks(vec![&LARGE, b"a", b"b"]);
+        let mut unread = UnreadBody::new(&mut chunks, false, MemoryBudget::new().admit(0, || true));
+        assert!(matches!(
+            unread.receive(1 << 30, TIMEOUT).await,
+            Body::Complete(_)
+        ));
+    }
+
+    #[tokio::test]
+    async fn an_aborted_body_is_not_reported_as_too_large() {
+        struct Aborting;
+        impl BodySource for Aborting {
+            async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
+                Some(Err(BodyAborted))
+            }
+        }
+        let mut memory = MemoryBudget::new().admit(0, || true).expect("admitted");
+        let body = receive_all(&mut Aborting, 5, true, &mut memory).await;
+        assert!(matches!(body, Body::Aborted));
+    }
+}

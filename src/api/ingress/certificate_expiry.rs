@@ -1,0 +1,134 @@
+//! Warns operators if the server certificate expires soon, has expired or is not valid yet.
+
+use std::ops::RangeInclusive;
+
+use keswick_base::clock::Timestamp;
+use keswick_telemetry::metrics::Metrics;
+
+const DAY: i64 = 24 * 3600;
+
+/// Number of days before expiry at which the daily warnings start.
+const WARNING_DAYS: i64 = 7;
+
+/// Sentinel value for the days until expiry, meaning that the certificate is not valid yet.
+const NOT_YET_VALID: i64 = i64::MAX;
+
+/// Remembers the last warning about the certificate's validity, to avoid repeating it.
+#[derive(Default)]
+pub(super) struct ExpiryWarningTracker {
+    /// Number of whole days that remained at the last warning.
+    told: Option<i64>,
+}
+
+/// A log message about the certificate's validity.
+#[derive(PartialEq, Eq, Debug)]
+enum Notice {
+    EndsSoon(String),
+    /// The certificate has expired or is not valid yet, so clients reject the server.
+    NotValid(String),
+}
+
+impl ExpiryWarningTracker {
+    /// Updates the certificate expiry metric and logs a warning if one is due. `valid` is the certificate's validity
+    /// period in Unix time, if known.
+    pub(super) fn check_expiry(&mut self, valid: Option<&RangeInclusive<i64>>, metrics: &Metrics) {
+        metrics.set_certificate_expiry(valid.map(|valid| *valid.end()));
+        let now = Timestamp::now().seconds;
+        match valid.and_then(|valid| notice(valid, now, &mut self.told)) {
+            Some(Notice::EndsSoon(text)) => tracing::warn!("{text}"),
+            Some(Notice::NotValid(text)) => tracing::error!("{text}"),
+            None => {}
+        }
+    }
+}
+
+/// Returns the warning for a certificate that is about to expire or is not currently valid. Returns `None` if no
+/// warning is needed.
+pub fn warning(valid: &RangeInclusive<i64>) -> Option<String> {
+    let (Notice::EndsSoon(text) | Notice::NotValid(text)) =
+        notice(valid, Timestamp::now().seconds, &mut None)?;
+    Some(text)
+}
+
+fn notice(valid: &RangeInclusive<i64>, now: i64, told: &mut Option<i64>) -> Option<Notice> {
+    let days = match now < *valid.start() {
+        true => NOT_YET_VALID,
+        false => valid.end().saturating_sub(now).div_euclid(DAY),
+    };
+    let is_to_be_told = days < WARNING_DAYS || days == NOT_YET_VALID;
+    let last = std::mem::replace(told, is_to_be_told.then_some(days));
+    if told.is_none() || *told == last {
+        return None;
+    }
+    let text_of = |seconds| Timestamp { seconds, nanos: 0 }.to_rfc3339();
+    if days == NOT_YET_VALID {
+        let (start, now) = (text_of(*valid.start()), text_of(now));
+        let text = format!(
+            "the certificate in 'tls.cert' is not valid before {start}; clients reject this server \
+             until then (local clock: {now})"
+        );
+        return Some(Notice::NotValid(text));
+    }
+    let time = text_of(*valid.end());
+    let when = match days {
+        2.. => format!("in {days} days"),
+        1 => "in one day".to_owned(),
+        0 => "within a day".to_owned(),
+        _ => {
+            let text = format!(
+                "the certificate in 'tls.cert' expired at {time}; clients reject this server until \
+                 the certificate is replaced"
+            );
+            return Some(Notice::NotValid(text));
+        }
+    };
+    let text =
+        format!("the certificate in 'tls.cert' expires at {time}, {when}; replace the certificate");
+    Some(Notice::EndsSoon(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_is_logged_daily_during_the_last_week() {
+        const END: i64 = 1_798_009_059;
+        let mut told = None;
+        let valid = END - 400 * DAY..=END;
+        let mut tell = |left: i64| notice(&valid, END - left, &mut told);
+        let soon = |when: &str| {
+            let text = format!(
+                "the certificate in 'tls.cert' expires at 2026-12-23T06:57:39Z, {when}; replace \
+                 the certificate"
+            );
+            Some(Notice::EndsSoon(text))
+        };
+        assert_eq!(tell(400 * DAY), None);
+        assert_eq!(tell(7 * DAY), None);
+        assert_eq!(tell(7 * DAY - 1), soon("in 6 days"));
+        assert_eq!(tell(7 * DAY - 900), None);
+        assert_eq!(tell(DAY + 1), soon("in one day"));
+        assert_eq!(tell(DAY - 1), soon("within a day"));
+        assert!(
+            matches!(tell(-1), Some(Notice::NotValid(text)) if text.contains("expired at 2026"))
+        );
+        assert_eq!(tell(-900), None);
+        // The certificate was replaced, and the new one also approaches its expiry.
+        assert_eq!(tell(30 * DAY), None);
+        assert_eq!(tell(DAY - 1), soon("within a day"));
+    }
+
+    #[test]
+    fn a_certificate_that_is_not_valid_yet_is_logged_once() {
+        const START: i64 = 1_798_009_059;
+        let mut told = None;
+        let valid = START..=START + 30 * DAY;
+        let text = "the certificate in 'tls.cert' is not valid before 2026-12-23T06:57:39Z; clients \
+                    reject this server until then (local clock: 2026-12-23T06:57:38Z)";
+        let expected = Some(Notice::NotValid(text.to_owned()));
+        assert_eq!(notice(&valid, START - 1, &mut told), expected);
+        assert_eq!(notice(&valid, START - 1, &mut told), None);
+        assert_eq!(notice(&valid, START, &mut told), None);
+    }
+}

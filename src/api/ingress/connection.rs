@@ -1,0 +1,79 @@
+//! Identifies the client once per connection, from the TLS handshake.
+
+use std::cell::Cell;
+use std::net::{IpAddr, SocketAddr};
+
+use keswick_access::{AuthenticationError, Peer};
+use keswick_base::identity::Identity;
+use keswick_crypto::certificate::{identity_of, is_ca};
+use rustls::pki_types::{CertificateDer, UnixTime};
+
+use super::tls::TlsState;
+
+/// The certificates that a client has presented. They are verified again after a reload, which may have removed their
+/// CA or turned verification on.
+#[derive(Default)]
+pub(super) struct ClientChain {
+    certificates: Vec<CertificateDer<'static>>,
+    /// Generation of the TLS settings that have last accepted the certificates.
+    accepted_in: Cell<u64>,
+}
+
+impl ClientChain {
+    /// Stores the `certificates` that a handshake with the settings `tls` has accepted.
+    pub(super) fn new(certificates: &[CertificateDer<'static>], tls: &TlsState) -> Self {
+        Self {
+            certificates: certificates.to_vec(),
+            accepted_in: Cell::new(tls.generation),
+        }
+    }
+
+    /// Returns whether `tls` accepts the certificates. A client without a certificate has no rights to lose.
+    ///
+    /// Hot path: one comparison, unless the settings were reloaded.
+    pub(super) fn is_trusted_by(&self, tls: &TlsState) -> bool {
+        if self.accepted_in.get() == tls.generation {
+            return true;
+        }
+        if let (Some(verifier), Some((own, issuers))) =
+            (&tls.verifier, self.certificates.split_first())
+            && verifier
+                .verify_client_cert(own, issuers, UnixTime::now())
+                .is_err()
+        {
+            return false;
+        }
+        self.accepted_in.set(tls.generation);
+        true
+    }
+}
+
+/// Creates a `Peer` from a connection's remote address and certificate chain. The peer's own certificate comes first.
+pub(super) fn peer(address: Option<SocketAddr>, certificates: &[CertificateDer<'_>]) -> Peer {
+    Peer {
+        ip: address.map(|address| canonical(address.ip())),
+        identity: identity(certificates),
+    }
+}
+
+/// Converts the IPv4-mapped address of a dual-stack socket to IPv4.
+fn canonical(ip: IpAddr) -> IpAddr {
+    ip.to_canonical()
+}
+
+/// Returns the identity of the end-entity certificate. TLS only proves possession of the first certificate's key, so
+/// the rest of the chain never determines the identity.
+fn identity(certificates: &[CertificateDer<'_>]) -> Result<Identity, AuthenticationError> {
+    let Some((end_entity, others)) = certificates.split_first() else {
+        return Err(AuthenticationError::NoCertificate);
+    };
+    // An unparsable certificate counts as a client certificate, not as a CA.
+    let is_ca = |certificate: &CertificateDer<'_>| is_ca(certificate).unwrap_or(false);
+    if is_ca(end_entity) {
+        return Err(AuthenticationError::CaCertificate);
+    }
+    if others.iter().any(|certificate| !is_ca(certificate)) {
+        return Err(AuthenticationError::SeveralCertificates);
+    }
+    identity_of(end_entity).map_err(|_| AuthenticationError::NoCertificate)
+}

@@ -1,0 +1,99 @@
+//! Detects clients that start sending an HTTP request head but don't finish it in time.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::task::Context;
+use std::time::{Duration, Instant};
+
+use keswick_base::limits::REQUEST_HEAD_TIMEOUT;
+use tokio::time::{Sleep, sleep};
+
+use super::request_handler::Connection;
+
+/// Enforces the timeout for an incomplete HTTP/1.1 request head (request line and headers).
+///
+/// If the first bytes of a head arrive together with the previous request, the idle timeout applies instead. Detecting
+/// this case would require parsing all bytes twice, because the HTTP parser doesn't expose where a request ends.
+#[derive(Default)]
+pub(super) struct RequestHeadTimer {
+    /// When the first bytes of an incomplete head arrived, or `None` if no head is pending.
+    began: Option<Instant>,
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl RequestHeadTimer {
+    /// Records that bytes have arrived. If no request is in progress, they are the start of a new request head.
+    pub(super) fn record_read(&mut self, connection: &Connection) {
+        if connection.is_active() {
+            return;
+        }
+        // `began` may still refer to the previous head, if `is_overdue` wasn't called after that head completed.
+        let is_old = |began| has_become_request(began, connection);
+        if self.began.is_none_or(is_old) {
+            (self.began, self.timer) = (Some(Instant::now()), None);
+        }
+    }
+
+    /// Returns whether a partially received request head has timed out. Only called when there is nothing to read.
+    pub(super) fn is_overdue(
+        &mut self,
+        connection: &Connection,
+        context: &mut Context<'_>,
+    ) -> bool {
+        let Some(began) = self.began else {
+            return false;
+        };
+        if connection.is_active() || has_become_request(began, connection) {
+            (self.began, self.timer) = (None, None);
+            return false;
+        }
+        let left = REQUEST_HEAD_TIMEOUT.saturating_sub(began.elapsed());
+        let timer = self
+            .timer
+            .get_or_insert_with(|| Box::pin(sleep(left.max(Duration::from_millis(1)))));
+        timer.as_mut().poll(context).is_ready()
+    }
+}
+
+/// Returns whether the request head that started arriving at `began` has been fully parsed.
+fn has_become_request(began: Instant, connection: &Connection) -> bool {
+    connection.last_request() >= Some(began)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::task::Poll;
+
+    use super::*;
+    use crate::ingress::connection::{ClientChain, peer};
+
+    async fn until_overdue(watch: &mut RequestHeadTimer, connection: &Connection) {
+        let overdue = poll_fn(|context| match watch.is_overdue(connection, context) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        });
+        let limit = REQUEST_HEAD_TIMEOUT * 2;
+        let noticed = tokio::time::timeout(limit, overdue).await;
+        noticed.expect("the head is overdue");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_head_times_out_even_without_a_check_since_the_previous_head() {
+        for is_asked_between in [false, true] {
+            let connection = Connection::new(peer(None, &[]), ClientChain::default());
+            let mut watch = RequestHeadTimer::default();
+            watch.record_read(&connection);
+            drop(connection.begin_request(Instant::now()));
+            if is_asked_between {
+                poll_fn(|context| {
+                    assert!(!watch.is_overdue(&connection, context));
+                    Poll::Ready(())
+                })
+                .await;
+            }
+            watch.record_read(&connection);
+            until_overdue(&mut watch, &connection).await;
+        }
+    }
+}

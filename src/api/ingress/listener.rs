@@ -1,0 +1,364 @@
+//! Binds the listen addresses and performs the TLS handshake for accepted connections on the worker threads.
+
+use std::cell::Cell;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use actix_server::Server;
+use actix_service::{Service, ServiceFactory};
+use keswick_base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
+use keswick_base::published::Published;
+use keswick_telemetry::metrics::{HandshakeOutcome, Metrics};
+use rustix::process::{Resource, getrlimit};
+use rustls::ServerConfig;
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::connection::{ClientChain, peer};
+use super::eviction::{ConnectionSlot, until_evicted};
+use super::memory::MemoryBudget;
+use super::request_handler::{Connection, RequestHandler};
+use super::stream::IdentifiedStream;
+use super::tls::{TlsState, with_rejected_certificate};
+use super::{handshake_log, http1, http2, plain_http};
+use crate::deadline::with_lazy_timeout;
+use crate::{Api, PortApis};
+
+/// Maximum number of connections per worker thread.
+const CONNECTIONS_PER_WORKER_MAX: usize = 10_000;
+
+/// Number of file descriptors reserved for key files, logs, the database and outgoing connections.
+const RESERVED_DESCRIPTORS: usize = 1024;
+
+/// Length of the queue of connections that wait to be accepted.
+const BACKLOG: i32 = 2048;
+
+/// Binds `address`. Clients can't connect until [`listen`] is called. An unspecified IPv6 address also accepts IPv4
+/// connections. On Linux the host need not have the address yet.
+///
+/// # Errors
+///
+/// Returns the OS error if the address can't be bound.
+pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(!address.ip().is_unspecified())?;
+    }
+    socket.set_nonblocking(true)?;
+    match socket.bind(&address.into()) {
+        #[cfg(target_os = "linux")]
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            match address {
+                SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
+                SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
+            }
+            socket.bind(&address.into())?;
+            tracing::warn!(
+                "this host does not have the address {} yet; no client can connect to {address} until it does",
+                address.ip()
+            );
+        }
+        bound => bound?,
+    }
+    Ok(socket.into())
+}
+
+/// Starts listening on a bound socket.
+///
+/// # Errors
+///
+/// Returns the OS error, for example if another process has started listening on the address since it was bound.
+pub fn listen(listener: &TcpListener) -> io::Result<()> {
+    SockRef::from(listener).listen(BACKLOG)
+}
+
+/// The bound sockets of a server.
+pub struct Listeners {
+    /// The main socket, which is for all clients.
+    pub main: TcpListener,
+    /// Additional sockets that don't require a client certificate, each with the APIs that it serves.
+    pub open: Vec<(TcpListener, PortApis)>,
+}
+
+impl From<TcpListener> for Listeners {
+    fn from(main: TcpListener) -> Self {
+        Self {
+            main,
+            open: Vec::new(),
+        }
+    }
+}
+
+/// Starts listening on the bound sockets and returns the server. Once polled, the server runs on `workers` dedicated
+/// threads.
+///
+/// Listening starts this late so that clients are refused during startup and try another server instead of waiting.
+pub(super) fn server(
+    listeners: Listeners,
+    workers: usize,
+    api: Api,
+    tls: Published<TlsState>,
+) -> io::Result<Server> {
+    let memory = MemoryBudget::new();
+    let files = getrlimit(Resource::Nofile).current;
+    let connections_max = connections_per_worker(workers, files);
+    let mut server = Server::build()
+        .workers(workers)
+        .max_concurrent_connections(connections_max)
+        .shutdown_timeout(SHUTDOWN_GRACE.as_secs())
+        .disable_signals();
+    for (listener, port) in [(listeners.main, PortApis::ALL)]
+        .into_iter()
+        .chain(listeners.open)
+    {
+        listen(&listener)?;
+        let exchange = RequestHandler {
+            api: api.clone(),
+            tls: tls.clone(),
+            memory,
+            port,
+        };
+        server = server.listen("kes", listener, move || WorkerFactory {
+            exchange: exchange.clone(),
+            connections_max,
+        })?;
+    }
+    Ok(server.run())
+}
+
+/// Computes the per-worker connection limit from the file descriptor limit (`None` means unlimited).
+///
+/// Some descriptors are held back, because serving clients also requires opening log and key files.
+fn connections_per_worker(workers: usize, files: Option<u64>) -> usize {
+    let files = files.and_then(|files| usize::try_from(files).ok());
+    let files = files.unwrap_or(usize::MAX);
+    let for_clients = files - (files / 2).min(RESERVED_DESCRIPTORS);
+    (for_clients / workers.max(1)).clamp(1, CONNECTIONS_PER_WORKER_MAX)
+}
+
+/// Creates the service of one worker thread.
+struct WorkerFactory {
+    exchange: RequestHandler,
+    connections_max: usize,
+}
+
+/// Service of one worker thread, which serves accepted TCP connections.
+struct Worker {
+    shared: Rc<WorkerShared>,
+}
+
+struct WorkerShared {
+    exchange: Rc<RequestHandler>,
+    http1: http1::Connections,
+    /// Maximum number of connections of this thread, on all ports together.
+    connections_max: usize,
+}
+
+pub(super) type LocalFuture<T> = Pin<Box<dyn Future<Output = T>>>;
+
+impl ServiceFactory<TcpStream> for WorkerFactory {
+    type Response = ();
+    type Error = ();
+    type Config = ();
+    type Service = Worker;
+    type InitError = ();
+    type Future = LocalFuture<Result<Worker, ()>>;
+
+    fn new_service(&self, (): ()) -> Self::Future {
+        let http1 = http1::Connections::new(self.exchange.clone());
+        let (exchange, connections_max) = (Rc::new(self.exchange.clone()), self.connections_max);
+        Box::pin(async move {
+            let http1 = http1.await?;
+            Ok(Worker {
+                shared: Rc::new(WorkerShared {
+                    exchange,
+                    http1,
+                    connections_max,
+                }),
+            })
+        })
+    }
+}
+
+impl Service<TcpStream> for Worker {
+    type Response = ();
+    type Error = ();
+    type Future = LocalFuture<Result<(), ()>>;
+
+    fn poll_ready(&self, _: &mut Context<'_>) -> Poll<Result<(), ()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&self, stream: TcpStream) -> Self::Future {
+        let shared = Rc::clone(&self.shared);
+        // Count the connection here, not in its task, because shutdown waits for all counted connections.
+        let open = OpenConnectionGuard::count(&shared.exchange.api.metrics);
+        let serve = |slot| Box::pin(serve_connection(shared, stream, slot));
+        let served = until_evicted(&self.shared.exchange, self.shared.connections_max, serve);
+        Box::pin(async move {
+            served.await;
+            drop(open);
+            Ok(())
+        })
+    }
+}
+
+async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: ConnectionSlot) {
+    configure(&stream);
+    let api = &shared.exchange.api;
+    let address = stream.peer_addr().ok();
+    let tls = shared.exchange.tls.load_full();
+    let config = tls.config(!shared.exchange.port.kes);
+    let Some(stream) = handshake(config, stream, address, api).await else {
+        return;
+    };
+    let (_, session) = stream.get_ref();
+    let certificates = session.peer_certificates().unwrap_or_default();
+    let is_http2 = session.alpn_protocol() == Some(b"h2");
+    let chain = ClientChain::new(certificates, &tls);
+    let peer = peer(address, certificates);
+    if let (Some(certificate), None) = (certificates.first(), &tls.verifier) {
+        handshake_log::report_if_expired(api, &peer, certificate);
+    }
+    let connection = Rc::new(Connection::new(peer, chain));
+    slot.get_or_init(|| Rc::clone(&connection));
+    let stream = IdentifiedStream::new(stream, Rc::clone(&connection), !is_http2);
+    if is_http2 {
+        http2::serve(Rc::clone(&shared.exchange), connection, stream).await;
+    } else {
+        let served = shared.http1.serve(&shared.exchange, stream, address);
+        served.await;
+    }
+}
+
+/// Guard that counts a connection as open until it is dropped.
+struct OpenConnectionGuard(Arc<Metrics>);
+
+impl OpenConnectionGuard {
+    fn count(metrics: &Arc<Metrics>) -> Self {
+        metrics.connection_opened();
+        Self(Arc::clone(metrics))
+    }
+}
+
+impl Drop for OpenConnectionGuard {
+    fn drop(&mut self) {
+        self.0.connection_closed();
+    }
+}
+
+/// Sets `TCP_NODELAY` to send responses immediately, and TCP keepalive to detect dead peers.
+fn configure(stream: &TcpStream) {
+    // Ignore errors: the socket also works without these options.
+    let _ = stream.set_nodelay(true);
+    let _ = SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
+}
+
+async fn handshake(
+    config: &Arc<ServerConfig>,
+    stream: TcpStream,
+    address: Option<SocketAddr>,
+    api: &Api,
+) -> Option<TlsStream<TcpStream>> {
+    let (started, metrics) = (Instant::now(), &api.metrics);
+    let has_data = Cell::new(false);
+    let accept = async {
+        let mut first = [0; 5];
+        has_data.set(stream.peek(&mut first).await? > 0);
+        let stream = plain_http::refuse(stream, first).await?;
+        let acceptor = TlsAcceptor::from(Arc::clone(config));
+        acceptor.accept(stream).await
+    };
+    let accept = pin!(with_lazy_timeout(TLS_HANDSHAKE_TIMEOUT, accept));
+    let (accepted, rejected) = with_rejected_certificate(accept).await;
+    let (how, reason) = match accepted {
+        Some(Ok(stream)) => {
+            metrics.record_handshake(HandshakeOutcome::Ok, started.elapsed());
+            return Some(stream);
+        }
+        Some(Err(error)) => (classify_handshake_error(&error), handshake_error(&error)),
+        None => (HandshakeOutcome::TimedOut, "i/o timeout".to_owned()),
+    };
+    metrics.record_handshake(how, started.elapsed());
+    // A connection that ends before its first byte is the health check of a load balancer.
+    if how == HandshakeOutcome::Disconnected && !has_data.get() {
+        return None;
+    }
+    handshake_log::report_failure(api, address, &reason, rejected.as_ref());
+    None
+}
+
+fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref().and_then(|inner| inner.downcast_ref())
+}
+
+/// Classifies a handshake error for metrics.
+fn classify_handshake_error(error: &io::Error) -> HandshakeOutcome {
+    match tls_error(error) {
+        Some(rustls::Error::NoCertificatesPresented) => HandshakeOutcome::NoCertificate,
+        Some(rustls::Error::InvalidCertificate(_)) => HandshakeOutcome::BadCertificate,
+        Some(rustls::Error::AlertReceived(_)) => HandshakeOutcome::Alert,
+        Some(_) => HandshakeOutcome::Protocol,
+        None => HandshakeOutcome::Disconnected,
+    }
+}
+
+/// Formats a handshake error for the log. Common errors use the wording of Go's TLS library.
+fn handshake_error(error: &io::Error) -> String {
+    match tls_error(error) {
+        Some(rustls::Error::NoCertificatesPresented) => {
+            "tls: client didn't provide a certificate".to_owned()
+        }
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+            "tls: failed to verify certificate: x509: certificate signed by unknown authority: 'tls.auth' is on, \
+             and neither 'tls.ca' nor the system has the CA of this client"
+                .to_owned()
+        }
+        Some(rustls::Error::AlertReceived(alert)) => format!("remote error: tls: {alert:?}"),
+        Some(rustls::Error::General(reason)) if reason == plain_http::REASON => reason.clone(),
+        Some(error) => format!("tls: {}", keswick_base::os_error::cause_text(error)),
+        None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
+        None => keswick_base::os_error::reason(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Refusing connections during startup lets clients try another server.
+    #[test]
+    fn a_server_that_is_starting_refuses_connections() {
+        let listener = bind(([127, 0, 0, 1], 0).into()).expect("a socket");
+        let address = listener.local_addr().expect("an address");
+        let refused = std::net::TcpStream::connect(address).expect_err("refused");
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        listen(&listener).expect("a listener");
+        std::net::TcpStream::connect(address).expect("connected");
+    }
+
+    #[test]
+    fn the_connection_limit_reserves_descriptors_for_other_files() {
+        for (workers, files, expected) in [
+            (2, None, CONNECTIONS_PER_WORKER_MAX),
+            (2, Some(1 << 20), CONNECTIONS_PER_WORKER_MAX),
+            (2, Some(20_000), 9488),
+            (4, Some(4096), 768),
+            (2, Some(1024), 256),
+            (2, Some(128), 32),
+            (64, Some(10), 1),
+            (0, Some(0), 1),
+        ] {
+            let found = connections_per_worker(workers, files);
+            assert_eq!(found, expected, "{workers} {files:?}");
+        }
+    }
+}

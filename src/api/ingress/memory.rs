@@ -1,0 +1,189 @@
+//! Limits the memory of all requests in flight: their heads, bodies, parsed forms and responses.
+//!
+//! Each request reserves an estimate. The limits leave a margin below 512 MiB for memory that the allocator has not yet
+//! returned. Large requests can't use all of the budget, so they never keep an object store from getting a data key.
+//!
+//! Hot path: a small request changes one shared counter twice.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+
+/// Reserved memory up to which large requests are accepted.
+const LARGE_REQUESTS_LIMIT: usize = 192 << 20;
+
+/// Reserved memory up to which small requests of all clients are accepted.
+const SMALL_REQUESTS_LIMIT: usize = 240 << 20;
+
+/// Reserved memory up to which requests of clients with a policy are accepted, if their bodies and responses are tiny.
+const KNOWN_CLIENTS_LIMIT: usize = 288 << 20;
+
+/// Largest reservation of a small request. It has space for the response of `/v1/metrics`.
+const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
+
+/// Memory for the task of a request, for a body of [`TINY_BODY_BYTES_MAX`], and for its response.
+const BASE_BYTES: usize = 16 << 10;
+
+/// Size up to which a body or a response needs no reservation of its own.
+pub(super) const TINY_BODY_BYTES_MAX: usize = 1024;
+
+/// Memory for each byte of a body: the body itself, the decoded input, the output and the response.
+const BYTES_PER_BODY_BYTE: usize = 4;
+
+/// Memory for each JSON value, however short its text is. The result of an empty item of a batch takes the most.
+const BYTES_PER_VALUE: usize = 512;
+
+/// Memory for each header, in addition to its text.
+const BYTES_PER_HEADER: usize = 128;
+
+/// Number of bytes that all requests of a server have reserved.
+#[derive(Clone, Copy)]
+pub(super) struct MemoryBudget(&'static AtomicUsize);
+
+/// The part of the budget that one request holds until this value is dropped.
+pub(super) struct Reservation {
+    budget: MemoryBudget,
+    /// Memory for the request without a large body or response.
+    base: usize,
+    held: usize,
+}
+
+/// Returns the memory that a parsed header takes.
+pub(super) fn header_bytes(name: &str, value: &[u8]) -> usize {
+    BYTES_PER_HEADER + name.len() + value.len()
+}
+
+impl MemoryBudget {
+    pub(super) fn new() -> Self {
+        // Leak the counter, so that requests need no reference count. A process creates at most two budgets.
+        Self(Box::leak(Box::default()))
+    }
+
+    /// Reserves memory for a request whose head takes `head_bytes`. Returns `None` if the server is overloaded.
+    pub(super) fn admit(
+        self,
+        head_bytes: usize,
+        is_known_client: impl FnOnce() -> bool,
+    ) -> Option<Reservation> {
+        let base = BASE_BYTES + head_bytes;
+        let is_admitted = self.take(base, SMALL_REQUESTS_LIMIT)
+            || (is_known_client() && self.take(base, KNOWN_CLIENTS_LIMIT));
+        is_admitted.then(|| Reservation {
+            budget: self,
+            base,
+            held: base,
+        })
+    }
+
+    /// Adds `bytes` to the reserved memory. Returns `false` instead if the sum would exceed `limit`.
+    fn take(self, bytes: usize, limit: usize) -> bool {
+        let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit);
+        self.0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .is_ok()
+    }
+}
+
+impl Reservation {
+    /// Reserves memory for handling a body of `bytes` that has at most `values` JSON values. Returns `false` if the
+    /// server is overloaded.
+    pub(super) fn cover_body(&mut self, bytes: usize, values: usize) -> bool {
+        // The only bodies with more values are those of the Vault transit API, whose parser keeps a limited number.
+        let parsed = values.saturating_mul(BYTES_PER_VALUE).min(32 << 20);
+        self.resize(bytes * BYTES_PER_BODY_BYTE + parsed)
+    }
+
+    /// Sets the memory that the request holds in addition to its base. Returns `false` if the server is overloaded.
+    pub(super) fn resize(&mut self, extra: usize) -> bool {
+        let wanted = self.base + extra;
+        let limit = match wanted <= SMALL_REQUEST_BYTES_MAX {
+            true => SMALL_REQUESTS_LIMIT,
+            false => LARGE_REQUESTS_LIMIT,
+        };
+        if wanted > self.held && !self.budget.take(wanted - self.held, limit) {
+            return false;
+        }
+        if wanted < self.held {
+            self.budget
+                .0
+                .fetch_sub(self.held - wanted, Ordering::Relaxed);
+        }
+        self.held = wanted;
+        true
+    }
+
+    /// Moves the memory above the base to `response`, which holds it until its last byte has been sent or dropped.
+    pub(super) fn transfer_to(&mut self, response: Bytes) -> Bytes {
+        let held = std::mem::replace(&mut self.held, self.base) - self.base;
+        let _reservation = Self {
+            budget: self.budget,
+            base: 0,
+            held,
+        };
+        Bytes::from_owner(ReservedBytes {
+            response,
+            _reservation,
+        })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.0.fetch_sub(self.held, Ordering::Relaxed);
+    }
+}
+
+struct ReservedBytes {
+    response: Bytes,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for ReservedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_base::limits::TRANSIT_BODY_BYTES_MAX;
+
+    use super::*;
+
+    /// Admits requests that each hold `extra` bytes, until the next one is rejected.
+    fn fill(budget: MemoryBudget, extra: usize, is_known: bool) -> Vec<Reservation> {
+        let next = || {
+            budget
+                .admit(0, || is_known)
+                .take_if(|request| request.resize(extra))
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn large_requests_and_unknown_clients_leave_memory_for_object_stores() {
+        let budget = MemoryBudget::new();
+        let held = [
+            fill(budget, 1 << 20, true),
+            fill(budget, 0, false),
+            fill(budget, 0, true),
+        ];
+        assert!(held[1].len() >= 3000 && held[2].len() >= 3000);
+        assert_eq!(budget.0.load(Ordering::Relaxed), KNOWN_CLIENTS_LIMIT);
+        drop(held);
+        assert_eq!(budget.0.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn the_largest_body_fits_and_its_response_holds_memory_until_it_is_sent() {
+        let budget = MemoryBudget::new();
+        let mut request = budget.admit(0, || false).expect("admitted");
+        assert!(request.cover_body(TRANSIT_BODY_BYTES_MAX + (4 << 20), usize::MAX));
+        assert!(request.resize(5000));
+        let rest = request.transfer_to(vec![0; 5000].into()).split_off(4999);
+        drop(request);
+        assert_eq!(budget.0.load(Ordering::Relaxed), 5000);
+        drop(rest);
+        assert_eq!(budget.0.load(Ordering::Relaxed), 0);
+    }
+}

@@ -1,0 +1,40 @@
+//! Detects clients that send plain HTTP because their URL starts with `http://`, and responds with an HTTP error.
+
+use std::io;
+
+use keswick_base::limits::SHUTDOWN_GRACE;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+/// Error message that is logged for a plain HTTP client.
+pub(super) const REASON: &str = "client sent an HTTP request to an HTTPS server";
+
+const PLAIN_HTTP_RESPONSE: &[u8] =
+    b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
+
+/// Five-byte prefixes that identify a plain HTTP request. A TLS connection never starts with a letter.
+const REQUEST_PREFIXES: [&[u8; 5]; 6] =
+    [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"DELET", b"OPTIO"];
+
+/// Rejects a connection whose `first` bytes are those of a plain HTTP request. Any other connection is returned unread.
+///
+/// # Errors
+///
+/// For plain HTTP, responds to the client and returns a TLS error with [`REASON`]. Also returns I/O errors.
+pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<TcpStream> {
+    if !REQUEST_PREFIXES.contains(&&first) {
+        return Ok(stream);
+    }
+    // Read the request, because the OS would discard the response when closing a socket with unread data.
+    let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await?;
+    stream.write_all(PLAIN_HTTP_RESPONSE).await?;
+    stream.shutdown().await?;
+    let mut rest = Vec::with_capacity(4096);
+    let until_closed = async {
+        while stream.read_buf(&mut rest).await.is_ok_and(|read| read > 0) {
+            rest.clear();
+        }
+    };
+    let _ = tokio::time::timeout(SHUTDOWN_GRACE, until_closed).await;
+    Err(io::Error::other(rustls::Error::General(REASON.to_owned())))
+}

@@ -1,0 +1,216 @@
+//! Handles one request independently of the HTTP version: identifies the client, receives the body and produces the
+//! response.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use keswick_access::Peer;
+use keswick_base::identity::Identity;
+use keswick_base::limits::{KEEP_ALIVE, REQUEST_BODY_TIMEOUT};
+use keswick_base::published::Published;
+use tokio::sync::Notify;
+
+use super::body::{BodySource, UnreadBody};
+use super::connection::ClientChain;
+use super::memory::{MemoryBudget, Reservation, TINY_BODY_BYTES_MAX};
+use super::proxy::forwarded_peer;
+use super::tls::TlsState;
+use crate::{
+    Api, ApiError, BodyReceiver as _, Client, PortApis, Reply, ReplyBody, RequestHead,
+    TokenIdentityCache,
+};
+
+/// Idle timeout for unknown clients, which appear in neither a policy nor the configuration. It is short in order to
+/// free connection slots for known clients.
+const UNKNOWN_CLIENT_KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// Time after which a client should repeat a request that got status 503. An election takes about as long.
+const RETRY_AFTER_SECONDS: &str = "1";
+
+/// Handles requests for all connections on one worker thread.
+#[derive(Clone)]
+pub(super) struct RequestHandler {
+    pub(super) api: Api,
+    /// Current TLS settings. They are read per request, because a peer may stop being a trusted proxy while it is
+    /// connected.
+    pub(super) tls: Published<TlsState>,
+    pub(super) memory: MemoryBudget,
+    /// The APIs of this port. A port without the KES API accepts clients without a certificate.
+    pub(super) port: PortApis,
+}
+
+/// State shared by all requests of one connection.
+pub(super) struct Connection {
+    pub(super) peer: Peer,
+    /// The certificates from which `peer` was derived.
+    pub(super) chain: ClientChain,
+    /// The client's most recent authentication token, if it uses tokens.
+    last_token: TokenIdentityCache,
+    /// Signals that the connection must be closed after the response, because a request body was not fully read.
+    pub(super) ending: Notify,
+    /// Number of requests in progress.
+    active: Cell<usize>,
+    /// When the last request began.
+    last_request: Cell<Option<Instant>>,
+    /// Whether the connection has been idle since the last call of `was_idle_since_last_check`.
+    is_quiet: Cell<bool>,
+    /// When the handshake or the last request ended, or a write was last blocked.
+    active_at: Cell<Instant>,
+    /// Whether the client has requested a streamed response, such as a log, which outlasts its request.
+    has_stream: Cell<bool>,
+}
+
+impl Connection {
+    pub(super) fn new(peer: Peer, chain: ClientChain) -> Self {
+        Self {
+            peer,
+            chain,
+            last_token: TokenIdentityCache::default(),
+            ending: Notify::new(),
+            active: Cell::new(0),
+            last_request: Cell::new(None),
+            is_quiet: Cell::new(false),
+            active_at: Cell::new(Instant::now()),
+            has_stream: Cell::new(false),
+        }
+    }
+
+    /// Returns whether the client is known, by applying `is_known` to its certificate identity and to the identity
+    /// of its latest token or signature.
+    fn has_known_identity(&self, is_known: impl Fn(&Identity) -> bool) -> bool {
+        let by_token = self.last_token.identity();
+        self.peer.identity.iter().chain(&by_token).any(is_known)
+    }
+
+    /// Returns whether a request is in progress.
+    pub(super) fn is_active(&self) -> bool {
+        self.active.get() > 0
+    }
+
+    /// Returns when the connection became idle, or `None` if it has a request in progress or a streamed response.
+    pub(super) fn idle_since(&self) -> Option<Instant> {
+        (!self.is_active() && !self.has_stream.get()).then(|| self.active_at.get())
+    }
+
+    /// Returns when the last request began, or `None` if there was no request.
+    pub(super) fn last_request(&self) -> Option<Instant> {
+        self.last_request.get()
+    }
+
+    pub(super) fn begin_request(&self, at: Instant) -> ActiveRequest<'_> {
+        self.active.set(self.active.get() + 1);
+        self.last_request.set(Some(at));
+        ActiveRequest(self)
+    }
+
+    /// Records activity on the connection.
+    pub(super) fn touch(&self) {
+        self.is_quiet.set(false);
+        self.active_at.set(Instant::now());
+    }
+
+    /// Returns whether the connection has been idle since the previous call.
+    pub(super) fn was_idle_since_last_check(&self) -> bool {
+        !self.is_active() && self.is_quiet.replace(true)
+    }
+}
+
+pub(super) struct ActiveRequest<'a>(&'a Connection);
+
+impl Drop for ActiveRequest<'_> {
+    fn drop(&mut self) {
+        self.0.active.set(self.0.active.get().saturating_sub(1));
+        self.0.touch();
+    }
+}
+
+/// A response, and whether the request body was read to its end.
+pub(super) struct HandledRequest {
+    pub(super) reply: Reply,
+    pub(super) body_is_finished: bool,
+    /// Memory of the request, or `None` if the server had none for it.
+    pub(super) reservation: Option<Reservation>,
+}
+
+impl RequestHandler {
+    /// Returns whether the client of `connection` appears in a policy or in the configuration.
+    fn is_known_client(&self, connection: &Connection) -> bool {
+        connection.has_known_identity(|identity| {
+            self.api.authorizer.is_known_identity(identity)
+                || self.tls.load().proxy.identities.contains(identity)
+        })
+    }
+
+    /// Returns the idle timeout of `connection`.
+    pub(super) fn keep_alive(&self, connection: &Connection) -> Duration {
+        match self.is_known_client(connection) {
+            true => KEEP_ALIVE,
+            false => UNKNOWN_CLIENT_KEEP_ALIVE,
+        }
+    }
+
+    /// Returns the client for which a proxy has forwarded the request, or `None` if the peer itself is the client.
+    fn identify(
+        &self,
+        connection: &Connection,
+        head: &RequestHead<'_>,
+    ) -> Result<Option<Peer>, ApiError> {
+        let tls = self.tls.load();
+        match connection.chain.is_trusted_by(&tls) {
+            true => forwarded_peer(&tls, &connection.peer, head.headers),
+            false => Err(ApiError::OutdatedConnection),
+        }
+    }
+
+    /// Handles one request, whose headers take `header_bytes` of memory. The body is drained before the response is sent.
+    pub(super) async fn handle_request(
+        &self,
+        connection: &Connection,
+        head: &RequestHead<'_>,
+        header_bytes: usize,
+        source: &mut impl BodySource,
+    ) -> HandledRequest {
+        let _active = connection.begin_request(head.received);
+        let forwarded = self.identify(connection, head);
+        let (peer, peer_error) = match &forwarded {
+            Ok(None) => (&connection.peer, None),
+            Ok(Some(client)) => (client, None),
+            Err(error) => (&connection.peer, Some(error)),
+        };
+        let client = Client {
+            peer,
+            peer_error,
+            port: self.port,
+            last_token: &connection.last_token,
+        };
+        let head_bytes = header_bytes + head.path.len() + head.query.map_or(0, str::len);
+        let reservation = self
+            .memory
+            .admit(head_bytes, || self.is_known_client(connection));
+        let mut body = UnreadBody::new(source, head.body_bytes.is_some(), reservation);
+        let mut reply = self.api.respond(head, &client, &mut body).await;
+        reply.close |= matches!(forwarded, Err(ApiError::OutdatedConnection));
+        if reply.status == 503 {
+            reply
+                .headers
+                .push(("Retry-After", RETRY_AFTER_SECONDS.to_owned()));
+        }
+        if let ReplyBody::Stream(_) = reply.body {
+            connection.has_stream.set(true);
+        }
+        if body.is_finished.is_none() {
+            body.receive(0, REQUEST_BODY_TIMEOUT).await;
+        }
+        if let (ReplyBody::Bytes(bytes), Some(memory)) = (&mut reply.body, &mut body.reservation) {
+            match bytes.len() > TINY_BODY_BYTES_MAX {
+                true => *bytes = memory.transfer_to(std::mem::take(bytes)),
+                false => drop(memory.resize(0)),
+            }
+        }
+        HandledRequest {
+            reply,
+            reservation: body.reservation,
+            body_is_finished: body.is_finished == Some(true) || head.body_bytes == Some(0),
+        }
+    }
+}

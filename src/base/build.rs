@@ -1,0 +1,67 @@
+//! Tells optimized builds their commit.
+
+use std::path::Path;
+use std::process::Command;
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    // Not in other builds: they would start again after every commit.
+    if std::env::var_os("PROFILE").is_some_and(|profile| profile == "release") {
+        tell_commit();
+    }
+}
+
+/// Path of the repository, relative to this crate.
+const ROOT: &str = "../..";
+
+/// What a build is made of, besides the compiler.
+const SOURCES: [&str; 4] = ["Cargo.toml", "Cargo.lock", "proto", "src"];
+
+/// Sets `KES_COMMIT` for the crate, unless it is given or this is no checkout.
+fn tell_commit() {
+    println!("cargo::rerun-if-env-changed=KES_COMMIT");
+    // An unpacked archive can lie in the repository of somebody else.
+    if std::env::var_os("KES_COMMIT").is_some() || !Path::new(ROOT).join(".git").exists() {
+        return;
+    }
+    // The log of HEAD changes with every commit, and whenever another one is checked out.
+    let log = git(&["rev-parse", "--git-path", "logs/HEAD"]);
+    for path in log.iter().map(String::as_str).chain(SOURCES) {
+        let path = Path::new(ROOT).join(path);
+        if path.exists() {
+            println!("cargo::rerun-if-changed={}", path.display());
+        }
+    }
+    let Some(commit) = git(&["rev-parse", "HEAD"]).or_else(commit_without_git) else {
+        return;
+    };
+    let status = ["--no-optional-locks", "status", "--porcelain", "--"];
+    let changes = git(&[&status[..], &SOURCES[..]].concat());
+    let mark = match changes {
+        Some(changes) if !changes.is_empty() => "-dirty",
+        _ => "",
+    };
+    println!("cargo::rustc-env=KES_COMMIT={commit}{mark}");
+}
+
+/// What git prints; `None` if it fails or is not installed.
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git")
+        .current_dir(ROOT)
+        .args(arguments)
+        .output()
+        .ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_owned())
+}
+
+/// `cargo install --git` makes a checkout without the program `git`.
+fn commit_without_git() -> Option<String> {
+    let read = |name: &str| std::fs::read_to_string(Path::new(ROOT).join(".git").join(name)).ok();
+    let head = read("HEAD")?;
+    let commit = match head.trim().strip_prefix("ref: ") {
+        Some(branch) => read(branch)?,
+        None => head,
+    };
+    Some(commit.trim().to_owned())
+}

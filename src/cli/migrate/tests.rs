@@ -1,0 +1,467 @@
+//! Tests of `kes migrate`: the order of argument checks, and name conflicts with each flag.
+
+use keswick_crypto::key_version::encoded_test_key;
+use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::fault_store::FaultStore;
+use keswick_keystore::memory::MemoryStore;
+use keswick_keystore::{KeystoreGuarantees, Page, StoreDescription, StoreFuture};
+
+use super::*;
+use crate::cli::args::Command;
+use crate::cli::output::ColorSupport;
+
+fn check_arguments(line: &str) -> Result<(), String> {
+    let line = format!("kes migrate {line}");
+    let words: Vec<_> = line.split_whitespace().map(Into::into).collect();
+    let command = super::super::usage::parse(&words)
+        .expect("arguments")
+        .command;
+    let Some(Command::Migrate(args)) = command else {
+        panic!("not migrate");
+    };
+    Plan::check(&args)
+        .map(drop)
+        .map_err(|failure| failure.to_string())
+}
+
+#[test]
+fn arguments_are_checked_in_order() {
+    for (line, message) in [
+        ("a b", "too many arguments"),
+        (
+            "--to t -f --merge",
+            "no source specified. Use '--from' flag",
+        ),
+        (
+            "--from f --to t -s h -e e",
+            "cannot use '-s / --server' and '--to' flag",
+        ),
+        (
+            "--from f --to t -e e -a a",
+            "cannot use '-e / --enclave' and '--to' flag",
+        ),
+        (
+            "--from f --to t -a a -k",
+            "cannot use '-a / --api-key' and '--to' flag",
+        ),
+        (
+            "--from f --to t -k -f --merge",
+            "cannot use '-k / --insecure' and '--to' flag",
+        ),
+        (
+            "--from f -f --merge",
+            "missing migration target. Use '--to' or '--server'",
+        ),
+        ("--from f -s h", "no KMS enclave specified. Use '--enclave'"),
+        (
+            "--from f -s h -e e",
+            "no KMS API key specified. Use '--api-key'",
+        ),
+        (
+            "--from f -s h -e e -a a -f --merge",
+            "'--force' and '--merge' flags are mutually exclusive",
+        ),
+        (
+            "--from f --to t -f --merge",
+            "'--force' and '--merge' flags are mutually exclusive",
+        ),
+        ("--from f --to t [", "syntax error in pattern"),
+    ] {
+        assert_eq!(check_arguments(line), Err(message.to_owned()), "{line}");
+    }
+    assert!(
+        check_arguments("--from f -s h -e e -a a")
+            .is_err_and(|text| text.contains("another product"))
+    );
+    assert_eq!(check_arguments("--from f --to t --merge my*"), Ok(()));
+}
+
+fn name(text: &str) -> KeyName<'_> {
+    KeyName::parse(text).expect(text)
+}
+
+async fn store(entries: &[(&str, &str)]) -> MemoryStore {
+    let store = MemoryStore::new();
+    for (key, value) in entries {
+        store
+            .create(name(key), encoded_test_key(value))
+            .await
+            .expect("created");
+    }
+    store
+}
+
+/// Returns the `created_by` field of a key, which these tests use to tell keys apart.
+async fn value(store: &dyn KeyStore, key: &str) -> Option<String> {
+    let value = store.get(name(key)).await.ok()?;
+    Some(KeyVersion::decode(value.expose()).ok()?.created_by)
+}
+
+async fn migrate(
+    from: &dyn KeyStore,
+    to: &dyn KeyStore,
+    pattern: &str,
+    on_conflict: OnConflict,
+) -> Result<u64, String> {
+    let migration = migration(from, to, pattern, on_conflict);
+    let run = migration.run().await;
+    run.map_err(|failure| failure.to_string())?;
+    Ok(migration.counts.migrated.get())
+}
+
+fn migration<'a>(
+    from: &'a dyn KeyStore,
+    to: &'a dyn KeyStore,
+    pattern: &str,
+    on_conflict: OnConflict,
+) -> Migration<'a> {
+    Migration {
+        from,
+        to,
+        glob: Glob::parse(pattern).expect("a pattern"),
+        on_conflict,
+        dry_run: false,
+        waits: false,
+        counts: MigrationCounts::default(),
+        same_names: RefCell::default(),
+        stopping: Cell::new(false),
+    }
+}
+
+#[tokio::test]
+async fn copies_what_the_pattern_selects_on_all_pages() {
+    let names: Vec<String> = (0..2 * PAGE_NAMES + 1)
+        .map(|n| format!("key-{n:05}"))
+        .collect();
+    let entries: Vec<(&str, &str)> = names
+        .iter()
+        .map(|name| (name.as_str(), name.as_str()))
+        .collect();
+    let from = store(&entries).await;
+    from.create(name("other"), encoded_test_key("x"))
+        .await
+        .expect("created");
+    let to = MemoryStore::new();
+    let count = u64::try_from(names.len()).expect("a count");
+    assert_eq!(
+        migrate(&from, &to, "key-*", OnConflict::Fail).await,
+        Ok(count)
+    );
+    let last = names.last().expect("a name");
+    assert_eq!(value(&to, last).await.as_ref(), Some(last));
+    assert_eq!(value(&to, "other").await, None);
+}
+
+#[tokio::test]
+async fn a_conflict_stops_skips_or_replaces() {
+    let entries = [("a", "1"), ("b", "2"), ("c", "3")];
+    let from = store(&entries).await;
+
+    let to = store(&[("b", "old")]).await;
+    let stopped = migrate(&from, &to, "*", OnConflict::Fail).await;
+    assert_eq!(stopped, Err("key already exists".to_owned()));
+    assert_eq!(value(&to, "a").await.as_deref(), Some("1"));
+    assert_eq!(value(&to, "b").await.as_deref(), Some("old"));
+
+    // The copy that was in flight has completed.
+    assert_eq!(value(&to, "c").await.as_deref(), Some("3"));
+    assert_eq!(migrate(&from, &to, "*", OnConflict::Skip).await, Ok(0));
+    to.delete(name("c")).await.expect("deleted");
+    assert_eq!(migrate(&from, &to, "*", OnConflict::Skip).await, Ok(1));
+    assert_eq!(value(&to, "b").await.as_deref(), Some("old"));
+    assert_eq!(migrate(&from, &to, "*", OnConflict::Skip).await, Ok(0));
+
+    assert_eq!(migrate(&from, &to, "*", OnConflict::Replace).await, Ok(3));
+    assert_eq!(value(&to, "b").await.as_deref(), Some("2"));
+}
+
+#[tokio::test]
+async fn a_key_is_not_replaced_by_one_whose_name_differs_in_case() {
+    let from = store(&[("KEY", "1"), ("key", "2"), ("other", "3")]).await;
+    let to = MemoryStore::ignoring_case();
+    let stopped = migrate(&from, &to, "*", OnConflict::Replace).await;
+    let text = stopped.expect_err("refused");
+    assert!(text.contains("differs only in case"), "{text}");
+    assert_eq!(value(&to, "key").await.as_deref(), Some("1"));
+    assert_eq!(migrate(&from, &to, "key", OnConflict::Replace).await, Ok(1));
+    assert_eq!(value(&to, "KEY").await.as_deref(), Some("2"));
+}
+
+#[tokio::test]
+async fn a_store_migrated_onto_itself_stays_as_it_is() {
+    let both = store(&[("a", "1"), ("b", "2")]).await;
+    assert_eq!(migrate(&both, &both, "*", OnConflict::Replace).await, Ok(2));
+    assert_eq!(value(&both, "a").await.as_deref(), Some("1"));
+}
+
+/// A keystore that rejects or corrupts the values written to it.
+struct FaultyKeyStore {
+    inner: MemoryStore,
+    refuses: Option<&'static str>,
+    garbles: bool,
+}
+
+impl KeyStore for FaultyKeyStore {
+    fn describe(&self) -> StoreDescription {
+        self.inner.describe()
+    }
+    fn properties(&self) -> KeystoreGuarantees {
+        self.inner.properties()
+    }
+    fn status(&self) -> StoreFuture<'_, Duration> {
+        self.inner.status()
+    }
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        let create = |name, value: SecretBytes| async move {
+            let present = self.inner.get(name).await.is_ok();
+            if !present
+                && self
+                    .refuses
+                    .is_some_and(|refused| value == encoded_test_key(refused))
+            {
+                return Err(StoreError::Failed {
+                    store: "faulty",
+                    source: "disk full".into(),
+                });
+            }
+            let value = if self.garbles {
+                SecretBytes::new(b"garbled".to_vec())
+            } else {
+                value
+            };
+            self.inner.create(name, value).await
+        };
+        command.create_or_delete(self, create, |name| self.inner.delete(name))
+    }
+    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        match name.as_str() {
+            "unreadable" => Box::pin(async {
+                let (store, source) = ("faulty", "permission denied".into());
+                Err(StoreError::Failed { store, source })
+            }),
+            _ => self.inner.get(name),
+        }
+    }
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        self.inner.list(prefix, start, limit)
+    }
+    fn close(&self) -> StoreFuture<'_, ()> {
+        self.inner.close()
+    }
+}
+
+#[tokio::test]
+async fn the_old_value_is_restored_if_the_new_one_cannot_be_written() {
+    let from = store(&[("a", "new")]).await;
+    let to = FaultyKeyStore {
+        inner: store(&[("a", "old")]).await,
+        refuses: Some("new"),
+        garbles: false,
+    };
+    let failure = migrate(&from, &to, "*", OnConflict::Replace).await;
+    assert_eq!(failure, Err("key 'a': faulty: disk full".to_owned()));
+    assert_eq!(value(&to, "a").await.as_deref(), Some("old"));
+}
+
+#[tokio::test]
+async fn the_target_stays_incomplete_until_every_key_was_read() {
+    let from = FaultyKeyStore {
+        inner: store(&[("a", "1"), ("unreadable", "2")]).await,
+        refuses: None,
+        garbles: false,
+    };
+    let to = MemoryStore::new();
+    assert_eq!(migrate(&from, &to, "*", OnConflict::Fail).await, Ok(1));
+    assert!(check_in_use(&to).await.is_err());
+    assert_eq!(
+        migrate(&from.inner, &to, "*", OnConflict::Skip).await,
+        Ok(1)
+    );
+    check_in_use(&to).await.expect("complete");
+}
+
+#[tokio::test]
+async fn a_copy_that_differs_is_reported() {
+    let from = store(&[("a", "new")]).await;
+    let to = FaultyKeyStore {
+        inner: MemoryStore::new(),
+        refuses: None,
+        garbles: true,
+    };
+    let failure = migrate(&from, &to, "*", OnConflict::Fail).await;
+    assert_eq!(
+        failure,
+        Err("key 'a': the target returns a different value than was written".to_owned())
+    );
+}
+
+/// After the first error, no further copies are started.
+#[tokio::test]
+async fn no_copy_starts_after_an_error() {
+    let names: Vec<String> = (0..100).map(|n| format!("key-{n:05}")).collect();
+    let entries: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "v")).collect();
+    let from = store(&entries).await;
+    let to = store(&[("key-00000", "other")]).await;
+    let stopped = migrate(&from, &to, "*", OnConflict::Fail).await;
+    assert_eq!(stopped, Err("key already exists".to_owned()));
+    let copied = to.list("", None, 100).await.expect("names").names.len();
+    assert!(copied <= CONCURRENT_COPIES, "{copied}");
+}
+
+#[tokio::test]
+async fn a_dry_run_reports_the_changes_without_writing() {
+    let from = store(&[("a", "1"), ("b", "2"), ("c", "3")]).await;
+    let to = store(&[("b", "2"), ("c", "other")]).await;
+    for (on_conflict, expected) in [
+        (
+            OnConflict::Fail,
+            "Would migrate      1 keys. Nothing was changed.\n              \
+             1 keys already exist in the target, and are the same.\n              \
+             1 keys are different in the target, and were not replaced:\n         c\n",
+        ),
+        (
+            OnConflict::Replace,
+            "Would migrate      3 keys. Nothing was changed.\n              \
+             1 keys in the target would be replaced by different ones:\n         c\n",
+        ),
+    ] {
+        let migration = Migration {
+            dry_run: true,
+            ..migration(&from, &to, "*", on_conflict)
+        };
+        migration.run().await.expect("a dry run");
+        assert_eq!(summary(&migration), expected);
+        assert_eq!(value(&to, "a").await, None);
+        assert_eq!(value(&to, "c").await.as_deref(), Some("other"));
+    }
+}
+
+/// `--merge` keeps target keys that differ from the source, and lists them in the summary.
+#[tokio::test]
+async fn merge_keeps_and_reports_differing_keys() {
+    let from = store(&[("a", "1"), ("b", "2"), ("c", "3")]).await;
+    let to = store(&[("b", "2"), ("c", "other")]).await;
+    let migration = migration(&from, &to, "*", OnConflict::Skip);
+    migration.run().await.expect("migrated");
+    assert_eq!(
+        summary(&migration),
+        "Migrated      1 keys, but not all:\n              \
+         1 keys already exist in the target, and are the same.\n              \
+         1 keys are different in the target, and were not replaced:\n         c\n"
+    );
+    assert!(migration.counts.has_unmigrated_keys(OnConflict::Skip));
+}
+
+/// An invalid source entry neither replaces a target key nor blocks the other keys.
+#[tokio::test]
+async fn a_corrupted_key_is_skipped_and_reported() {
+    for on_conflict in [OnConflict::Fail, OnConflict::Skip, OnConflict::Replace] {
+        let from = store(&[("a", "1"), ("c", "3")]).await;
+        let whole = encoded_test_key("2");
+        let truncated = SecretBytes::new(whole.expose()[..30].to_vec());
+        from.create(name("b"), truncated).await.expect("created");
+        let to = store(&[("b", "good")]).await;
+        let migration = migration(&from, &to, "*", on_conflict);
+        migration.run().await.expect("migrated");
+        assert_eq!(value(&to, "b").await.as_deref(), Some("good"));
+        assert_eq!(value(&to, "c").await.as_deref(), Some("3"));
+        let text = summary(&migration);
+        assert!(
+            text.contains("but not all") && text.contains("\n         b: "),
+            "{text}"
+        );
+        assert!(migration.counts.has_unmigrated_keys(on_conflict));
+    }
+}
+
+/// A manually deleted secret can stay in the listing. It is skipped, and the other keys are still copied.
+#[tokio::test]
+async fn a_listed_name_without_a_value_is_skipped_and_reported() {
+    let from = FaultStore::new();
+    for key in ["a", "c"] {
+        from.create(name(key), encoded_test_key(key))
+            .await
+            .expect("created");
+    }
+    from.add_to_listings("b");
+    let to = MemoryStore::new();
+    let migration = migration(&*from, &to, "*", OnConflict::Fail);
+    migration.run().await.expect("migrated");
+    assert_eq!(value(&to, "a").await.as_deref(), Some("a"));
+    assert_eq!(value(&to, "c").await.as_deref(), Some("c"));
+    let text = summary(&migration);
+    assert!(text.contains("were deleted there:\n         b\n"), "{text}");
+    assert!(!migration.counts.has_unmigrated_keys(OnConflict::Fail));
+}
+
+/// With `--wait`, keys that appear late in the source's listing are copied too.
+#[tokio::test(start_paused = true)]
+async fn wait_copies_keys_that_are_listed_late() {
+    for waits in [false, true] {
+        let from = FaultStore::new();
+        for key in ["old", "fresh"] {
+            from.create(name(key), encoded_test_key(key))
+                .await
+                .expect("created");
+        }
+        from.hide_from_listings("fresh", Duration::from_secs(300));
+        let to = MemoryStore::new();
+        let migration = Migration {
+            waits,
+            ..migration(&*from, &to, "*", OnConflict::Fail)
+        };
+        migration.run().await.expect("migrated");
+        assert_eq!(value(&to, "old").await.as_deref(), Some("old"));
+        assert_eq!(value(&to, "fresh").await.is_some(), waits);
+        assert_eq!(summary(&migration).contains("usually 5 minutes"), !waits);
+    }
+}
+
+/// A server rejects the target of an interrupted migration until all keys are copied.
+#[tokio::test]
+async fn a_new_target_is_marked_incomplete_until_all_keys_are_copied() {
+    let from = store(&[("a", "1"), ("b", "2")]).await;
+    let to = FaultyKeyStore {
+        inner: MemoryStore::new(),
+        refuses: Some("2"),
+        garbles: false,
+    };
+    let stopped = migrate(&from, &to, "*", OnConflict::Fail).await;
+    assert!(stopped.is_err());
+    check_in_use(&to).await.expect_err("incomplete");
+    let to = to.inner;
+    migrate(&from, &to, "*", OnConflict::Skip)
+        .await
+        .expect("migrated");
+    check_in_use(&to).await.expect("complete");
+}
+
+#[test]
+fn progress_is_a_line_or_a_bar() {
+    let plain = Output {
+        terminal: false,
+        palette: ColorSupport::None,
+    };
+    let counts = MigrationCounts::default();
+    counts.migrated.set(1);
+    assert_eq!(progress(&plain, &counts), "Migrated      1 key  ...\n");
+    counts.migrated.set(12);
+    assert_eq!(progress(&plain, &counts), "Migrated     12 keys ...\n");
+    let terminal = Output {
+        terminal: true,
+        ..plain
+    };
+    assert_eq!(progress(&terminal, &counts), "\r\x1b[2KListing keys ...");
+    counts.total.set(Some(40));
+    counts.done.set(20);
+    let bar = format!("{}{}", "█".repeat(15), "░".repeat(15));
+    assert_eq!(
+        progress(&terminal, &counts),
+        format!("\r\x1b[2K{bar}  50% 20/40, migrated 12 keys")
+    );
+}

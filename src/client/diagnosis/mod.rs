@@ -1,0 +1,33 @@
+//! Derives the findings of `kes diagnose` from the facts that servers report. Performs no I/O.
+//!
+//! To add a finding, add its facts to [`NodeReport`](keswick_wire::diagnosis::NodeReport), fill them in
+//! `api::diagnosis::own_report`, and add a rule to `node` (about one server) or to `cluster` (about several).
+
+mod clients;
+mod cluster;
+mod finding;
+mod node;
+mod observations;
+mod reachability;
+mod readiness;
+mod snapshots;
+#[cfg(test)]
+mod tests;
+
+pub use finding::{Finding, Severity};
+pub use observations::{Observations, SurveyFailure};
+
+/// Returns all findings, most urgent first.
+pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
+    let rules = [
+        reachability::findings,
+        readiness::findings,
+        node::findings,
+        cluster::findings,
+        snapshots::findings,
+        clients::findings,
+    ];
+    let mut findings = Vec::from_iter(rules.iter().flat_map(|rule| rule(observed)));
+    findings.sort_by_key(|finding| finding.severity);
+    findings
+}

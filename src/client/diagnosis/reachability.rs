@@ -1,0 +1,179 @@
+//! Findings about servers and members that don't respond, and about the quorum.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keswick_base::phase::Phase;
+use keswick_wire::diagnosis::{NodeReport, Survey, SurveyedMember};
+
+use super::finding::Severity::{Critical, Note, Warning};
+use super::finding::{Finding, Severity};
+use super::observations::{Observations, SurveyFailure};
+
+pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let servers = observed
+        .failures
+        .iter()
+        .map(|(address, failure)| failed_server(failure, observed).on([*address]));
+    quorum(observed)
+        .into_iter()
+        .chain(unreachable_members(observed))
+        .chain(paused_members(observed))
+        .chain(servers)
+        .collect()
+}
+
+fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Finding {
+    let severity = Severity::critical_if(observed.surveys.is_empty());
+    match failure {
+        SurveyFailure::Unsupported => Finding::new(
+            observed.members().next().map_or(Warning, |_| Note),
+            "server_too_old",
+            "runs a release without a diagnosis",
+            "update the server; until then, use 'kes status' and 'kes cluster status'",
+        ),
+        SurveyFailure::Rejected(error) => Finding::new(
+            severity,
+            "server_rejects_diagnosis",
+            format!("rejects the request: {error}"),
+            "use the admin, or a policy in this server's configuration file that allows /v1/diagnose",
+        ),
+        SurveyFailure::Unreachable(error) => Finding::new(
+            severity,
+            "server_unreachable",
+            format!("does not respond to this command: {error}"),
+            "check that the server runs, and the network and TLS settings; see 'KesDown' in alerts.md",
+        ),
+    }
+}
+
+/// Returns one finding for each member that another member can't reach.
+fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
+    let mut failed = BTreeMap::<&str, (&SurveyedMember, BTreeSet<&str>)>::new();
+    for survey in &observed.surveys {
+        for member in survey
+            .members
+            .iter()
+            .filter(|member| member.report.is_none())
+        {
+            let (_, callers) = failed
+                .entry(&member.name)
+                .or_insert((member, BTreeSet::new()));
+            callers.insert(&survey.server.name);
+        }
+    }
+    let findings = failed.into_iter().filter_map(|(name, (member, callers))| {
+        let action = match observed.nodes.get(name) {
+            // The node's startup is blocked, and its own finding has the reason.
+            Some(report) if report.cluster.is_none() => return None,
+            _ if member.error.contains("clock") => "compare the clocks of both nodes, and synchronize them (NTP)",
+            _ if member.error.contains("is sealed") => "enter key shares with 'kes cluster unseal'; see key-shares.md",
+            _ if member.error.contains("another data directory") => {
+                "mount its volume; if that is lost, see 'Add, replace and remove members' in cluster.md"
+            }
+            Some(_) => "the node runs: check its load and the network; see 'Size and ports' in cluster.md",
+            None if is_refused(member) => return Some(stopped_member(member, observed)),
+            None => "check the machine and the network; if the node runs, include its address in --server",
+        };
+        let (callers, address) = (Vec::from_iter(callers).join(", "), &member.address);
+        let message = format!("cannot be reached at {address} from {callers}: {}", member.error);
+        Some(Finding::new(Warning, "member_unreachable", message, action).on([name]))
+    });
+    findings.collect()
+}
+
+fn is_refused(member: &SurveyedMember) -> bool {
+    member
+        .error
+        .to_ascii_lowercase()
+        .contains("connection refused")
+}
+
+/// Reports a member whose machine responds, but has no process on the cluster port.
+fn stopped_member(member: &SurveyedMember, observed: &Observations<'_>) -> Finding {
+    let mut message = format!(
+        "is not running: connections to {} are refused",
+        member.address
+    );
+    // An older release exits before it opens a port, so no node can know that it was started.
+    if let Some(release) = observed
+        .members()
+        .find_map(|(_, facts)| facts.required_release.as_ref())
+    {
+        message.push_str(&format!(
+            "; its data needs release {release} or newer, and an older one exits at once"
+        ));
+    }
+    let action = "start the node; if it exits, check 'kes --version' there, and read its log. If its disk is lost, \
+                  see 'Add, replace and remove members' in cluster.md";
+    Finding::new(Warning, "member_stopped", message, action).on([&*member.name])
+}
+
+/// Reports the recent pauses of the members that don't respond now, and so can't report them.
+fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
+    let members = observed.surveys.iter().flat_map(|survey| &survey.members);
+    let silent =
+        members.filter(|member| !observed.nodes.contains_key(&*member.name) && !is_refused(member));
+    let findings = silent.filter_map(|member| {
+        let finding = super::node::pauses(member.paused_seconds)?;
+        Some((&member.name, finding.on([&*member.name])))
+    });
+    BTreeMap::from_iter(findings).into_values().collect()
+}
+
+/// Reports how many more voters may fail, as seen by the server that reaches the most.
+fn quorum(observed: &Observations<'_>) -> Option<Finding> {
+    let views = observed.surveys.iter().map(|survey| voters(survey));
+    let (available, missing) =
+        views.max_by_key(|(available, missing)| (*available, missing.len()))?;
+    let total = Some(available + missing.len()).filter(|total| *total > 0)?;
+    let count = format!("{available} of {total} voters can accept changes");
+    let Some(spare) = available.checked_sub(total / 2 + 1) else {
+        let action = "bring these members back with their data directories; if those are lost, see 'A lost majority' in \
+                      keys-at-risk.md";
+        let message = format!("no quorum: only {count}");
+        return Some(Finding::new(Critical, "no_quorum", message, action).on(missing));
+    };
+    let (severity, action) = match missing.is_empty() {
+        true => (Note, "see 'Size and ports' in cluster.md"),
+        false => (Warning, "repair these members before you stop another one"),
+    };
+    let message = match spare {
+        0 => format!("{count}; the cluster survives no further failure"),
+        _ => format!("{count}; the cluster survives the failure of {spare}"),
+    };
+    Some(Finding::new(severity, "failure_tolerance", message, action).on(missing))
+}
+
+/// Returns the number of voters that can accept changes, and the names of the other voters.
+fn voters(survey: &Survey) -> (usize, Vec<&str>) {
+    let server = &survey.server;
+    let own = server
+        .cluster
+        .iter()
+        .filter(|facts| facts.voter)
+        .map(|_| (&server.name, Some(server)));
+    let others = survey
+        .members
+        .iter()
+        .filter(|member| member.voter)
+        .map(|member| (&member.name, member.report.as_ref()));
+    let (available, missing): (Vec<_>, Vec<_>) = own
+        .chain(others)
+        .partition(|(_, report)| report.is_some_and(accepts_changes));
+    (
+        available.len(),
+        missing.iter().map(|(name, _)| name.as_str()).collect(),
+    )
+}
+
+fn accepts_changes(report: &NodeReport) -> bool {
+    let is_in = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
+    let follows = report
+        .cluster
+        .as_ref()
+        .is_some_and(|facts| !facts.rejects_leader);
+    follows
+        && ![Phase::DiskFull, Phase::Excluded, Phase::Removed]
+            .iter()
+            .any(is_in)
+}

@@ -1,0 +1,311 @@
+//! Tests the rules on constructed reports.
+
+use keswick_wire::diagnosis::{
+    AuditFacts, ClientProblemKind, ClientProblemSummary, MemberFacts, NodeReport, Survey,
+    SurveyedMember, Usage,
+};
+use keswick_wire::scheduled_snapshots::ScheduledSnapshots;
+
+use super::Severity::{Critical, Note, Warning};
+use super::*;
+
+const NOW: i64 = 1_800_000_000;
+const DAY: i64 = 86_400;
+
+fn healthy(name: &str) -> NodeReport {
+    let usage = Usage {
+        used: 79,
+        limit: Some(100),
+    };
+    NodeReport {
+        name: name.to_owned(),
+        version: "1".to_owned(),
+        time: Some(NOW),
+        certificate_expires: Some(NOW + 15 * DAY),
+        memory: usage.clone(),
+        open_files: usage,
+        settings: [("tls.auth".to_owned(), "on".to_owned())].into(),
+        cluster: Some(MemberFacts {
+            cluster_id: "a".to_owned(),
+            voter: true,
+            level: Some(2),
+            supported_level: 2,
+            free_bytes: 300,
+            needed_bytes: 100,
+            ..MemberFacts::default()
+        }),
+        ..NodeReport::default()
+    }
+}
+
+fn survey(server: NodeReport, others: [(&str, Option<NodeReport>); 2]) -> Survey {
+    let member = |(name, report): (&str, _)| SurveyedMember {
+        name: name.to_owned(),
+        voter: true,
+        report,
+        ..SurveyedMember::default()
+    };
+    Survey {
+        server,
+        members: others.map(member).into(),
+    }
+}
+
+/// Returns the findings, without the notes that every healthy cluster has.
+fn findings_of<const N: usize>(surveys: [Survey; N]) -> Vec<Finding> {
+    let responses = surveys.map(|survey| ("address".to_owned(), Ok(survey)));
+    let mut findings = diagnose(&Observations::new(&responses, NOW));
+    findings.retain(|finding| {
+        !matches!(
+            (finding.severity, finding.code),
+            (Note, "failure_tolerance" | "snapshot_age")
+        )
+    });
+    findings
+}
+
+fn codes(findings: &[Finding]) -> Vec<(Severity, &str)> {
+    findings
+        .iter()
+        .map(|finding| (finding.severity, finding.code))
+        .collect()
+}
+
+fn facts(report: &mut NodeReport) -> &mut MemberFacts {
+    report.cluster.as_mut().expect("a member")
+}
+
+fn set_phase(report: &mut NodeReport, phase: &str) {
+    report.not_ready.insert(phase.to_owned(), String::new());
+}
+
+fn add_client(report: &mut NodeReport, kind: ClientProblemKind, count: u64, age: u64) {
+    report.clients.push(ClientProblemSummary {
+        kind,
+        count,
+        age,
+        ..ClientProblemSummary::default()
+    });
+}
+
+/// Asserts the findings of a cluster in which `change` is applied to one member, and that the manual has them.
+#[track_caller]
+fn check(expected: &[(Severity, &str)], change: impl FnOnce(&mut NodeReport)) {
+    let mut changed = healthy("c");
+    change(&mut changed);
+    let findings = findings_of([survey(
+        healthy("a"),
+        [("b", Some(healthy("b"))), ("c", Some(changed))],
+    )]);
+    assert_eq!(codes(&findings), expected);
+    for Finding { code, action, .. } in findings {
+        assert!(
+            include_str!("../../docs/diagnosis.md").contains(&format!("`{code}`")),
+            "{code}"
+        );
+        if let Some((before, page)) = action.rsplit_once("' in ") {
+            let heading = before.rsplit('\'').next().expect("a heading");
+            let text =
+                std::fs::read_to_string(format!("{}/../docs/{page}", env!("CARGO_MANIFEST_DIR")));
+            assert!(
+                text.expect(page).contains(&format!("# {heading}\n")),
+                "{action}"
+            );
+        }
+    }
+}
+
+#[test]
+fn each_fact_about_a_node_yields_its_finding_and_no_other() {
+    check(&[], |_| ());
+    check(&[(Warning, "memory")], |node| node.memory.used = 80);
+    check(&[(Warning, "open_files")], |node| node.open_files.used = 80);
+    check(&[(Warning, "process_paused")], |node| {
+        node.paused_seconds = 5;
+    });
+    check(&[(Warning, "slow_disk")], |node| {
+        facts(node).slow_fsyncs = 8;
+    });
+    check(&[(Warning, "disk_space")], |node| {
+        facts(node).free_bytes = 299;
+    });
+    check(&[(Warning, "server_certificate")], |node| {
+        node.certificate_expires = Some(NOW + 13 * DAY);
+    });
+    check(&[(Critical, "server_certificate")], |node| {
+        node.certificate_expires = Some(NOW + DAY);
+    });
+    check(&[(Critical, "node_certificate")], |node| {
+        facts(node).certificate_expires = Some(NOW + DAY);
+    });
+    check(&[(Note, "restarted")], |node| {
+        node.restarts.times = vec![NOW - DAY, NOW, NOW];
+    });
+    check(&[(Note, "restarted")], |node| {
+        node.restarts.times = vec![NOW; 5];
+        node.restarts.after_shutdown = vec![NOW; 3];
+    });
+    check(&[(Critical, "crash_loop")], |node| {
+        node.restarts.times = vec![NOW; 3];
+    });
+    check(&[(Critical, "cannot_restart")], |node| {
+        facts(node).restart_problem = Some(String::new());
+    });
+    check(&[(Warning, "unseal_service")], |node| {
+        facts(node).unseal_errors.push(String::new());
+    });
+    check(&[(Critical, "duplicate_cluster")], |node| {
+        facts(node).duplicate = Some(String::new());
+    });
+    check(&[(Note, "partial_report")], |node| node.time = None);
+}
+
+#[test]
+fn no_reason_for_not_serving_hides_another() {
+    for phase in ["sealed", "outdated", "starting", "restoring"] {
+        check(&[(Critical, phase)], |node| set_phase(node, phase));
+    }
+    check(&[(Critical, "not_ready")], |node| {
+        set_phase(node, "of a newer release");
+    });
+    check(&[(Critical, "reads_stopped")], |node| {
+        set_phase(node, "stale");
+    });
+    let tolerance = (Warning, "failure_tolerance");
+    check(&[(Critical, "rejects_leader"), tolerance], |node| {
+        set_phase(node, "stale");
+        facts(node).rejects_leader = true;
+    });
+    check(
+        &[
+            (Critical, "disk_full"),
+            (Critical, "audit_not_writable"),
+            tolerance,
+        ],
+        |node| {
+            set_phase(node, "disk full");
+            set_phase(node, "audit log not writable");
+            node.audit = Some(AuditFacts {
+                error: Some(String::new()),
+                foreign_changes: 0,
+            });
+        },
+    );
+}
+
+#[test]
+fn differences_between_members_are_found() {
+    check(&[], |node| node.time = Some(NOW - 30));
+    check(&[(Warning, "clock")], |node| node.time = Some(NOW - 31));
+    check(&[(Critical, "clock")], |node| node.time = Some(NOW - DAY));
+    check(&[(Warning, "settings_differ")], |node| {
+        node.settings.values_mut().for_each(String::clear);
+    });
+    check(&[(Note, "releases_differ")], |node| node.version.clear());
+    check(&[(Warning, "feature_level")], |node| {
+        facts(node).supported_level = 3;
+    });
+    check(&[(Warning, "key_limit")], |node| facts(node).keys = 800_000);
+    check(&[(Warning, "member_lags")], |node| {
+        facts(node).lags = [("a".to_owned(), 1001)].into();
+    });
+    check(&[(Warning, "slow_network")], |node| {
+        facts(node).round_trips_ms = [("a".to_owned(), 200)].into();
+    });
+    for (severity, changes) in [(Note, 3), (Warning, 4)] {
+        check(&[(severity, "leader_changes")], |node| {
+            facts(node).former_leaders = vec!["a".to_owned(); changes];
+        });
+    }
+}
+
+#[test]
+fn a_single_mistake_of_a_client_or_a_past_problem_is_a_note() {
+    use ClientProblemKind::{Denied, RemovedKey};
+    for (severity, kind, count, age) in [
+        (Note, Denied, 2, 0),
+        (Warning, Denied, 3, 0),
+        (Critical, RemovedKey, 1, 0),
+        (Note, RemovedKey, 9, 301),
+    ] {
+        check(&[(severity, kind.as_str())], |node| {
+            add_client(node, kind, count, age);
+        });
+    }
+}
+
+#[test]
+fn the_wrong_clock_is_named_even_if_its_node_responds() {
+    let wrong = NodeReport {
+        time: Some(NOW + 10_800),
+        ..healthy("a")
+    };
+    let findings = findings_of([survey(
+        wrong,
+        ["b", "c"].map(|name| (name, Some(healthy(name)))),
+    )]);
+    assert_eq!(Vec::from_iter(&findings[0].nodes), ["a"]);
+    assert!(findings[0].message.contains("3h0m0s ahead"), "{findings:?}");
+}
+
+#[test]
+fn in_a_partition_the_larger_side_decides_about_the_quorum() {
+    let alone = survey(healthy("a"), [("b", None), ("c", None)]);
+    assert_eq!(findings_of([alone.clone()])[0].code, "no_quorum");
+    let mut larger = survey(healthy("b"), [("a", None), ("c", Some(healthy("c")))]);
+    assert_eq!(
+        findings_of([larger.clone(), alone.clone()])[0].code,
+        "failure_tolerance"
+    );
+    facts(&mut larger.server).cluster_id.push('b');
+    assert_eq!(findings_of([larger, alone])[0].code, "different_clusters");
+}
+
+#[test]
+fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys() {
+    let on_time = || ScheduledSnapshots {
+        interval: 3600,
+        latest: Some(NOW - 7200),
+        ..ScheduledSnapshots::default()
+    };
+    let overdue = ScheduledSnapshots {
+        latest: Some(NOW - DAY),
+        ..on_time()
+    };
+    let failing = ScheduledSnapshots {
+        error: Some("full".to_owned()),
+        ..on_time()
+    };
+    let with_lost_keys = ScheduledSnapshots {
+        files_with_lost_keys: 1,
+        ..on_time()
+    };
+    for (snapshots, expected) in [
+        (on_time(), None),
+        (overdue, Some((Warning, "snapshot_age"))),
+        (failing, Some((Warning, "snapshot_failing"))),
+        (with_lost_keys, Some((Critical, "snapshot_has_lost_keys"))),
+    ] {
+        check(expected.as_slice(), |report| {
+            facts(report).snapshots = Some(snapshots);
+        });
+    }
+}
+
+#[test]
+fn a_silent_member_is_reported_as_paused_or_as_stopped() {
+    let findings = |error: &str| {
+        let mut seen = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
+        facts(&mut seen.server).required_release = Some("0.2.0".to_owned());
+        (seen.members[0].error, seen.members[0].paused_seconds) = (error.to_owned(), 60);
+        findings_of([seen.clone(), seen]).split_off(1)
+    };
+    let paused = findings("no response within 1s");
+    assert_eq!(
+        codes(&paused),
+        [(Warning, "member_unreachable"), (Warning, "process_paused")]
+    );
+    let stopped = findings("Connection refused (os error 111)");
+    assert_eq!(codes(&stopped), [(Warning, "member_stopped")]);
+    assert!(stopped[0].message.contains("release 0.2.0 or newer"));
+}

@@ -1,0 +1,601 @@
+//! KES API client. Used by the command line, and by edge servers, whose keystore is another KES server.
+//!
+//! Requests, retries and server selection follow the official client, with two differences: a request is never resent
+//! without its body, and a name can't change the route of a request.
+//!
+//! Start with [`Client`]. Two commands build on it: [`diagnosis`] has the rules of `kes diagnose`, and [`kubernetes_kms`] is
+//! the KMS plugin for Kubernetes.
+
+pub mod diagnosis;
+pub mod kubernetes_kms;
+mod survey;
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_server;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use keswick_base::clock::{Clock, SystemClock};
+use keswick_base::name::KeyName;
+use keswick_base::redaction::has_key_prefix;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::api_key::ApiKey;
+use keswick_wire::aws_secrets::{
+    AWS_SECRETS_PATH, AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY, parse_aws_secrets,
+};
+use keswick_wire::go_json::to_go_json;
+use keswick_wire::identity::{self, IdentityDescription, SelfDescription};
+use keswick_wire::key::{
+    self, KeyDescription, KeyVersionChangeRequest, RestoreOrPurgeRequest, RotationScheduleRequest,
+};
+use keswick_wire::log::{AuditEvent, ErrorEvent};
+use keswick_wire::log_level::{self, LogLevels, ModuleLevelOverride};
+use keswick_wire::policy::{self, PolicyDescription, PolicyResponse};
+use keswick_wire::request;
+use keswick_wire::response::{self, DataKey};
+use keswick_wire::status::{self, ApiRoute, StatusResponse, VersionResponse};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::Method;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::sync::OnceCell;
+use zeroize::Zeroizing;
+
+mod balance;
+mod cluster;
+mod dispatch;
+mod endpoint;
+mod error;
+mod explain;
+mod list;
+mod policies;
+mod restore;
+mod retry;
+mod snapshot;
+mod snapshot_target;
+mod stream;
+pub mod tls;
+mod transport;
+
+pub use endpoint::without_scheme;
+pub use error::ClientError;
+pub use snapshot::SavedSnapshot;
+pub use stream::LogStream;
+
+use balance::Balancer;
+use endpoint::Endpoint;
+use retry::RetrySleep;
+use tls::TlsConfigs;
+use transport::{Call, ServerResponse, Transport};
+
+/// Characters that are percent-encoded in a path segment. This includes `/`.
+const PATH_SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
+
+/// Default size limit of a response body, in bytes.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Size limit for the `/version` response body, in bytes.
+const VERSION_BYTES_MAX: usize = 1 << 10;
+/// Size limit of an HMAC response body, in bytes.
+const HMAC_BYTES_MAX: usize = 1000;
+
+/// Servers, credentials and trust settings of a client.
+pub struct ClientConfig {
+    /// Server addresses. Each entry may be a comma-separated list, and `https://` is optional.
+    pub endpoints: Vec<String>,
+    /// Credentials that the client presents to the servers.
+    pub credentials: Credentials,
+    /// Which servers are trusted.
+    pub trust: TrustedServerCertificates,
+}
+
+/// Credentials that the client presents in the TLS handshake.
+pub enum Credentials {
+    /// An API key. The client generates a certificate for it, from which the server derives the identity.
+    ApiKey(ApiKey),
+    /// An existing certificate with its private key.
+    Certificate {
+        /// The client certificate, followed by any intermediate certificates.
+        chain: Vec<CertificateDer<'static>>,
+        /// Private key of the client certificate.
+        key: PrivateKeyDer<'static>,
+    },
+    /// PEM files, which a new connection reads again if they have changed.
+    Files {
+        /// File with the client certificate, followed by any intermediate certificates.
+        chain: PathBuf,
+        /// File with the unencrypted private key.
+        key: PathBuf,
+    },
+    /// No client certificate. Most servers reject the connection.
+    None,
+}
+
+/// Which server certificates the client trusts.
+pub enum TrustedServerCertificates {
+    /// Trust any certificate, without verification.
+    Insecure,
+    /// Trust the system's root certificates or, if they are set, `SSL_CERT_FILE` and `SSL_CERT_DIR`. For loopback
+    /// addresses, also trust the given development server certificates.
+    Pinned(Vec<CertificateDer<'static>>),
+    /// Trust only the certificates in this file or directory.
+    File(PathBuf),
+}
+
+/// Client of one server, or of several interchangeable servers. Must be used within a tokio runtime.
+///
+/// Every call can be cancelled at any time, and can fail with any [`ClientError`] that is not a configuration error.
+/// After a network failure or a 503, a request is tried up to three times on the same server, and then on the other
+/// servers. A server that refuses the connection is retried only after the other servers have failed too.
+pub struct Client {
+    endpoints: Vec<Endpoint>,
+    texts: Vec<String>,
+    transport: Transport,
+    balancer: OnceCell<Balancer>,
+    clock: Arc<dyn Clock>,
+    pause: RetrySleep,
+    waiting: Option<SlowResponseCallback>,
+    snapshot_bytes: AtomicU64,
+}
+
+/// Callback that receives the address of a server that is slow to respond.
+type SlowResponseCallback = Box<dyn Fn(&str) + Send + Sync>;
+
+/// Kind of name in a request path. Selects the error message for an invalid name.
+#[derive(Clone, Copy)]
+enum NameKind {
+    Key,
+    Policy,
+    Identity,
+    Pattern,
+    Member,
+}
+
+impl Client {
+    /// Creates a client without connecting. Reads the system's root certificates from disk.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError`] if an address or the credentials are invalid.
+    pub fn new(config: ClientConfig) -> Result<Self, ClientError> {
+        Self::with_pause(config, retry::sleep())
+    }
+
+    fn with_pause(config: ClientConfig, pause: RetrySleep) -> Result<Self, ClientError> {
+        let endpoints = Endpoint::parse_all(&config.endpoints)?;
+        let tls = TlsConfigs::new(config.credentials, config.trust)?;
+        Ok(Self {
+            texts: endpoints
+                .iter()
+                .map(|endpoint| endpoint.text.clone())
+                .collect(),
+            endpoints,
+            transport: Transport::new(tls)?,
+            balancer: OnceCell::new(),
+            clock: Arc::new(SystemClock::start()),
+            pause,
+            waiting: None,
+            snapshot_bytes: AtomicU64::new(0),
+        })
+    }
+
+    /// Splits the client into one client per server, in the configured order.
+    pub fn into_servers(self) -> Vec<Self> {
+        let servers = self.endpoints.into_iter().map(|endpoint| Self {
+            texts: vec![endpoint.text.clone()],
+            endpoints: vec![endpoint],
+            transport: self.transport.clone(),
+            balancer: OnceCell::new(),
+            clock: Arc::clone(&self.clock),
+            pause: Arc::clone(&self.pause),
+            waiting: None,
+            snapshot_bytes: AtomicU64::new(0),
+        });
+        servers.collect()
+    }
+
+    /// Registers a callback for slow servers. It receives the address of any server that doesn't respond within
+    /// [`SLOW_RESPONSE_NOTICE_DELAY`](keswick_base::limits::SLOW_RESPONSE_NOTICE_DELAY).
+    pub fn on_slow_response(mut self, tell: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.waiting = Some(Box::new(tell));
+        self
+    }
+
+    /// Returns the number of bytes of snapshot files that this client has sent or received.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes.load(Ordering::Relaxed)
+    }
+
+    fn count_snapshot_bytes(&self, bytes: u64) {
+        self.snapshot_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the servers as `https://host:port`, in the configured order.
+    pub fn endpoints(&self) -> &[String] {
+        &self.texts
+    }
+
+    /// `GET /version`: returns the version of the server. Needs no permission.
+    pub async fn version(&self) -> Result<VersionResponse, ClientError> {
+        self.get("/version", VERSION_BYTES_MAX, status::parse_version)
+            .await
+    }
+
+    /// `GET /v1/live`: succeeds if the server's threads are responsive. Needs no permission.
+    pub async fn live(&self) -> Result<(), ClientError> {
+        self.send_expecting_success(Call::new(Method::GET, "/v1/live"))
+            .await
+    }
+
+    /// `GET /v1/ready`: succeeds if the server and its keystore are ready to serve requests.
+    pub async fn ready(&self) -> Result<(), ClientError> {
+        self.send_expecting_success(Call::new(Method::GET, "/v1/ready"))
+            .await
+    }
+
+    /// `GET /v1/status`: returns the server's status, and the time from the request to the last byte of the response.
+    pub async fn status(&self) -> Result<(StatusResponse, Duration), ClientError> {
+        let start = Instant::now();
+        let status = self
+            .get("/v1/status", RESPONSE_BYTES_MAX, status::parse_status)
+            .await?;
+        Ok((status, start.elapsed()))
+    }
+
+    /// Sends `GET /v1/status` to all servers concurrently, without retries and with the timeout `limit`.
+    ///
+    /// Returns one result per server, in the configured order.
+    pub async fn status_of_all(
+        &self,
+        limit: Duration,
+    ) -> Vec<Result<(StatusResponse, Duration), ClientError>> {
+        let asked = self.endpoints.iter().map(|endpoint| async move {
+            let start = Instant::now();
+            let call = Call::new(Method::GET, "/v1/status").with_timeout(limit);
+            let answer = self.transport.send(endpoint, &call).await?;
+            let status = read(answer, RESPONSE_BYTES_MAX, status::parse_status).await?;
+            Ok((status, start.elapsed()))
+        });
+        futures_util::future::join_all(asked).await
+    }
+
+    /// `GET /v1/api`: returns the routes of the server, in no particular order.
+    pub async fn apis(&self) -> Result<Vec<ApiRoute>, ClientError> {
+        self.get("/v1/api", RESPONSE_BYTES_MAX, status::parse_api_routes)
+            .await
+    }
+
+    /// `GET /v1/metrics`: returns the metrics in the Prometheus text format.
+    pub async fn metrics(&self) -> Result<String, ClientError> {
+        self.get("/v1/metrics", RESPONSE_BYTES_MAX, |body| {
+            Ok(String::from_utf8_lossy(body).into_owned())
+        })
+        .await
+    }
+
+    /// Creates a key from random bytes that the server generates.
+    pub async fn create_key(&self, name: &str) -> Result<(), ClientError> {
+        self.send_expecting_success(Call::new(
+            Method::POST,
+            path("/v1/key/create/", NameKind::Key, name)?,
+        ))
+        .await
+    }
+
+    /// Imports `key` under `name`. `cipher` is `AES256` or `ChaCha20`.
+    pub async fn import_key(
+        &self,
+        name: &str,
+        key: &[u8],
+        cipher: &str,
+    ) -> Result<(), ClientError> {
+        let call = post("/v1/key/import/", name, request::import(key, cipher))?;
+        self.send_expecting_success(call).await
+    }
+
+    /// Returns the metadata of a key, with its versions if it was rotated. Servers without key versions omit them.
+    pub async fn describe_key_with_versions(
+        &self,
+        name: &str,
+    ) -> Result<KeyDescription, ClientError> {
+        let path = path("/v1/key/describe/", NameKind::Key, name)? + key::WITH_VERSIONS;
+        self.get(&path, RESPONSE_BYTES_MAX, key::parse_key_description)
+            .await
+    }
+
+    /// Rotates a key and returns the new version number. New data is then encrypted with that version.
+    pub async fn rotate_key(&self, name: &str) -> Result<u32, ClientError> {
+        let call = Call::new(Method::PUT, path("/v1/key/rotate/", NameKind::Key, name)?);
+        let rotated = self.send_and_parse(&call, RESPONSE_BYTES_MAX, key::parse_key_rotation);
+        Ok(rotated.await?.version)
+    }
+
+    /// Schedules the rotation of a key every `every_hours` hours. 0 cancels the schedule.
+    pub async fn schedule_rotation(&self, name: &str, every_hours: u32) -> Result<(), ClientError> {
+        let body = to_go_json(&RotationScheduleRequest { every_hours });
+        self.send_expecting_success(put("/v1/key/schedule/", name, body)?)
+            .await
+    }
+
+    /// Changes the description, the tags or the deletion protection of a key.
+    pub async fn edit_key(
+        &self,
+        name: &str,
+        edit: &key::KeyEditRequest,
+    ) -> Result<(), ClientError> {
+        self.send_expecting_success(put("/v1/key/edit/", name, to_go_json(edit))?)
+            .await
+    }
+
+    /// Disables a key, or only the given version of it.
+    pub async fn disable_key(&self, name: &str, version: Option<u32>) -> Result<(), ClientError> {
+        let body = to_go_json(&KeyVersionChangeRequest { version });
+        self.send_expecting_success(put("/v1/key/disable/", name, body)?)
+            .await
+    }
+
+    /// Enables a key or version that [`Self::disable_key`] has disabled.
+    pub async fn enable_key(&self, name: &str, version: Option<u32>) -> Result<(), ClientError> {
+        let body = to_go_json(&KeyVersionChangeRequest { version });
+        self.send_expecting_success(put("/v1/key/enable/", name, body)?)
+            .await
+    }
+
+    /// Removes a disabled key version. The version can still be restored for a limited time.
+    pub async fn remove_version(&self, name: &str, version: u32) -> Result<(), ClientError> {
+        let version = Some(version);
+        let body = to_go_json(&KeyVersionChangeRequest { version });
+        self.send_expecting_success(put("/v1/key/remove/", name, body)?)
+            .await
+    }
+
+    /// Restores a removed key or a removed version.
+    pub async fn restore_key(
+        &self,
+        name: &str,
+        restore: &RestoreOrPurgeRequest,
+    ) -> Result<(), ClientError> {
+        self.send_expecting_success(put("/v1/key/restore/", name, to_go_json(restore))?)
+            .await
+    }
+
+    /// Permanently deletes a removed key or key version. Returns the names of the nodes that may still have it on disk.
+    pub async fn purge_key(
+        &self,
+        name: &str,
+        purge: &RestoreOrPurgeRequest,
+    ) -> Result<Vec<String>, ClientError> {
+        let call = put("/v1/key/purge/", name, to_go_json(purge))?;
+        let purged = self.send_and_parse(&call, RESPONSE_BYTES_MAX, key::parse_key_purge);
+        Ok(purged.await?.pending)
+    }
+
+    /// Deletes a key. Data that was encrypted with it can no longer be decrypted.
+    pub async fn delete_key(&self, name: &str) -> Result<(), ClientError> {
+        self.send_expecting_success(Call::new(
+            Method::DELETE,
+            path("/v1/key/delete/", NameKind::Key, name)?,
+        ))
+        .await
+    }
+
+    /// Generates a data key and returns it both in plaintext and encrypted with the key `name`.
+    ///
+    /// `context` may be empty. Decryption requires the same context.
+    pub async fn generate_key(&self, name: &str, context: &[u8]) -> Result<DataKey, ClientError> {
+        let call = post("/v1/key/generate/", name, request::generate(context))?;
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, response::parse_data_key)
+            .await
+    }
+
+    /// Encrypts a small `plaintext`. As with [`Self::generate_key`], decryption requires the same `context`.
+    pub async fn encrypt(
+        &self,
+        name: &str,
+        plaintext: &[u8],
+        context: &[u8],
+    ) -> Result<Vec<u8>, ClientError> {
+        let call = post(
+            "/v1/key/encrypt/",
+            name,
+            request::encrypt(plaintext, context),
+        )?;
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, response::parse_ciphertext)
+            .await
+    }
+
+    /// Decrypts a ciphertext that [`Self::generate_key`] or [`Self::encrypt`] returned for the same `context`.
+    pub async fn decrypt(
+        &self,
+        name: &str,
+        ciphertext: &[u8],
+        context: &[u8],
+    ) -> Result<SecretBytes, ClientError> {
+        let call = post(
+            "/v1/key/decrypt/",
+            name,
+            request::decrypt(ciphertext, context),
+        )?;
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, response::parse_plaintext)
+            .await
+    }
+
+    /// Computes the HMAC-SHA-256 of `message` with the key `name`.
+    pub async fn hmac(&self, name: &str, message: &[u8]) -> Result<Vec<u8>, ClientError> {
+        let call = Call::new(Method::PUT, path("/v1/key/hmac/", NameKind::Key, name)?)
+            .with_body(request::hmac(message));
+        self.send_and_parse(&call, HMAC_BYTES_MAX, response::parse_hmac)
+            .await
+    }
+
+    /// Returns the metadata of a policy, without its rules.
+    pub async fn describe_policy(&self, name: &str) -> Result<PolicyDescription, ClientError> {
+        let path = path("/v1/policy/describe/", NameKind::Policy, name)?;
+        self.get(&path, RESPONSE_BYTES_MAX, policy::parse_policy_description)
+            .await
+    }
+
+    /// Returns a policy with its rules.
+    pub async fn get_policy(&self, name: &str) -> Result<PolicyResponse, ClientError> {
+        let path = path("/v1/policy/read/", NameKind::Policy, name)?;
+        self.get(&path, RESPONSE_BYTES_MAX, policy::parse_policy)
+            .await
+    }
+
+    /// Returns the metadata of an identity.
+    pub async fn describe_identity(&self, id: &str) -> Result<IdentityDescription, ClientError> {
+        let path = path("/v1/identity/describe/", NameKind::Identity, id)?;
+        self.get(
+            &path,
+            RESPONSE_BYTES_MAX,
+            identity::parse_identity_description,
+        )
+        .await
+    }
+
+    /// Returns the metadata of this client's own identity. Needs no permission.
+    pub async fn describe_self(&self) -> Result<SelfDescription, ClientError> {
+        let path = "/v1/identity/self/describe";
+        self.get(path, RESPONSE_BYTES_MAX, identity::parse_self_description)
+            .await
+    }
+
+    /// Subscribes to new audit events. Waits for the response headers, which MinIO KES only sends with the first event.
+    pub async fn audit_log(&self) -> Result<LogStream<AuditEvent>, ClientError> {
+        self.stream("/v1/log/audit").await.map(LogStream::new)
+    }
+
+    /// Subscribes to new error log events. Waits for the response headers, which MinIO KES only sends with the first
+    /// event.
+    pub async fn error_log(&self) -> Result<LogStream<ErrorEvent>, ClientError> {
+        self.stream("/v1/log/error").await.map(LogStream::new)
+    }
+
+    /// `POST /v1/identity/aws-secrets`: replaces the secrets of all AWS KMS clients, or changes when the old ones end.
+    pub async fn change_aws_secrets(
+        &self,
+        change: &AwsSecretsRequest,
+        clients_key: Option<KeyName<'_>>,
+    ) -> Result<AwsSecretsResponse, ClientError> {
+        let query =
+            clients_key.map_or_else(String::new, |name| format!("?{CLIENTS_KEY_QUERY}{name}"));
+        let call = Call::new(Method::POST, format!("{AWS_SECRETS_PATH}{query}"))
+            .with_body(to_go_json(change));
+        let call = call.with_timeout(Duration::from_secs(60));
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, parse_aws_secrets)
+            .await
+    }
+
+    /// `PUT /v1/log/level`: changes the error log levels and returns the resulting levels. An empty `change` only reads
+    /// them.
+    pub async fn log_level(&self, change: &ModuleLevelOverride) -> Result<LogLevels, ClientError> {
+        let call =
+            Call::new(Method::PUT, "/v1/log/level").with_body(log_level::encode_change(change));
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, log_level::parse_log_levels)
+            .await
+    }
+
+    async fn stream(&self, path: &str) -> Result<ServerResponse, ClientError> {
+        let mut call = Call::new(Method::GET, path);
+        call.timeout = None;
+        self.send(&call).await?.into_success().await
+    }
+
+    async fn send_expecting_success(&self, call: Call) -> Result<(), ClientError> {
+        self.send(&call).await?.into_success().await.map(drop)
+    }
+
+    async fn get<T>(
+        &self,
+        path: &str,
+        limit: usize,
+        parse: impl Fn(&[u8]) -> Result<T, serde_json::Error>,
+    ) -> Result<T, ClientError> {
+        self.send_and_parse(&Call::new(Method::GET, path), limit, parse)
+            .await
+    }
+
+    async fn send_and_parse<T>(
+        &self,
+        call: &Call,
+        limit: usize,
+        parse: impl Fn(&[u8]) -> Result<T, serde_json::Error>,
+    ) -> Result<T, ClientError> {
+        read(self.send(call).await?, limit, parse).await
+    }
+}
+
+/// Reads and parses the body of a successful response. Any other status becomes an error.
+async fn read<T>(
+    answer: ServerResponse,
+    limit: usize,
+    parse: impl Fn(&[u8]) -> Result<T, serde_json::Error>,
+) -> Result<T, ClientError> {
+    let mut answer = answer.into_success().await?;
+    let body: Zeroizing<Vec<u8>> = answer.read(limit).await?;
+    parse(&body).map_err(|error| ClientError::from_json(&error, &body))
+}
+
+fn post(route: &str, name: &str, body: Vec<u8>) -> Result<Call, ClientError> {
+    let mut call = Call::new(Method::POST, path(route, NameKind::Key, name)?).with_body(body);
+    call.announces_json = true;
+    Ok(call)
+}
+
+fn put(route: &str, name: &str, body: Vec<u8>) -> Result<Call, ClientError> {
+    let mut call = Call::new(Method::PUT, path(route, NameKind::Key, name)?).with_body(body);
+    call.announces_json = true;
+    Ok(call)
+}
+
+/// Appends `name` to `route` as one percent-encoded segment. Validating the name is left to the server.
+///
+/// `.` and `..` are rejected here, with the server's error message, because URL libraries resolve them even if they are
+/// percent-encoded.
+fn path(route: &str, kind: NameKind, name: &str) -> Result<String, ClientError> {
+    reject_secret_as_name(name)?;
+    if name != "." && name != ".." {
+        return Ok(format!(
+            "{route}{}",
+            utf8_percent_encode(name, PATH_SEGMENT)
+        ));
+    }
+    let message = match kind {
+        NameKind::Key => {
+            format!("key name '{name}' is empty, too long or contains invalid characters")
+        }
+        NameKind::Policy => {
+            format!("policy name '{name}' is empty, too long or contains invalid characters")
+        }
+        NameKind::Identity => {
+            format!("identity '{name}' is empty, too long or contains invalid characters")
+        }
+        NameKind::Member => {
+            format!("member name '{name}' is empty, too long or contains invalid characters")
+        }
+        NameKind::Pattern => format!("listing pattern '{name}' is empty, too long or is invalid"),
+    };
+    Err(ClientError::Api {
+        status: 400,
+        message,
+    })
+}
+
+/// Rejects a secret key that was passed as a name, so that the key is never sent.
+fn reject_secret_as_name(name: &str) -> Result<(), ClientError> {
+    match has_key_prefix(name) {
+        false => Ok(()),
+        true => Err(ClientError::Api {
+            status: 400,
+            message: "expected a name, got a secret key; 'kes identity of' prints the identity of an API key"
+                .to_owned(),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,68 @@
+//! Requests the facts for a diagnosis from all servers.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH, Survey, parse_survey};
+use reqwest::Method;
+use tokio::sync::watch;
+
+use crate::endpoint::Endpoint;
+use crate::error::ClientError;
+use crate::explain::go_method;
+use crate::transport::Call;
+use crate::{Client, read};
+
+/// Timeout for a server's response.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Timeout that applies if another server has responded. A server itself waits one second for the other members.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(1600);
+
+/// Size limit of a response, which may have the log lines and metrics of all members.
+const SURVEY_BYTES_MAX: usize = 64 << 20;
+
+impl Client {
+    /// Sends `GET /v1/diagnose` to all servers concurrently, without retries. With `with_files`, also requests the files
+    /// of a support bundle, which requires the admin identity.
+    ///
+    /// Returns one result per server, in the configured order.
+    pub async fn survey_all(&self, with_files: bool) -> Vec<Result<Survey, ClientError>> {
+        let path = if with_files {
+            BUNDLE_PATH
+        } else {
+            DIAGNOSE_PATH
+        };
+        let has_survey = watch::Sender::new(false);
+        let is_late = async || {
+            tokio::time::sleep(SHORT_TIMEOUT).await;
+            // This can't fail, because the sender outlives the requests.
+            let _ = has_survey.subscribe().wait_for(|has| *has).await;
+        };
+        let requests = self.endpoints.iter().map(|endpoint| async {
+            let result = tokio::select! {
+                biased;
+                result = self.survey(endpoint, path) => result,
+                () = is_late(), if !with_files => Err(late_response(endpoint)),
+            };
+            has_survey.send_modify(|has| *has |= result.is_ok());
+            result
+        });
+        join_all(requests).await
+    }
+
+    async fn survey(&self, endpoint: &Endpoint, path: &str) -> Result<Survey, ClientError> {
+        let call = Call::new(Method::GET, path).with_timeout(TIMEOUT);
+        let response = self.transport.send(endpoint, &call).await?;
+        read(response, SURVEY_BYTES_MAX, parse_survey).await
+    }
+}
+
+fn late_response(endpoint: &Endpoint) -> ClientError {
+    ClientError::Connection {
+        method: go_method(&Method::GET),
+        url: format!("{}{DIAGNOSE_PATH}", endpoint.text),
+        cause: format!("no response within {SHORT_TIMEOUT:?}"),
+        is_timeout: true,
+    }
+}

@@ -1,0 +1,32 @@
+//! Cryptography as pure, synchronous functions over bytes.
+//!
+//! The only I/O is access to the system's random number generator and trusted certificates. This crate never logs, and
+//! its errors contain no secrets.
+//!
+//! The main types are [`versioned_key::VersionedKey`], [`api_key::ApiKey`] and [`at_rest::RootKey`]. Start with [`cipher`],
+//! which defines the format of ciphertexts.
+
+pub mod api_key;
+pub mod at_rest;
+pub mod aws_secret_record;
+pub mod certificate;
+pub mod chain;
+pub mod child_token;
+pub mod cipher;
+mod der;
+pub mod hmac;
+mod json;
+pub mod key_version;
+mod legacy;
+pub mod pem;
+pub mod random;
+mod secret_sharing;
+pub mod server_verifier;
+pub mod signature;
+pub mod signing_secret;
+pub mod system_roots;
+pub mod version_mark;
+pub mod versioned_key;
+
+#[cfg(test)]
+mod vectors;

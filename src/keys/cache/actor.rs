@@ -1,0 +1,219 @@
+//! The actor that evicts expired keys from the cache.
+//!
+//! Cache hits and loads bypass this actor and never wait for it. Eviction may touch many keys, so it runs on the
+//! blocking pool.
+
+use actix::{
+    Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture,
+};
+use keswick_base::exit::ActorExitGuard;
+use keswick_base::limits::{MAILBOX_CAPACITY, STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
+use keswick_base::task;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::ExpirySettings;
+use super::handle::KeyCache;
+use super::messages::{Clear, ReplaceExpiry, Stop};
+use super::sweep::{EvictionScope, Timer, decide};
+use crate::gateway::StoreStatus;
+
+/// Runs the expiry timers of a [`KeyCache`].
+pub struct KeyCacheActor {
+    cache: KeyCache,
+    expiry: ExpirySettings,
+    tickers: Vec<SpawnHandle>,
+    /// Timer that runs while the keystore is offline.
+    offline_ticker: Option<SpawnHandle>,
+    /// Whether an eviction is waiting for the result of a keystore probe.
+    is_asking: bool,
+    /// Whether a sweep for unused keys is running. A second, concurrent sweep would see all keys as unused.
+    is_sweeping_unused: bool,
+    /// Keystore generation at the last check. It changes when the keystore is replaced.
+    generation: u64,
+    watch: ActorExitGuard,
+}
+
+impl KeyCacheActor {
+    /// Creates the actor for `cache`. A cache must have only one actor.
+    pub fn new(cache: KeyCache, expiry: ExpirySettings, watch: ActorExitGuard) -> Self {
+        Self {
+            generation: cache.gateway().generation(),
+            cache,
+            expiry,
+            tickers: Vec::new(),
+            offline_ticker: None,
+            is_asking: false,
+            is_sweeping_unused: false,
+            watch,
+        }
+    }
+
+    fn start_tickers(&mut self, context: &mut Context<Self>) {
+        for ticker in self.tickers.drain(..) {
+            context.cancel_future(ticker);
+        }
+        for timer in [Timer::Any, Timer::Unused] {
+            if let Some(interval) = timer.interval(&self.expiry) {
+                let ticker = context.run_interval(interval, move |actor, context| {
+                    actor.tick(timer, context);
+                });
+                self.tickers.push(ticker);
+            }
+        }
+    }
+
+    /// Starts the offline expiry timer if the keystore is offline, and cancels it otherwise.
+    fn start_offline_ticker(&mut self, context: &mut Context<Self>) {
+        if let Some(ticker) = self.offline_ticker.take() {
+            context.cancel_future(ticker);
+        }
+        let is_offline = self.cache.gateway().status() == StoreStatus::Offline;
+        let interval = Timer::Offline.interval(&self.expiry);
+        let interval = interval.filter(|_| is_offline);
+        let until = interval.and_then(|interval| Instant::now().checked_add(interval));
+        self.cache.set_offline_until(until);
+        self.offline_ticker = interval.map(|interval| {
+            context.run_interval(interval, |actor, context| {
+                actor.tick(Timer::Offline, context);
+            })
+        });
+    }
+
+    fn watch_offline(
+        &self,
+        mut offline: watch::Receiver<Option<Instant>>,
+        context: &mut Context<Self>,
+    ) {
+        let changed = async move { offline.changed().await.map(|()| offline) };
+        let changed = changed.into_actor(self);
+        context.spawn(changed.map(|changed, actor: &mut Self, context| {
+            // The channel never closes, because the gateway lives as long as the cache.
+            if let Ok(offline) = changed {
+                actor.start_offline_ticker(context);
+                actor.watch_offline(offline, context);
+            }
+        }));
+    }
+
+    fn tick(&mut self, timer: Timer, context: &mut Context<Self>) {
+        let is_offline = self.cache.gateway().status() == StoreStatus::Offline;
+        if is_offline || !self.should_probe_before(timer) {
+            self.sweep(timer, is_offline, context);
+            return;
+        }
+        if std::mem::replace(&mut self.is_asking, true) {
+            return;
+        }
+        let gateway = self.cache.gateway().clone();
+        let asked = async move {
+            let asked = gateway.check_serves_requests(gateway.current());
+            asked.await.is_err()
+        };
+        let asked = asked.into_actor(self);
+        context.spawn(asked.map(move |is_offline, actor: &mut Self, context| {
+            actor.is_asking = false;
+            actor.sweep(timer, is_offline, context);
+        }));
+    }
+
+    /// Returns whether to probe the keystore before `timer` evicts keys. If the keystore has gone offline since the
+    /// last probe, the keys must be kept.
+    fn should_probe_before(&self, timer: Timer) -> bool {
+        let interval = timer.interval(&self.expiry);
+        !self.expiry.offline.is_zero()
+            && timer != Timer::Offline
+            && interval.is_some_and(|interval| interval >= STORE_REPROBE_INTERVAL_MIN)
+    }
+
+    fn sweep(&mut self, timer: Timer, offline: bool, context: &mut Context<Self>) {
+        match decide(&self.expiry, offline, timer) {
+            EvictionScope::Nothing => {}
+            EvictionScope::All => self.clear(context),
+            EvictionScope::Unused => self.drop_unused(context),
+        }
+    }
+
+    fn clear(&self, context: &mut Context<Self>) {
+        let cache = self.cache.clone();
+        let runtime = self.cache.gateway().runtime();
+        let work = task::spawn_blocking_on(runtime, move || cache.clear());
+        context.spawn(work.into_actor(self).map(|_done, _actor, _context| {}));
+    }
+
+    fn drop_unused(&mut self, context: &mut Context<Self>) {
+        if self.is_sweeping_unused {
+            return;
+        }
+        self.is_sweeping_unused = true;
+        let cache = self.cache.clone();
+        let runtime = self.cache.gateway().runtime();
+        let work = task::spawn_blocking_on(runtime, move || cache.drop_unused());
+        let work = work.into_actor(self);
+        context.spawn(work.map(|_done, actor: &mut Self, _context| {
+            actor.is_sweeping_unused = false;
+        }));
+    }
+
+    /// Frees the cached keys of a replaced keystore. The cache has already stopped serving them.
+    fn drop_stale(&mut self, context: &mut Context<Self>) {
+        let generation = self.cache.gateway().generation();
+        if generation == self.generation {
+            return;
+        }
+        self.generation = generation;
+        let cache = self.cache.clone();
+        let runtime = self.cache.gateway().runtime();
+        let work = task::spawn_blocking_on(runtime, move || cache.drop_stale());
+        context.spawn(work.into_actor(self).map(|_done, _actor, _context| {}));
+    }
+}
+
+impl Actor for KeyCacheActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Self::Context) {
+        context.set_mailbox_capacity(MAILBOX_CAPACITY);
+        let offline = self.cache.gateway().watch_offline();
+        self.start_tickers(context);
+        self.start_offline_ticker(context);
+        self.watch_offline(offline, context);
+        context.run_interval(STORE_PROBE_INTERVAL, |actor, context| {
+            actor.drop_stale(context);
+        });
+    }
+}
+
+impl Handler<ReplaceExpiry> for KeyCacheActor {
+    type Result = ();
+
+    fn handle(&mut self, message: ReplaceExpiry, context: &mut Self::Context) {
+        self.expiry = message.expiry;
+        self.start_tickers(context);
+        self.start_offline_ticker(context);
+        // Reply first, because wiping the keys can be slow. Keys from a replaced keystore are no longer served anyway.
+        // Ignore the error: the sender may have stopped waiting.
+        let _ = message.reply.send(());
+        self.clear(context);
+    }
+}
+
+impl Handler<Clear> for KeyCacheActor {
+    type Result = ();
+
+    fn handle(&mut self, _message: Clear, context: &mut Self::Context) {
+        self.clear(context);
+    }
+}
+
+impl Handler<Stop> for KeyCacheActor {
+    type Result = ();
+
+    fn handle(&mut self, _message: Stop, context: &mut Self::Context) {
+        self.watch.disarm();
+        context.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,360 @@
+//! Tests of the cache actor: timers, offline mode, reload.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{Addr, System};
+use keswick_base::clock::Timestamp;
+use keswick_base::name::KeyName;
+use keswick_crypto::cipher::Cipher;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::fault_store::{FaultStore, Operation};
+use keswick_keystore::{KeyStore, StoreError};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+use super::*;
+use crate::gateway::KeystoreHandle;
+use crate::gateway::actor::GatewayActor;
+use crate::gateway::messages::ReplaceStore;
+
+const KEYS: [&str; 2] = ["a", "b"];
+
+/// Runs `test` in an actor system with a paused clock, which advances whenever all tasks are idle.
+fn run(test: impl Future<Output = ()>) {
+    let system = System::with_tokio_rt(|| {
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .start_paused(true)
+            .build();
+        runtime.expect("a runtime")
+    });
+    system.block_on(test);
+}
+
+struct RunningCache {
+    store: Arc<FaultStore>,
+    cache: KeyCache,
+    actor: Addr<KeyCacheActor>,
+    gateway_actor: Addr<GatewayActor>,
+}
+
+async fn start(any: u64, unused: u64, offline: u64) -> RunningCache {
+    let store = store_with_keys().await;
+    let gateway = KeystoreHandle::new(store.clone(), Handle::current());
+    let watch = ActorExitGuard::new("gateway", |_| {});
+    let gateway_actor = GatewayActor::new(gateway.clone(), watch).start();
+    let cache = KeyCache::new(gateway);
+    let watch = ActorExitGuard::new("cache", |_| {});
+    let expiry = seconds(any, unused, offline);
+    let actor = KeyCacheActor::new(cache.clone(), expiry, watch).start();
+    // Let the actor start its timers.
+    tokio::task::yield_now().await;
+    RunningCache {
+        store,
+        cache,
+        actor,
+        gateway_actor,
+    }
+}
+
+async fn store_with_keys() -> Arc<FaultStore> {
+    let store = FaultStore::new();
+    for key in KEYS {
+        let value = KeyVersion::generate(Cipher::Aes256, Timestamp::now(), "me")
+            .expect("random bytes")
+            .encode()
+            .expect("a value");
+        store.create(name(key), value).await.expect("created");
+    }
+    store
+}
+
+fn seconds(any: u64, unused: u64, offline: u64) -> ExpirySettings {
+    ExpirySettings {
+        any: Duration::from_secs(any),
+        unused: Duration::from_secs(unused),
+        offline: Duration::from_secs(offline),
+    }
+}
+
+fn name(name: &str) -> KeyName<'_> {
+    KeyName::parse(name).expect("a name")
+}
+
+impl RunningCache {
+    async fn load_all(&self) {
+        for key in KEYS {
+            self.cache.load(name(key)).await.expect("a key");
+        }
+    }
+
+    fn use_key(&self, key: &str) -> bool {
+        self.cache.with_cached(name(key), |_| ()).is_some()
+    }
+
+    /// Advances the clock and lets the due timers run.
+    async fn advance_seconds(&self, seconds: u64) {
+        let time = Duration::from_secs(seconds) + Duration::from_millis(1);
+        tokio::time::sleep(time).await;
+    }
+
+    async fn replace_expiry(&self, expiry: ExpirySettings) {
+        let (reply, replied) = oneshot::channel();
+        let sent = self.actor.try_send(ReplaceExpiry { expiry, reply });
+        sent.expect("room in the mailbox");
+        replied.await.expect("an answer");
+    }
+}
+
+#[test]
+fn all_keys_are_evicted_when_the_any_timer_fires() {
+    run(async {
+        let running = start(100, 0, 0).await;
+        running.advance_seconds(60).await;
+        running.load_all().await;
+        running.advance_seconds(39).await;
+        assert_eq!(running.cache.len(), 2);
+        // The timer has a fixed period, so it also evicts keys that were loaded only 41 s ago.
+        running.advance_seconds(1).await;
+        assert_eq!(running.cache.len(), 0);
+    });
+}
+
+#[test]
+fn an_unused_key_is_evicted_after_half_to_all_of_its_expiry() {
+    run(async {
+        let running = start(0, 20, 0).await;
+        running.load_all().await;
+        running.advance_seconds(10).await;
+        assert_eq!(running.cache.len(), 2);
+        assert!(running.use_key("a"));
+        running.advance_seconds(10).await;
+        assert!(running.use_key("a"));
+        assert!(!running.use_key("b"));
+        running.advance_seconds(10).await;
+        running.advance_seconds(10).await;
+        assert_eq!(running.cache.len(), 0);
+    });
+}
+
+#[test]
+fn an_expiry_of_zero_keeps_keys_forever() {
+    run(async {
+        let running = start(0, 0, 0).await;
+        running.load_all().await;
+        running.advance_seconds(100_000).await;
+        assert_eq!(running.cache.len(), 2);
+    });
+}
+
+#[test]
+fn offline_caching_suspends_the_other_timers() {
+    run(async {
+        let running = start(100, 20, 1000).await;
+        running.load_all().await;
+        running.store.set_failing(true);
+        assert_eq!(running.cache.offline(), None);
+        // The probe at 10 s detects the failure, possibly after the first sweep for unused keys.
+        running.advance_seconds(11).await;
+        let offline = running.cache.offline().expect("offline");
+        let until = offline.until.expect("an end");
+        assert_eq!(until.duration_since(offline.since).as_secs(), 1000);
+        running.advance_seconds(990).await;
+        assert_eq!(running.cache.len(), 2, "for the whole time");
+        running.advance_seconds(10).await;
+        assert_eq!(running.cache.len(), 0, "the offline timer");
+        assert!(until <= Instant::now());
+
+        running.store.set_failing(false);
+        running.advance_seconds(10).await;
+        running.load_all().await;
+        running.advance_seconds(30).await;
+        assert_eq!(running.cache.len(), 0, "the timer for unused keys again");
+    });
+}
+
+/// Keys are kept regardless of how the expiry timers and the probes interleave.
+#[test]
+fn keys_are_not_evicted_before_a_probe_detects_a_keystore_outage() {
+    run(async {
+        for (any, unused) in [(11, 0), (0, 22), (13, 4)] {
+            let running = start(any, unused, 1000).await;
+            running.load_all().await;
+            running.advance_seconds(10).await;
+            running.load_all().await;
+            running.store.set_failing(true);
+            running.advance_seconds(500).await;
+            assert_eq!(running.cache.len(), 2, "{any} {unused}");
+            assert!(running.use_key("a") && running.use_key("b"));
+        }
+    });
+}
+
+/// The keystore's status call still succeeds, because it needs no permission.
+#[test]
+fn keys_are_kept_while_the_store_refuses_everything() {
+    run(async {
+        for (any, unused) in [(100, 0), (0, 20)] {
+            let running = start(any, unused, 1000).await;
+            running.load_all().await;
+            running.store.set_refusing(true);
+            running.advance_seconds(900).await;
+            assert_eq!(running.cache.len(), 2, "{any} {unused}");
+            let offline = running.cache.offline().expect("offline");
+            assert!(offline.until.is_some());
+            let error = running.cache.gateway().known_failure().expect("a failure");
+            assert!(matches!(error, StoreError::Failed { .. }), "{error}");
+            running.store.set_refusing(false);
+            running.advance_seconds(11).await;
+            assert_eq!(running.cache.offline(), None);
+        }
+    });
+}
+
+/// One failed call doesn't mean that the whole keystore is offline.
+#[test]
+fn a_damaged_key_does_not_take_the_store_offline() {
+    run(async {
+        let running = start(0, 0, 1000).await;
+        running.load_all().await;
+        running.store.set_refusing(true);
+        assert!(running.cache.gateway().list("", None, 1).await.is_err());
+        running.store.set_refusing(false);
+        running.advance_seconds(60).await;
+        assert_eq!(running.cache.offline(), None);
+        assert_eq!(running.cache.gateway().view().health.failure, None);
+    });
+}
+
+#[test]
+fn loads_detect_both_a_keystore_outage_and_its_recovery() {
+    run(async {
+        let running = start(100, 0, 30).await;
+        running.cache.load(name("a")).await.expect("a key");
+        running.store.set_failing(true);
+        assert!(running.cache.load(name("b")).await.is_err());
+        running.advance_seconds(0).await;
+        assert!(running.cache.offline().is_some());
+        running.advance_seconds(1).await;
+        running.store.set_failing(false);
+        running.cache.load(name("b")).await.expect("a key");
+        running.advance_seconds(0).await;
+        assert_eq!(running.cache.offline(), None);
+        running.advance_seconds(60).await;
+        assert_eq!(running.cache.len(), 2, "the offline timer has ended");
+    });
+}
+
+#[test]
+fn without_offline_caching_keys_expire_during_an_outage() {
+    run(async {
+        let running = start(100, 0, 0).await;
+        running.load_all().await;
+        running.store.set_failing(true);
+        running.advance_seconds(50).await;
+        assert_eq!(running.cache.gateway().status(), StoreStatus::Offline);
+        assert!(running.use_key("a"));
+        running.advance_seconds(50).await;
+        assert_eq!(running.cache.len(), 0);
+        let called = running.store.calls(Operation::Get);
+        assert!(running.cache.load(name("a")).await.is_err());
+        assert_eq!(
+            running.store.calls(Operation::Get),
+            called + 1,
+            "a miss asks even a store that is offline"
+        );
+    });
+}
+
+#[test]
+fn new_expiry_settings_clear_the_cache_and_restart_the_timers() {
+    run(async {
+        let running = start(100, 0, 0).await;
+        running.load_all().await;
+        running.advance_seconds(60).await;
+        running.replace_expiry(seconds(50, 0, 0)).await;
+        running.advance_seconds(0).await;
+        assert_eq!(running.cache.len(), 0);
+        running.load_all().await;
+        running.advance_seconds(45).await;
+        assert_eq!(running.cache.len(), 2, "the old timer is gone");
+        running.advance_seconds(5).await;
+        assert_eq!(running.cache.len(), 0);
+    });
+}
+
+/// Wiping the keys may take long, and a reload and other actors wait for the reply.
+#[test]
+fn new_expiry_settings_are_acknowledged_before_the_keys_are_wiped() {
+    run(async {
+        // Use no timers, because the paused clock would jump to them while the test waits for the other thread.
+        let running = start(0, 0, 0).await;
+        running.load_all().await;
+        // Hold the lock that `clear` needs, so that wiping blocks.
+        let (began, has_begun) = oneshot::channel();
+        let (finish, finished) = std::sync::mpsc::channel::<()>();
+        let cache = running.cache.clone();
+        let reader = std::thread::spawn(move || {
+            let _ = cache.with_loads_locked(|| {
+                let _ = began.send(());
+                finished.recv()
+            });
+        });
+        has_begun.await.expect("a reader");
+        running.replace_expiry(seconds(0, 0, 0)).await;
+        assert_eq!(running.cache.len(), 2, "not wiped yet");
+        drop(finish);
+        reader.join().expect("a reader that ends");
+        running.advance_seconds(0).await;
+        assert_eq!(running.cache.len(), 0);
+    });
+}
+
+#[test]
+fn clear_drops_all_keys_immediately() {
+    run(async {
+        let running = start(0, 0, 0).await;
+        running.load_all().await;
+        running.actor.try_send(Clear).expect("room in the mailbox");
+        running.advance_seconds(0).await;
+        assert_eq!(running.cache.len(), 0);
+    });
+}
+
+#[test]
+fn keys_of_a_replaced_keystore_are_not_served_and_soon_wiped() {
+    run(async {
+        let running = start(0, 0, 0).await;
+        running.load_all().await;
+        let (reply, replied) = oneshot::channel();
+        let store = store_with_keys().await;
+        store.delete(name("b")).await.expect("deleted");
+        let sent = running.gateway_actor.try_send(ReplaceStore {
+            store: store.clone(),
+            reply,
+        });
+        sent.expect("room in the mailbox");
+        replied.await.expect("an answer");
+        assert!(!running.use_key("a") && !running.use_key("b"));
+        assert!(running.cache.load(name("b")).await.is_err());
+        running.cache.load(name("a")).await.expect("a key");
+        assert_eq!(store.calls(Operation::Get), 2);
+        assert!(running.use_key("a"));
+        running.advance_seconds(10).await;
+        assert_eq!(running.cache.len(), 1);
+    });
+}
+
+#[test]
+fn the_cache_keeps_working_after_the_actor_stops() {
+    run(async {
+        let running = start(10, 0, 0).await;
+        running.cache.load(name("a")).await.expect("a key");
+        running.actor.try_send(Stop).expect("room in the mailbox");
+        running.advance_seconds(60).await;
+        assert!(!running.actor.connected());
+        assert!(running.use_key("a"));
+        running.cache.load(name("b")).await.expect("a key");
+    });
+}

@@ -1,0 +1,99 @@
+//! One cached key.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_crypto::versioned_key::VersionedKey;
+
+/// A decrypted key and its cache metadata.
+pub struct CachedKey {
+    key: VersionedKey,
+    /// Generation of the keystore from which the key was loaded. It changes when the keystore is replaced.
+    generation: u64,
+    /// Whether the key was used since the last sweep.
+    used: AtomicBool,
+    /// Tracks which key uses were already recorded, so that each operation is recorded only once per key version and
+    /// hour.
+    marks: VersionLastUses,
+}
+
+/// The last recorded use of each key version. Each mark holds the hours since 1970 in its high bits and one flag per
+/// operation in its low bits.
+struct VersionLastUses {
+    first: AtomicU32,
+    /// Usage marks for key versions 2 and later, in order.
+    later: Box<[AtomicU32]>,
+}
+
+/// Number of low bits in a usage mark that hold the operation flags.
+const OPERATION_BITS: u32 = 8;
+
+impl VersionLastUses {
+    fn new(key: &VersionedKey) -> Self {
+        let later = key.highest_version().saturating_sub(FIRST_VERSION);
+        Self {
+            first: AtomicU32::new(0),
+            later: (0..later).map(|_| AtomicU32::new(0)).collect(),
+        }
+    }
+
+    fn for_version(&self, number: u32) -> Option<&AtomicU32> {
+        match number.checked_sub(FIRST_VERSION)? {
+            0 => Some(&self.first),
+            place => self.later.get(usize::try_from(place).ok()? - 1),
+        }
+    }
+}
+
+impl CachedKey {
+    pub(super) fn new(key: VersionedKey, generation: u64) -> Self {
+        Self {
+            marks: VersionLastUses::new(&key),
+            key,
+            generation,
+            used: AtomicBool::new(true),
+        }
+    }
+
+    /// Returns the decrypted key.
+    pub fn key(&self) -> &VersionedKey {
+        &self.key
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Marks the key as used. Hot path: reads the flag first, because a write would invalidate the cache line for all
+    /// other threads.
+    pub(super) fn mark_used(&self) {
+        if !self.used.load(Ordering::Relaxed) {
+            self.used.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that a key version was used for an operation in the given hour. `operation` is a single-bit flag.
+    /// Returns whether this is the first such use in that hour.
+    ///
+    /// Hot path.
+    pub fn record_use(&self, number: u32, hour: u32, operation: u8) -> bool {
+        let Some(mark) = self.marks.for_version(number) else {
+            return false;
+        };
+        let known = mark.load(Ordering::Relaxed);
+        let noted = match known >> OPERATION_BITS == hour {
+            true => known | u32::from(operation),
+            false => hour << OPERATION_BITS | u32::from(operation),
+        };
+        if noted != known {
+            // Two concurrent calls may both return true, which is harmless.
+            mark.store(noted, Ordering::Relaxed);
+        }
+        noted != known
+    }
+
+    /// Clears the used flag, and returns whether the key was used since the previous call.
+    pub(super) fn take_used(&self) -> bool {
+        self.used.swap(false, Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,351 @@
+//! The public interface of the key cache.
+
+mod loads;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use keswick_base::limits::CACHED_KEYS_MAX;
+use keswick_base::name::KeyName;
+use keswick_crypto::key_version::DecodeError;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::StoreError;
+use keswick_keystore::command::{Change, ChangeOutcome, KeyCommand, RestoreMode};
+use keswick_keystore::recent_uses::UnreportedKeyUses;
+use tokio::time::Instant;
+
+use super::counter::Counter;
+use super::entry::CachedKey;
+use super::in_flight::InFlightLoads;
+use super::map::KeyMap;
+use crate::gateway::KeystoreHandle;
+
+/// Component name in the cache's error messages. Operators see the cache as part of the server.
+const SHORT_NAME: &str = "kes";
+
+/// Why a key can't be loaded.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum LoadError {
+    /// There is no such key.
+    #[error("key does not exist")]
+    NotFound,
+    /// The keystore failed. Never contains [`StoreError::NotFound`].
+    #[error(transparent)]
+    Store(Arc<StoreError>),
+    /// The stored value is not a valid key.
+    #[error(transparent)]
+    Corrupt(Arc<DecodeError>),
+}
+
+impl From<StoreError> for LoadError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::NotFound => Self::NotFound,
+            other => Self::Store(Arc::new(other)),
+        }
+    }
+}
+
+/// Cache of decrypted keys that loads missing keys from the keystore. Clones share the cache.
+///
+/// The cache only reads from the keystore. Call [`Self::invalidate_after`] after each change. The absence of a key is not
+/// cached.
+#[derive(Clone)]
+pub struct KeyCache {
+    shared: Arc<CacheState>,
+}
+
+struct CacheState {
+    gateway: KeystoreHandle,
+    map: KeyMap,
+    /// Callback that returns whether cached keys must be reloaded because this node may have missed deletions for too
+    /// long. If `None`, keys stay valid until they expire.
+    is_outdated: Option<IsOutdated>,
+    /// In-flight key loads. This lock must also be held when inserting into `map` or removing a single key from it.
+    flights: Mutex<InFlightLoads>,
+    hits: Counter,
+    misses: Counter,
+    created: Instant,
+    /// When the first key was inserted after the cache was last cleared, in milliseconds since `created`, plus one.
+    /// Zero means that no key has been inserted.
+    first_key: AtomicU64,
+    /// Recent key uses that are not yet reported to the cluster.
+    uses: Arc<UnreportedKeyUses>,
+    /// When the cached keys expire while the keystore is offline.
+    offline_until: Mutex<Option<Instant>>,
+}
+
+type IsOutdated = Box<dyn Fn() -> bool + Send + Sync>;
+
+impl CacheState {
+    /// Calls `f` with the cached key named `name`. Returns `None` if the key has to be loaded first.
+    ///
+    /// Hot path.
+    fn with_usable<R>(&self, name: &str, f: impl FnOnce(&Arc<CachedKey>) -> R) -> Option<R> {
+        let generation = self.gateway.generation();
+        let used = self.map.with(name, generation, |entry| {
+            (!self.is_outdated()).then(|| f(entry))
+        });
+        used.flatten()
+    }
+
+    fn is_outdated(&self) -> bool {
+        let is_outdated = self.is_outdated.as_ref();
+        is_outdated.is_some_and(|is_outdated| is_outdated())
+    }
+
+    fn record_first_insertion(&self) {
+        let at = u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX - 1);
+        let order = Ordering::Relaxed;
+        // Ignore the error: another key was inserted first.
+        let _ = self.first_key.compare_exchange(0, at + 1, order, order);
+    }
+
+    /// Marks in-flight loads of the key `name` as outdated, so that their results are not cached. Ignores case if the
+    /// keystore is case-insensitive.
+    fn detach(&self, flights: &mut InFlightLoads, name: &str) {
+        match self.gateway.ignores_case() {
+            true => flights.detach_ignoring_case(name),
+            false => flights.detach(name),
+        }
+    }
+}
+
+/// Describes a keystore outage and how long the cache keeps its keys during it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OutageRetention {
+    /// When the keystore went offline.
+    pub since: Instant,
+    /// Deadline until which cached keys are kept regardless of their age. It may be in the past. `None` if the normal
+    /// expiry applies.
+    pub until: Option<Instant>,
+}
+
+impl KeyCache {
+    /// Creates an empty cache in front of `gateway`.
+    pub fn new(gateway: KeystoreHandle) -> Self {
+        Self::with_capacity(gateway, CACHED_KEYS_MAX, None)
+    }
+
+    /// Creates an empty cache in front of `gateway`. While `is_outdated` returns true, keys are reloaded on every use.
+    /// Each use of a cached key calls `is_outdated`, so it must be fast.
+    pub fn with_outdated_check(
+        gateway: KeystoreHandle,
+        is_outdated: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self::with_capacity(gateway, CACHED_KEYS_MAX, Some(Box::new(is_outdated)))
+    }
+
+    fn with_capacity(
+        gateway: KeystoreHandle,
+        capacity: usize,
+        is_outdated: Option<IsOutdated>,
+    ) -> Self {
+        let shared = CacheState {
+            is_outdated,
+            gateway,
+            map: KeyMap::new(capacity),
+            flights: Mutex::default(),
+            hits: Counter::default(),
+            misses: Counter::default(),
+            created: Instant::now(),
+            first_key: AtomicU64::new(0),
+            uses: Arc::default(),
+            offline_until: Mutex::default(),
+        };
+        Self {
+            shared: Arc::new(shared),
+        }
+    }
+
+    /// Calls `f` with the key `name`, or returns `None` if it is not cached. Counts a hit or a miss.
+    ///
+    /// Hot path: no lock, no allocation, and no copy of the key. `f` must be quick, because evicted keys can't be freed
+    /// while it runs.
+    pub(crate) fn with_cached<R>(
+        &self,
+        name: KeyName<'_>,
+        f: impl FnOnce(&CachedKey) -> R,
+    ) -> Option<R> {
+        let result = self.shared.with_usable(name.as_str(), |entry| f(entry));
+        match result {
+            Some(_) => self.shared.hits.increment(),
+            None => self.shared.misses.increment(),
+        }
+        result
+    }
+
+    /// Returns whether the cache holds the only remaining copy of the key `name`, because the keystore no longer has
+    /// it. Creating a key with that name would drop this copy.
+    pub(crate) async fn has_last_copy(&self, name: KeyName<'_>) -> bool {
+        let CacheState { gateway, map, .. } = &*self.shared;
+        let is_cached = |generation| {
+            map.with(name.as_str(), generation, |_| ()).is_some()
+                || gateway.ignores_case() && map.contains_ignoring_case(name.as_str(), generation)
+        };
+        let store = gateway.store();
+        // The gateway notices when another process removes key files.
+        if store.files().is_some() {
+            return false;
+        }
+        let current = gateway.current();
+        if !is_cached(current.generation()) {
+            return false;
+        }
+        let stored = gateway.get_from(current, name, FIRST_VERSION).await;
+        // A keystore that deletes in the background will soon accept a new key with this name.
+        let is_lost = matches!(
+            stored,
+            Err(StoreError::NotFound
+                | StoreError::Deleted {
+                    frees_itself: true,
+                    ..
+                })
+        );
+        // Check the cache again, because the key may have been evicted in the meantime.
+        is_lost
+            && matches!(store.may_have_unseen_deletion(name).await, Ok(false))
+            && is_cached(gateway.generation())
+    }
+
+    /// Drops any cached keys that `command` may have changed, so that the client sees the change in its next request.
+    pub(crate) fn invalidate_after(
+        &self,
+        command: &KeyCommand,
+        result: &Result<ChangeOutcome, StoreError>,
+    ) {
+        let name = command.name().as_str();
+        let is_outdated = match (&command.change, result) {
+            // If the key already exists, the cache may hold an older key with the same name that another server has
+            // deleted.
+            (Change::Create(..), Ok(_) | Err(StoreError::Exists))
+            | (Change::Delete, Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
+                true
+            }
+            // Keep the cached key. Clients retry creations and deletions during a keystore outage, when the cache has
+            // the only usable copy.
+            (Change::Create(..) | Change::CreateWith(..) | Change::Delete, Err(_)) => false,
+            // The cache holds no attributes.
+            (Change::Edit(_) | Change::Alias(..), _) => false,
+            (Change::Restore(_, RestoreMode::As(other)), _) => {
+                self.invalidate(other);
+                true
+            }
+            // Even a failed change may have taken effect.
+            _ => true,
+        };
+        match is_outdated {
+            true => self.invalidate(name),
+            false => self.shared.detach(&mut self.lock_loads(), name),
+        }
+    }
+
+    /// Drops the key `name` from the cache, because it has changed in the keystore.
+    pub fn invalidate(&self, name: &str) {
+        let mut flights = self.lock_loads();
+        self.shared.detach(&mut flights, name);
+        self.shared.map.remove(name);
+        drop(flights);
+        // Remove names that differ only in case. This scans all keys, so do it without holding the lock.
+        if self.shared.gateway.ignores_case() {
+            self.shared.map.remove_ignoring_case(name);
+        }
+    }
+
+    /// Returns the recent key uses that are not yet reported to the cluster.
+    pub fn uses(&self) -> &Arc<UnreportedKeyUses> {
+        &self.shared.uses
+    }
+
+    /// Drops all keys. Blocks until they are wiped.
+    pub fn clear(&self) {
+        self.lock_loads().detach_all();
+        // Reset the time of the first insertion before clearing, so that a concurrent insertion can set it again.
+        self.shared.first_key.store(0, Ordering::Relaxed);
+        self.shared.map.clear();
+    }
+
+    /// Returns the number of cached keys.
+    pub fn len(&self) -> usize {
+        self.shared.map.len()
+    }
+
+    /// Returns whether the cache is empty.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns an upper bound on the age of any cached key. It is measured from the first insertion after the cache was
+    /// last cleared.
+    pub fn age(&self) -> Duration {
+        match self.shared.first_key.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            at => {
+                let at = Duration::from_millis(at - 1);
+                self.shared.created.elapsed().saturating_sub(at)
+            }
+        }
+    }
+
+    /// Returns the number of cache hits in [`Self::with_cached`].
+    pub fn hits(&self) -> u64 {
+        self.shared.hits.total()
+    }
+
+    /// Returns the number of cache misses in [`Self::with_cached`].
+    pub fn misses(&self) -> u64 {
+        self.shared.misses.total()
+    }
+
+    /// Returns when the keystore went offline and how long keys are kept, or `None` if it is online.
+    pub fn offline(&self) -> Option<OutageRetention> {
+        let since = self.shared.gateway.offline_since()?;
+        let until = *self.offline_until();
+        Some(OutageRetention { since, until })
+    }
+
+    /// Sets when the cached keys expire while the keystore is offline. Only the cache actor calls this.
+    pub(super) fn set_offline_until(&self, until: Option<Instant>) {
+        *self.offline_until() = until;
+    }
+
+    fn offline_until(&self) -> MutexGuard<'_, Option<Instant>> {
+        // Poisoning is harmless, because the value is always replaced as a whole.
+        let until = self.shared.offline_until.lock();
+        until.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the gateway from which keys are loaded.
+    pub fn gateway(&self) -> &KeystoreHandle {
+        &self.shared.gateway
+    }
+
+    /// Drops the keys that were not used since the previous call. Blocks.
+    pub(super) fn drop_unused(&self) {
+        self.shared.map.drop_unused();
+    }
+
+    /// Wipes cached keys that came from a replaced keystore. Blocks.
+    pub(super) fn drop_stale(&self) {
+        self.shared.map.drop_stale(self.shared.gateway.generation());
+    }
+
+    /// Runs `f` while holding the lock that guards changes to the cache.
+    #[cfg(test)]
+    pub(super) fn with_loads_locked<R>(&self, f: impl FnOnce() -> R) -> R {
+        let _held = self.lock_loads();
+        f()
+    }
+
+    fn lock_loads(&self) -> MutexGuard<'_, InFlightLoads> {
+        // Poisoning is harmless: the lock covers only a few map operations, none of which can leave a partial change.
+        self.shared
+            .flights
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,212 @@
+//! Loads keys from the keystore into the cache.
+
+use std::sync::Arc;
+
+use keswick_base::limits::KEY_LOADS_MAX;
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_base::task;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::StoreError;
+use keswick_telemetry::request::with_current_request;
+use keswick_telemetry::traces::child_span;
+use tokio::sync::watch;
+use tracing::Instrument;
+
+use super::{KeyCache, LoadError, SHORT_NAME};
+use crate::cache::entry::CachedKey;
+use crate::cache::in_flight::{LoadResult, LoadResultReceiver};
+use crate::gateway::CurrentStore;
+
+/// A key load ended without a result.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("loading the key was aborted")]
+struct LoadAborted;
+
+impl From<LoadAborted> for LoadError {
+    fn from(error: LoadAborted) -> Self {
+        Self::from(StoreError::Failed {
+            store: SHORT_NAME,
+            source: error.into(),
+        })
+    }
+}
+
+impl KeyCache {
+    /// Returns the key named `name`, loading it from the keystore if it is not cached.
+    ///
+    /// Concurrent requests for the same key share one load. If it finds no key, requests that joined after it began
+    /// retry once, because the key may have just been created. The load continues if the caller is cancelled.
+    ///
+    /// # Errors
+    ///
+    /// [`LoadError`] if the key is missing or corrupt, or the keystore fails. Errors are not cached.
+    /// [`StoreError::Overloaded`] if too many keys are being loaded.
+    pub async fn load(&self, name: KeyName<'_>) -> Result<Arc<CachedKey>, LoadError> {
+        self.load_with(name, FIRST_VERSION).await
+    }
+
+    /// Returns the key `name` like [`Self::load`], but reloads it if it lacks version `wanted`. If the result still
+    /// lacks that version, the version doesn't exist.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`Self::load`].
+    pub(crate) async fn load_version(
+        &self,
+        name: KeyName<'_>,
+        wanted: u32,
+    ) -> Result<Arc<CachedKey>, LoadError> {
+        // Do a normal load first, so that the key is cached for other requests even if loading the wanted version
+        // fails.
+        let key = self.load_with(name, FIRST_VERSION).await?;
+        match key.key().has_version(wanted) {
+            true => Ok(key),
+            false => self.load_with(name, wanted).await,
+        }
+    }
+
+    async fn load_with(&self, name: KeyName<'_>, wanted: u32) -> LoadResult {
+        let joined = self.join(name, wanted)?;
+        let is_older = matches!(joined, KeySource::Older(_));
+        let loaded = joined.outcome().await;
+        // A load that began before this request may have missed a creation or rotation on another server. If the cache
+        // is outdated, it may also have missed a deletion. One retry is enough, because any current load began after
+        // this request.
+        match is_older && (is_not_found(&loaded, wanted) || self.shared.is_outdated()) {
+            true => self.join(name, wanted)?.outcome().await,
+            false => loaded,
+        }
+    }
+
+    /// Returns the cached key, joins a load in flight, or starts a new load.
+    fn join(&self, name: KeyName<'_>, wanted: u32) -> Result<KeySource, LoadError> {
+        let mut flights = self.lock_loads();
+        let current = self.shared.gateway.current();
+        let generation = current.generation();
+        // If the keystore doesn't support versions, load the first version regardless of the version in the ciphertext.
+        let wanted = match current.has_versions() {
+            true => wanted,
+            false => FIRST_VERSION,
+        };
+        // Check the cache again, because a load may have completed since the caller's miss.
+        if let Some(key) = self.shared.with_usable(name.as_str(), Arc::clone)
+            && key.generation() == generation
+            && key.key().has_version(wanted)
+        {
+            return Ok(KeySource::Cached(key));
+        }
+        if let Some(pending) = flights.join(name.as_str(), generation, wanted) {
+            return Ok(KeySource::Older(pending));
+        }
+        if flights.in_progress() >= KEY_LOADS_MAX {
+            return Err(StoreError::Overloaded { store: SHORT_NAME }.into());
+        }
+        let (outcome, pending) = watch::channel(None);
+        let landing = LoadGuard {
+            cache: self.clone(),
+            name: name.into(),
+            id: flights.start(name.as_str(), generation, wanted, pending.clone()),
+            has_landed: false,
+        };
+        drop(flights);
+        let span = child_span!("cache load", kes.key.name = name.as_str());
+        let load = async move {
+            let loaded = landing
+                .cache
+                .fetch(current, landing.name.borrowed(), wanted)
+                .await;
+            landing.complete(&loaded);
+            outcome.send_replace(Some(loaded));
+        };
+        drop(task::spawn_on(
+            self.shared.gateway.runtime(),
+            with_current_request(load.instrument(span)),
+        ));
+        Ok(KeySource::New(pending))
+    }
+
+    async fn fetch(
+        &self,
+        current: Arc<CurrentStore>,
+        name: KeyName<'_>,
+        wanted: u32,
+    ) -> LoadResult {
+        let generation = current.generation();
+        let stored = self.shared.gateway.get_from(current, name, wanted);
+        match stored.await?.decode() {
+            Ok(key) => Ok(Arc::new(CachedKey::new(key, generation))),
+            Err(error) => Err(LoadError::Corrupt(Arc::new(error))),
+        }
+    }
+}
+
+/// Returns whether the load result shows that the key or the wanted version doesn't exist.
+fn is_not_found(loaded: &LoadResult, wanted: u32) -> bool {
+    match loaded {
+        Ok(key) => !key.key().has_version(wanted),
+        Err(LoadError::NotFound) => true,
+        Err(LoadError::Store(error)) => matches!(**error, StoreError::Deleted { .. }),
+        Err(LoadError::Corrupt(_)) => false,
+    }
+}
+
+/// Where a request gets its key from.
+enum KeySource {
+    /// The key was already cached.
+    Cached(Arc<CachedKey>),
+    /// A key load that was already in flight when the request arrived.
+    Older(LoadResultReceiver),
+    /// A key load that this request started.
+    New(LoadResultReceiver),
+}
+
+impl KeySource {
+    async fn outcome(self) -> LoadResult {
+        let mut pending = match self {
+            Self::Cached(key) => return Ok(key),
+            Self::Older(pending) | Self::New(pending) => pending,
+        };
+        let aborted = || Err(LoadAborted.into());
+        match pending.wait_for(Option::is_some).await {
+            Ok(outcome) => outcome.clone().unwrap_or_else(aborted),
+            Err(_closed) => aborted(),
+        }
+    }
+}
+
+/// Guard that unregisters a load, even if its task panics or its runtime shuts down.
+struct LoadGuard {
+    cache: KeyCache,
+    name: OwnedKeyName,
+    id: u64,
+    has_landed: bool,
+}
+
+impl LoadGuard {
+    /// Unregisters the load and caches the key if it is still current. Both steps run under one lock, so that they
+    /// can't race with a deletion.
+    fn complete(mut self, loaded: &LoadResult) {
+        let mut flights = self.cache.lock_loads();
+        let is_attached = flights.end(self.name.as_str(), self.id);
+        if let Ok(key) = loaded
+            && is_attached
+            && key.generation() == self.cache.shared.gateway.generation()
+        {
+            self.cache.shared.record_first_insertion();
+            self.cache
+                .shared
+                .map
+                .insert(self.name.as_str(), Arc::clone(key));
+        }
+        drop(flights);
+        self.has_landed = true;
+    }
+}
+
+impl Drop for LoadGuard {
+    fn drop(&mut self) {
+        if !self.has_landed {
+            self.cache.lock_loads().end(self.name.as_str(), self.id);
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Tracks key loads in flight, so that concurrent requests for a key share one load.
+//!
+//! A load is *detached* when its result may be outdated, for example because a client has changed the key since the
+//! load began. No new request joins a detached load, and its result is not cached.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use keswick_crypto::version_mark::FIRST_VERSION;
+use tokio::sync::watch;
+
+use super::entry::CachedKey;
+use super::handle::LoadError;
+
+/// The result of loading a key.
+pub(super) type LoadResult = Result<Arc<CachedKey>, LoadError>;
+
+/// Channel that receives the result of a load. It closes without a result if the load is aborted.
+pub(super) type LoadResultReceiver = watch::Receiver<Option<LoadResult>>;
+
+/// The key loads in flight.
+#[derive(Default)]
+pub(super) struct InFlightLoads {
+    attached: HashMap<Box<str>, InFlightLoad>,
+    /// Number of loads in flight, including detached ones.
+    in_progress: usize,
+    next_id: u64,
+}
+
+struct InFlightLoad {
+    id: u64,
+    generation: u64,
+    /// Key version to load. All earlier versions are loaded too.
+    wanted: u32,
+    outcome: LoadResultReceiver,
+}
+
+impl InFlightLoads {
+    /// Returns an in-flight load that can serve a request for version `wanted` of the key `name`, if any.
+    ///
+    /// A request for the first version never joins a load for a later version. That load could fail without a quorum,
+    /// even though this node has the key.
+    pub(super) fn join(
+        &self,
+        name: &str,
+        generation: u64,
+        wanted: u32,
+    ) -> Option<LoadResultReceiver> {
+        let flight = self.attached.get(name)?;
+        let is_alike = (flight.wanted == FIRST_VERSION) == (wanted == FIRST_VERSION);
+        let fits = flight.generation == generation && is_alike && flight.wanted >= wanted;
+        fits.then(|| flight.outcome.clone())
+    }
+
+    /// Registers a new key load and returns its ID. It supersedes any earlier load of the same key, which new requests
+    /// can no longer join.
+    pub(super) fn start(
+        &mut self,
+        name: &str,
+        generation: u64,
+        wanted: u32,
+        outcome: LoadResultReceiver,
+    ) -> u64 {
+        let id = self.next_id;
+        self.next_id += 1;
+        self.in_progress += 1;
+        let flight = InFlightLoad {
+            id,
+            generation,
+            wanted,
+            outcome,
+        };
+        self.attached.insert(name.into(), flight);
+        id
+    }
+
+    /// Unregisters a key load. Returns `false` if the load is outdated or was superseded, in which case its result must
+    /// not be cached.
+    pub(super) fn end(&mut self, name: &str, id: u64) -> bool {
+        self.in_progress = self.in_progress.saturating_sub(1);
+        let is_attached = self
+            .attached
+            .get(name)
+            .is_some_and(|flight| flight.id == id);
+        if is_attached {
+            self.attached.remove(name);
+        }
+        is_attached
+    }
+
+    /// Marks any in-flight load of the key `name` as outdated. New requests can't join it, and its result is not
+    /// cached.
+    pub(super) fn detach(&mut self, name: &str) {
+        self.attached.remove(name);
+    }
+
+    /// Marks in-flight loads as outdated if their key name matches `name`, ignoring case.
+    pub(super) fn detach_ignoring_case(&mut self, name: &str) {
+        self.attached
+            .retain(|known, _| !known.eq_ignore_ascii_case(name));
+    }
+
+    /// Marks all in-flight loads as outdated, so that their results are not cached.
+    pub(super) fn detach_all(&mut self) {
+        self.attached.clear();
+    }
+
+    /// Returns the number of in-flight key loads, including outdated ones.
+    pub(super) fn in_progress(&self) -> usize {
+        self.in_progress
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_for_the_first_version_does_not_join_a_load_of_a_later_one() {
+        let mut flights = InFlightLoads::default();
+        let (_outcome, pending) = watch::channel(None);
+        flights.start("key", 0, 3, pending);
+        assert!(flights.join("key", 0, 1).is_none());
+        assert!(flights.join("key", 0, 2).is_some());
+        assert!(flights.join("key", 0, 4).is_none());
+    }
+}

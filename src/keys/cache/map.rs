@@ -1,0 +1,224 @@
+//! The concurrent map from names to cached keys.
+//!
+//! Hot path: readers take no lock and allocate nothing. Writes to one name must not overlap, so callers of
+//! [`KeyMap::insert`] and [`KeyMap::remove`] hold a lock.
+
+use std::sync::Arc;
+
+use papaya::{Guard, HashMap};
+
+use super::entry::CachedKey;
+
+/// Maximum number of entries to scan for eviction when inserting into a full map.
+const EVICTION_SCAN: usize = 1024;
+
+/// Maximum number of entries to evict when inserting into a full map.
+const EVICTION_BATCH: usize = 64;
+
+/// Map from names to cached keys, with a fixed capacity.
+pub(super) struct KeyMap {
+    entries: HashMap<Box<str>, Arc<CachedKey>>,
+    capacity: usize,
+}
+
+impl KeyMap {
+    /// Creates an empty map for up to `capacity` keys.
+    pub(super) fn new(capacity: usize) -> Self {
+        Self {
+            entries: HashMap::new(),
+            capacity,
+        }
+    }
+
+    /// Calls `f` with the key named `name` and marks the key as used. Returns `None` if the key is missing or came from
+    /// a replaced keystore.
+    ///
+    /// Hot path.
+    pub(super) fn with<R>(
+        &self,
+        name: &str,
+        generation: u64,
+        f: impl FnOnce(&Arc<CachedKey>) -> R,
+    ) -> Option<R> {
+        let entries = self.entries.pin();
+        let entry = entries.get(name)?;
+        if entry.generation() != generation {
+            return None;
+        }
+        entry.mark_used();
+        Some(f(entry))
+    }
+
+    /// Inserts a key. Does nothing if the map is full and no unused key can be evicted.
+    pub(super) fn insert(&self, name: &str, entry: Arc<CachedKey>) {
+        let guard = self.entries.guard();
+        let is_new = !self.entries.contains_key(name, &guard);
+        if is_new && self.entries.len() >= self.capacity && !self.evict_unused(&guard) {
+            return;
+        }
+        self.entries.insert(name.into(), entry, &guard);
+        guard.flush();
+    }
+
+    /// Drops the key `name`.
+    pub(super) fn remove(&self, name: &str) {
+        let guard = self.entries.guard();
+        self.entries.remove(name, &guard);
+        guard.flush();
+    }
+
+    /// Drops all keys whose names equal `name` when case is ignored. Scans the whole map.
+    pub(super) fn remove_ignoring_case(&self, name: &str) {
+        let guard = self.entries.guard();
+        self.entries
+            .retain(|known, _| !known.eq_ignore_ascii_case(name), &guard);
+        guard.flush();
+    }
+
+    /// Returns whether the map has a key named `name`, ignoring case. Only keys from the given keystore generation
+    /// count. Scans the whole map.
+    pub(super) fn contains_ignoring_case(&self, name: &str, generation: u64) -> bool {
+        let entries = self.entries.pin();
+        let mut entries = entries.iter();
+        entries.any(|(known, entry)| {
+            entry.generation() == generation && known.eq_ignore_ascii_case(name)
+        })
+    }
+
+    /// Drops every key.
+    pub(super) fn clear(&self) {
+        let guard = self.entries.guard();
+        self.entries.clear(&guard);
+        guard.flush();
+    }
+
+    /// Drops the keys that were not used since the last sweep.
+    pub(super) fn drop_unused(&self) {
+        let guard = self.entries.guard();
+        self.entries.retain(|_, entry| entry.take_used(), &guard);
+        guard.flush();
+    }
+
+    /// Drops all keys that were loaded from a replaced keystore. `generation` identifies the current keystore.
+    pub(super) fn drop_stale(&self, generation: u64) {
+        let guard = self.entries.guard();
+        self.entries
+            .retain(|_, entry| entry.generation() == generation, &guard);
+        guard.flush();
+    }
+
+    /// Returns the number of keys.
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Evicts some unused keys and returns whether it found any. The scan clears the used flags, so the next call can
+    /// evict keys that stay idle.
+    fn evict_unused(&self, guard: &impl Guard) -> bool {
+        let mut dropped = 0;
+        for (name, entry) in self.entries.iter(guard).take(EVICTION_SCAN) {
+            if entry.take_used() {
+                continue;
+            }
+            self.entries.remove(name, guard);
+            dropped += 1;
+            if dropped == EVICTION_BATCH {
+                break;
+            }
+        }
+        dropped > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_base::clock::Timestamp;
+    use keswick_crypto::cipher::Cipher;
+    use keswick_crypto::key_version::KeyVersion;
+
+    use super::*;
+
+    fn entry(generation: u64) -> Arc<CachedKey> {
+        let key = KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, "");
+        Arc::new(CachedKey::new(
+            key.expect("random bytes").into(),
+            generation,
+        ))
+    }
+
+    fn has(map: &KeyMap, name: &str) -> bool {
+        map.with(name, 0, |_| ()).is_some()
+    }
+
+    #[test]
+    fn a_key_of_another_store_is_a_miss() {
+        let map = KeyMap::new(10);
+        map.insert("old", entry(0));
+        map.insert("new", entry(1));
+        assert!(map.with("old", 1, |_| ()).is_none());
+        assert!(map.with("new", 1, |_| ()).is_some());
+        map.drop_stale(1);
+        assert_eq!(map.len(), 1);
+    }
+
+    #[test]
+    fn a_name_can_be_found_and_dropped_in_every_spelling() {
+        let map = KeyMap::new(10);
+        for name in ["my-key", "MY-KEY", "my-key2"] {
+            map.insert(name, entry(0));
+        }
+        assert!(
+            map.contains_ignoring_case("My-Key", 0) && !map.contains_ignoring_case("My-Key", 1)
+        );
+        map.remove_ignoring_case("My-Key");
+        assert!(!map.contains_ignoring_case("my-key", 0));
+        assert!(has(&map, "my-key2") && map.len() == 1);
+    }
+
+    #[test]
+    fn an_idle_key_outlives_one_sweep_and_not_two() {
+        let map = KeyMap::new(10);
+        map.insert("idle", entry(0));
+        map.insert("busy", entry(0));
+        map.drop_unused();
+        assert_eq!(map.len(), 2);
+        assert!(has(&map, "busy"));
+        map.drop_unused();
+        assert!(has(&map, "busy"));
+        assert!(!has(&map, "idle"));
+    }
+
+    #[test]
+    fn a_dropped_key_is_wiped_at_once() {
+        let map = KeyMap::new(10);
+        let drops: [fn(&KeyMap); 4] = [
+            |map| map.remove("key"),
+            |map| map.clear(),
+            |map| map.drop_stale(1),
+            |map| map.insert("key", entry(0)),
+        ];
+        for drop_key in drops {
+            map.insert("key", entry(0));
+            let key = map.with("key", 0, Arc::downgrade).expect("a key");
+            assert!(key.upgrade().is_some());
+            drop_key(&map);
+            assert!(key.upgrade().is_none());
+        }
+    }
+
+    #[test]
+    fn a_full_map_evicts_unused_keys() {
+        let map = KeyMap::new(4);
+        for name in ["a", "b", "c", "d"] {
+            map.insert(name, entry(0));
+        }
+        map.insert("e", entry(0));
+        assert!(!has(&map, "e"), "all others are in use");
+        assert!(has(&map, "a") && has(&map, "b"));
+        map.insert("e", entry(0));
+        assert!(has(&map, "e") && has(&map, "a") && has(&map, "b"));
+        assert_eq!(map.len(), 3);
+        map.insert("a", entry(0));
+        assert_eq!(map.len(), 3, "a replacement needs no room");
+    }
+}

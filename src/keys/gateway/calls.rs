@@ -1,0 +1,255 @@
+//! Wraps each keystore call with a timeout, metrics and a tracing span.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use keswick_base::limits::STORE_CALL_TIMEOUT;
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_base::task;
+use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::kes::KesStore;
+use keswick_keystore::versions::{DeletedPage, StoredKey};
+use keswick_keystore::{Freshness, Page, StoreError};
+use keswick_machine::AliasTarget;
+use keswick_telemetry::request::with_current_request;
+use keswick_telemetry::traces::child_span;
+use tokio::time::Instant;
+use tracing::field::Empty;
+use tracing::{Instrument as _, Span};
+
+use super::handle::{CurrentStore, KeystoreHandle, SHORT_NAME, StoreStatus, timed_out};
+use super::health::{CallOutcome, Health, StoreCall};
+use super::pending_keys::KeyIsPending;
+
+/// Timeout for a keystore status request.
+const STORE_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl KeystoreHandle {
+    /// Executes a key change in the caller's task.
+    ///
+    /// The task must run on the gateway's runtime and must not be cancelled when a client disconnects. It must call
+    /// `KeyCache::invalidate_after` afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Fails if [`KeyStore::change`](keswick_keystore::KeyStore::change) fails or times out. The key may have changed
+    /// despite the error.
+    pub async fn change(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
+        let (operation, verb) = StoreCall::of(&command.change);
+        let span = keystore_span(verb, Some(command.name()));
+        let current = self.current();
+        let call = current.store.change(command);
+        self.run(operation, &current.health, span, call).await
+    }
+
+    /// Reads all versions of a key from the given keystore, using
+    /// [`KeyStore::get_all`](keswick_keystore::KeyStore::get_all).
+    pub(crate) async fn get_from(
+        &self,
+        current: Arc<CurrentStore>,
+        name: KeyName<'_>,
+        wanted: u32,
+    ) -> Result<StoredKey, StoreError> {
+        // Check before the read, because the creation may finish while the read is in flight.
+        let is_pending = self.is_pending(name);
+        let (health, key) = (Arc::clone(&current.health), OwnedKeyName::from(name));
+        let call = async move { current.store.get_all(key.borrowed(), wanted).await };
+        let span = keystore_span("get", Some(name));
+        let result = self
+            .spawn(StoreCall::Get, Arc::clone(&health), span, call)
+            .await;
+        health.record_key_read(name, &result);
+        match result {
+            Err(StoreError::NotFound) if is_pending => Err(KeyIsPending.into()),
+            result => result,
+        }
+    }
+
+    /// Lists key names with [`KeyStore::list`](keswick_keystore::KeyStore::list).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the keystore call fails or times out.
+    pub async fn list(
+        &self,
+        prefix: &str,
+        start: Option<String>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        let (current, prefix) = (self.current(), prefix.to_owned());
+        let call = async move { current.store.list(&prefix, start.as_deref(), limit).await };
+        self.read(StoreCall::List, "list", None, call).await
+    }
+
+    /// Lists removed keys with [`KeyStore::list_deleted`](keswick_keystore::KeyStore::list_deleted).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the keystore call fails or times out.
+    pub async fn list_deleted(
+        &self,
+        prefix: &str,
+        start: Option<String>,
+        limit: usize,
+    ) -> Result<DeletedPage, StoreError> {
+        let (current, prefix) = (self.current(), prefix.to_owned());
+        let call = async move {
+            current
+                .store
+                .list_deleted(&prefix, start.as_deref(), limit)
+                .await
+        };
+        self.read(StoreCall::List, "list", None, call).await
+    }
+
+    /// Looks up an alias with [`KeyStore::find_alias`](keswick_keystore::KeyStore::find_alias). The lookup runs in the caller's
+    /// task, because it usually reads only this node's memory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster has to confirm the result and is unavailable.
+    pub async fn find_alias(
+        &self,
+        alias: &str,
+        freshness: Freshness,
+    ) -> Result<Option<AliasTarget>, StoreError> {
+        self.current().store.find_alias(alias, freshness).await
+    }
+
+    /// Lists aliases with [`KeyStore::list_aliases`](keswick_keystore::KeyStore::list_aliases), in the caller's task.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster is unavailable.
+    pub async fn list_aliases(
+        &self,
+        start: &str,
+        limit: usize,
+    ) -> Result<Vec<(String, AliasTarget)>, StoreError> {
+        self.current().store.list_aliases(start, limit).await
+    }
+
+    /// Queries the given keystore's status, even if the last probe failed.
+    pub(crate) async fn query_status(
+        &self,
+        current: Arc<CurrentStore>,
+    ) -> Result<Duration, StoreError> {
+        let health = Arc::clone(&current.health);
+        let call = async move { current.store.status().await };
+        let span = keystore_span("status", None);
+        self.spawn(StoreCall::Status, health, span, call).await
+    }
+
+    /// Returns the client for the central KES server that acts as the keystore, or `None` for other keystores. Calls on
+    /// this client should go through [`Self::read`].
+    pub fn central(&self) -> Option<KesStore> {
+        KesStore::downcast(&*self.store()).cloned()
+    }
+
+    /// Runs a read-only keystore call. `operation` labels the call in metrics. `verb` and `name` appear in its tracing
+    /// span.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `call` fails or times out.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        operation: StoreCall,
+        verb: &'static str,
+        name: Option<KeyName<'_>>,
+        call: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        self.spawn(operation, self.health(), keystore_span(verb, name), call)
+            .await
+    }
+
+    /// Runs `call` in its own task, which keeps the keystore's connections off the HTTP workers.
+    async fn spawn<T: Send + 'static>(
+        &self,
+        operation: StoreCall,
+        health: Arc<Health>,
+        span: Span,
+        call: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let gateway = self.clone();
+        let call = async move { gateway.run(operation, &health, span, call).await };
+        let ended = task::spawn_on(self.runtime(), with_current_request(call)).await;
+        ended.unwrap_or_else(|cancelled| Err(failed(cancelled)))
+    }
+
+    /// Runs `call` with a timeout and records its outcome. A panic in the keystore becomes an error.
+    async fn run<T>(
+        &self,
+        operation: StoreCall,
+        health: &Health,
+        span: Span,
+        call: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let timeout = match operation {
+            StoreCall::Status => STORE_STATUS_TIMEOUT,
+            _ => STORE_CALL_TIMEOUT,
+        };
+        let began = Instant::now();
+        let call = AssertUnwindSafe(call.instrument(span.clone())).catch_unwind();
+        let result = match tokio::time::timeout(timeout, call).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_panic)) => Err(failed("the call of the keystore panicked")),
+            Err(_elapsed) => Err(timed_out(timeout)),
+        };
+        let outcome = self.record_call_result(operation, health, &result, began.elapsed());
+        record_span_outcome(&span, outcome);
+        result
+    }
+
+    /// Records the outcome of a keystore call. Triggers a status probe if the outcome suggests that the keystore has
+    /// gone offline or come back.
+    fn record_call_result<T>(
+        &self,
+        operation: StoreCall,
+        health: &Health,
+        result: &Result<T, StoreError>,
+        time: Duration,
+    ) -> CallOutcome {
+        let outcome = health.record_call(operation, result, time);
+        self.shared.calls.count(operation, outcome, time);
+        let contradicts = match self.status() {
+            StoreStatus::Online => outcome.is_outage() || outcome == CallOutcome::Failed,
+            StoreStatus::Offline => outcome == CallOutcome::Ok,
+        };
+        if contradicts && operation != StoreCall::Status {
+            self.shared.doubted.notify_one();
+        }
+        outcome
+    }
+}
+
+/// Creates the span of a keystore call. The span may contain key names but never key material.
+fn keystore_span(operation: &'static str, name: Option<KeyName<'_>>) -> Span {
+    child_span!(
+        "keystore",
+        otel.name = format!("keystore {operation}"),
+        otel.status_code = Empty,
+        error.type = Empty,
+        kes.keystore.operation = operation,
+        kes.keystore.outcome = Empty,
+        kes.key.name = name.map(KeyName::as_str),
+    )
+}
+
+fn record_span_outcome(span: &Span, outcome: CallOutcome) {
+    if span.is_disabled() {
+        return;
+    }
+    span.record("kes.keystore.outcome", outcome.as_str());
+    if outcome.is_outage() {
+        span.record("otel.status_code", "ERROR");
+        span.record("error.type", outcome.as_str());
+    }
+}
+
+fn failed(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> StoreError {
+    let (store, source) = (SHORT_NAME, source.into());
+    StoreError::Failed { store, source }
+}

@@ -1,0 +1,305 @@
+//! Creates the predefined keys, which are listed in the configuration.
+
+use keswick_access::audit::{OwnChange, OwnChangeRecorder};
+use keswick_base::limits::STORE_CALL_TIMEOUT;
+use keswick_base::name::KeyName;
+use keswick_crypto::key_version::{KeyGenerationError, KeyVersion};
+use keswick_crypto::signing_secret::{CLIENTS_KEY_CREATOR, is_created_by_server};
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::command::{Change, KeyCommand, KeyOrigin};
+use keswick_keystore::kes::KesStore;
+use keswick_keystore::replacement::is_empty;
+use keswick_keystore::{KeyStore, StoreError};
+
+/// A predefined key does not exist and could not be created.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to create key '{name}': {cause}")]
+pub struct EnsureKeysError {
+    /// The name of the key.
+    pub name: String,
+    /// Cause of the failure.
+    #[source]
+    pub cause: EnsureKeyCause,
+}
+
+/// Why a predefined key could not be created.
+#[derive(Debug, thiserror::Error)]
+pub enum EnsureKeyCause {
+    /// Generating the key failed.
+    #[error(transparent)]
+    NewValue(#[from] KeyGenerationError),
+    /// The keystore returned an error.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The keystore timed out.
+    #[error("keystore timed out after {} s", STORE_CALL_TIMEOUT.as_secs())]
+    NoAnswer,
+}
+
+/// Settings for creating predefined keys and for checking the key used to derive AWS KMS client secrets.
+#[derive(Clone, Default)]
+pub struct KeyCreationSettings {
+    /// Value of the `admin.identity` setting.
+    pub admin: String,
+    /// Value of the `aws_kms.clients_key` setting, or its default.
+    pub clients_key: String,
+    /// Whether the AWS KMS API is enabled. Its clients sign requests with secrets derived from `clients_key`.
+    pub has_aws_clients: bool,
+    /// Writes the audit record of each key that is created.
+    pub recorder: OwnChangeRecorder,
+}
+
+impl KeyCreationSettings {
+    /// Returns the creator to record for a new key. The key used to derive AWS KMS client secrets gets a fixed creator
+    /// name, so that all servers recognize it.
+    fn creator_of(&self, name: KeyName<'_>, ignores_case: bool) -> &str {
+        match self.is_clients_key(name, ignores_case) {
+            true => CLIENTS_KEY_CREATOR,
+            false => &self.admin,
+        }
+    }
+
+    fn is_clients_key(&self, name: KeyName<'_>, ignores_case: bool) -> bool {
+        let (clients_key, name) = (self.clients_key.as_str(), name.as_str());
+        clients_key == name || ignores_case && clients_key.eq_ignore_ascii_case(name)
+    }
+}
+
+/// Returns a warning if an ordinary client created the key used to derive AWS KMS client secrets. That client may know
+/// all the secrets.
+///
+/// Returns `None` if the admin or a server created the key, or if the key can't be read.
+pub async fn clients_key_warning(
+    store: &dyn KeyStore,
+    creator: &KeyCreationSettings,
+) -> Option<String> {
+    let name = KeyName::parse(&creator.clients_key).filter(|_| creator.has_aws_clients)?;
+    let created_by = tokio::time::timeout(STORE_CALL_TIMEOUT, hmac_creator(store, name));
+    let created_by = created_by.await.ok()??;
+    if created_by == creator.admin || is_created_by_server(&created_by) {
+        return None;
+    }
+    let (creator, hint) = match (created_by.as_str(), KesStore::downcast(store)) {
+        ("", _) => ("an unknown client", REPLACEMENT),
+        (creator, None) => (creator, REPLACEMENT),
+        (creator, Some(_)) => (creator, REPLACEMENT_AT_CENTRAL_SERVER),
+    };
+    let hint = hint.replace("NAME", name.as_str());
+    Some(format!(
+        "the key '{name}' gives the secrets of AWS KMS clients, but was created by {creator}, not by the admin or a \
+         server: its creator may know the secrets of all clients. They can go on, but the admin cannot sign requests. {hint}"
+    ))
+}
+
+const REPLACEMENT: &str = "To replace the key, run 'kes key rm NAME && kes key create NAME' as the admin, and then \
+                           'kes identity aws' for each client";
+
+/// Advice on replacing the key used to derive AWS KMS client secrets, when the keystore is a central KES server. That
+/// server records this server as the creator of every key, even of keys that clients requested.
+const REPLACEMENT_AT_CENTRAL_SERVER: &str = "To replace the key, make the identity of this server the admin of the central server, set \
+     'aws_kms.clients_key: NAME' there, and run 'kes key rm NAME && kes key create NAME' at the central server; then run \
+     'kes identity aws' for each client";
+
+/// Returns the creator of the named key's HMAC key, or `None` if the key can't be read.
+async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String> {
+    if let Some(central) = KesStore::downcast(store) {
+        let known = central.describe_key(name.as_str(), false).await;
+        return known.ok().map(|known| known.created_by);
+    }
+    let stored = store.get_all(name, FIRST_VERSION).await;
+    let key = stored.ok()?.decode().ok()?;
+    Some(key.hmac_created_by().to_owned())
+}
+
+/// Creates the keys in `names` that don't exist yet, in order. Logs each created key, so that an operator notices a
+/// misconfigured keystore.
+///
+/// # Errors
+///
+/// Stops at the first key that can't be created, and returns an error with its name.
+pub async fn ensure_keys(
+    store: &dyn KeyStore,
+    names: &[KeyName<'_>],
+    creator: &KeyCreationSettings,
+) -> Result<(), EnsureKeysError> {
+    let was_empty = is_empty(store, names).await;
+    // Warn about a new keystore only if this node created a key. If another cluster node created the keys first, that
+    // node logs the warning.
+    let mut is_first = names.is_empty();
+    for name in names {
+        let created_by = creator.creator_of(*name, store.properties().ignores_case);
+        match ensure_key(store, *name, created_by).await {
+            Ok(()) => {
+                is_first = true;
+                tracing::info!("the predefined key '{name}' did not exist and was created");
+                if let Some(warning) = removed_key_warning(store, *name, created_by).await {
+                    tracing::warn!("{warning}");
+                }
+                let change = OwnChange {
+                    route: "/v1/key/create/",
+                    key: name.as_str(),
+                    version: None,
+                    cause: "configuration",
+                };
+                creator.recorder.record(change).await;
+            }
+            Err(EnsureKeyCause::Store(StoreError::Exists)) => {}
+            Err(cause) => {
+                let name = name.as_str().to_owned();
+                return Err(EnsureKeysError { name, cause });
+            }
+        }
+    }
+    if let Some(warning) = clients_key_warning(store, creator).await {
+        tracing::warn!("{warning}");
+    }
+    let description = store.describe();
+    // Skip the warning for an in-memory keystore, which is always new.
+    if was_empty && is_first && !description.location.is_empty() {
+        tracing::warn!(
+            "the keystore is new: there were no keys in {description}. If the keystore should contain \
+             keys, stop the server before it is used, and check that the volume is mounted and the \
+             settings are correct"
+        );
+    }
+    Ok(())
+}
+
+/// Parses the names of the predefined keys, which have already been validated.
+pub fn parse_key_names(names: &[String]) -> Vec<KeyName<'_>> {
+    let names = names.iter().filter_map(|name| KeyName::parse(name));
+    names.collect()
+}
+
+/// Returns a warning if a removed key has the name of a predefined key that was just created.
+async fn removed_key_warning(
+    store: &dyn KeyStore,
+    name: KeyName<'_>,
+    created_by: &str,
+) -> Option<String> {
+    let listing = tokio::time::timeout(
+        STORE_CALL_TIMEOUT,
+        store.list_deleted(name.as_str(), None, 1),
+    );
+    // Ignore errors: most keystores keep no removed keys.
+    let (removed, _) = listing.await.ok()?.ok()?;
+    removed.iter().find(|key| key.name == name.as_str())?;
+    let (effect, flags) = match created_by {
+        CLIENTS_KEY_CREATOR => ("rejects the secrets of all AWS KMS clients", "--add --hmac"),
+        _ => ("does not decrypt the data of the removed one", "--add"),
+    };
+    Some(format!(
+        "the predefined key '{name}' was removed, and the new key {effect}; if the removal was a mistake, run 'kes key \
+         restore {name} {flags}'"
+    ))
+}
+
+async fn ensure_key(
+    store: &dyn KeyStore,
+    name: KeyName<'_>,
+    created_by: &str,
+) -> Result<(), EnsureKeyCause> {
+    let value = KeyVersion::generate_encoded(created_by)?;
+    let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Generated));
+    let created = tokio::time::timeout(STORE_CALL_TIMEOUT, store.change(&command)).await;
+    created.map_err(|_elapsed| EnsureKeyCause::NoAnswer)??;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_keystore::fault_store::{FaultStore, Operation};
+    use keswick_keystore::memory::MemoryStore;
+
+    use super::*;
+
+    fn names<'a>(names: &[&'a str]) -> Vec<KeyName<'a>> {
+        let parsed = names.iter().map(|name| KeyName::parse(name));
+        parsed.collect::<Option<_>>().expect("valid names")
+    }
+
+    fn creator(admin: &str) -> KeyCreationSettings {
+        KeyCreationSettings {
+            admin: admin.to_owned(),
+            clients_key: "clients".to_owned(),
+            has_aws_clients: true,
+            ..KeyCreationSettings::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn the_warning_about_the_aws_clients_key_depends_on_its_creator() {
+        let store = MemoryStore::new();
+        let name = KeyName::parse("clients").expect("a name");
+        let client = "c".repeat(64);
+        for (created_by, is_trusted) in [
+            ("admin", true),
+            ("disabled", true),
+            (CLIENTS_KEY_CREATOR, true),
+            (client.as_str(), false),
+            ("", false),
+        ] {
+            let value = KeyVersion::generate_encoded(created_by).expect("a value");
+            store.create(name, value).await.expect("created");
+            let warning = clients_key_warning(&store, &creator("admin")).await;
+            assert_eq!(warning.is_none(), is_trusted, "{created_by}: {warning:?}");
+            let command = "kes key rm clients && kes key create clients";
+            assert!(warning.is_none_or(|warning| warning.contains(command)));
+            let unused = KeyCreationSettings {
+                has_aws_clients: false,
+                ..creator("admin")
+            };
+            assert_eq!(clients_key_warning(&store, &unused).await, None);
+            store.delete(name).await.expect("deleted");
+            // There is no warning after a server has recreated the key.
+            ensure_keys(&store, &[name], &creator(&client))
+                .await
+                .expect("created");
+            assert_eq!(clients_key_warning(&store, &creator("other")).await, None);
+            store.delete(name).await.expect("deleted");
+        }
+    }
+
+    #[tokio::test]
+    async fn keys_are_created_once() {
+        let store = MemoryStore::new();
+        let names = names(&["a", "b"]);
+        ensure_keys(&store, &names[..1], &creator("admin"))
+            .await
+            .expect("created");
+        let first = store.get(names[0]).await.expect("a key");
+        ensure_keys(&store, &names, &creator("other"))
+            .await
+            .expect("created");
+        assert!(store.get(names[0]).await.expect("a key") == first);
+        let key = KeyVersion::decode(first.expose()).expect("a key");
+        assert_eq!(key.created_by, "admin");
+        assert!(key.hmac.is_some());
+        let second = store.get(names[1]).await.expect("a key");
+        assert!(second != first);
+    }
+
+    #[tokio::test]
+    async fn creation_stops_at_the_first_failure_and_names_the_key() {
+        let store = FaultStore::new();
+        store.set_failing(true);
+        let failed = ensure_keys(&*store, &names(&["a", "b"]), &creator("admin")).await;
+        let text = failed.expect_err("refused").to_string();
+        assert_eq!(
+            text,
+            "failed to create key 'a': fault: keystore unreachable: injected"
+        );
+        assert_eq!(store.calls(Operation::Create), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_hangs_is_a_failure() {
+        let store = FaultStore::new();
+        store.hold(true);
+        let failed = ensure_keys(&*store, &names(&["a"]), &creator("admin")).await;
+        assert!(matches!(
+            failed.expect_err("refused").cause,
+            EnsureKeyCause::NoAnswer
+        ));
+    }
+}

@@ -1,0 +1,51 @@
+//! Key operations, independent of the API front end. This crate contains no HTTP or JSON.
+//!
+//! Each operation is a type, such as [`Encrypt`], that holds the request's arguments. Running it requires a
+//! [`Permission`] for that operation, which only an [authorized request](keswick_access) can obtain. Policies match the
+//! path that [`Operation::path_of`] returns, and the audit record shows that path.
+//!
+//! A front end takes these steps:
+//!
+//! 1. As soon as the operation and key name are known, call `Guard::receive`, `Guard::check` and [`Permission::of`].
+//! 2. Parse the request body, using [`offload_if_large`] for large data. Call [`Keys::use_key`], [`Keys::change`] or a read-only
+//!    method.
+//! 3. Write the audit record with `Request::succeeded` or `Request::failed`, then respond. [`Keys::log_failure`] logs a
+//!    failure, and [`KeyError`] provides the message for the client.
+//!
+//! Start with [`Keys`]. It reads keys from the [`cache`], and reaches the keystore through the [`gateway`]. Each of the two
+//! has an actor.
+
+mod aliases;
+mod attributes;
+mod aws_secrets;
+mod by_size;
+pub mod cache;
+mod changes;
+mod clients_key;
+mod description;
+mod encryption;
+mod error;
+mod existence;
+pub mod gateway;
+mod handle;
+mod listing;
+mod operation;
+mod permission;
+#[cfg(test)]
+mod tests;
+
+pub use aws_secrets::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
+pub use by_size::offload_if_large;
+pub use clients_key::{HmacWithCreator, MacWithCreator};
+pub use encryption::UseRequest;
+pub use error::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
+pub use handle::Keys;
+#[cfg(test)]
+pub use operation::Listing;
+pub use operation::{
+    AliasChange, ChangeAlias, Configure, Create, CreateWith, DataKey, Decrypt, Delete, Deleted,
+    Describe, Disable, Edit, Enable, Encrypt, Generate, Hmac, Import, KeyRequest, List,
+    ListDeleted, Operation, Purge, PurgePrecondition, Remove, Restore, RestoreHow, Rewrap, Rotate,
+    Schedule,
+};
+pub use permission::Permission;

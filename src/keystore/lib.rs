@@ -1,0 +1,384 @@
+//! The `KeyStore` trait, its contract and its implementations.
+//!
+//! A keystore maps names to opaque values. The values are encoded by [`keswick_crypto::key_version`] and are the same
+//! text in every keystore, so keystores are interchangeable with each other and with those of MinIO KES.
+//!
+//! Start with [`KeyStore`] and [`command::KeyCommand`]. This crate implements key directories ([`fs`]) and central servers
+//! ([`kes`]), and [`migration`] moves keys between two keystores. The crate `keswick_providers` builds on [`remote`].
+
+pub mod attempts;
+pub mod command;
+pub mod comparison;
+pub mod connecting;
+#[cfg(any(test, feature = "test-util"))]
+pub mod contract;
+mod directory;
+pub mod encrypted_fs;
+#[cfg(any(test, feature = "test-util"))]
+pub mod fault_checks;
+#[cfg(any(test, feature = "test-util"))]
+pub mod fault_store;
+pub mod fs;
+pub mod kes;
+pub mod listing;
+#[cfg(any(test, feature = "test-util"))]
+pub mod memory;
+pub mod migration;
+pub mod proof_entry;
+pub mod recent_uses;
+pub mod remote;
+pub mod replacement;
+pub mod rest;
+pub mod unavailable;
+pub mod versions;
+pub mod wrapping;
+
+use std::any::Any;
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::time::Duration;
+
+use keswick_base::name::KeyName;
+use keswick_base::redaction::redact_urls;
+use keswick_base::secret::SecretBytes;
+use keswick_machine::AliasTarget;
+
+use self::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
+use self::remote::{CircuitView, RemoteError};
+use self::versions::{DeletedPage, StoredKey, versions_unsupported};
+
+/// Future of a keystore operation. Boxing is acceptable because keystores are not on the hot path.
+pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
+
+/// Error from a keystore operation.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    /// An entry with this name already exists.
+    #[error("key already exists")]
+    Exists,
+    /// The keystore confirmed that no entry with this name exists.
+    #[error("key does not exist")]
+    NotFound,
+    /// The entry is soft-deleted. The key can't be read or recreated until the entry is recovered with the keystore's
+    /// own tools, or purged. Code that copies keys may skip it.
+    #[error("{store}: {source}")]
+    Deleted {
+        /// Short name of the keystore.
+        store: &'static str,
+        /// Explains how to recover the entry and how to free its name.
+        source: Box<dyn std::error::Error + Send + Sync>,
+        /// Whether the keystore eventually purges the entry by itself, which frees the name.
+        frees_itself: bool,
+    },
+    /// This keystore doesn't allow the name, although other keystores may.
+    #[error("{store}: key name contains invalid character")]
+    InvalidName {
+        /// Short name of the keystore.
+        store: &'static str,
+    },
+    /// The entry can't be decrypted: it was tampered with or encrypted with a different master key. The cause is always
+    /// the keystore or its configuration, never the request.
+    #[error("{store}: {source}")]
+    NotAuthentic {
+        /// Short name of the keystore.
+        store: &'static str,
+        /// Describes which entry failed to decrypt, and with which key.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The keystore is unreachable.
+    #[error("{store}: keystore unreachable: {source}")]
+    Unreachable {
+        /// Short name of the keystore.
+        store: &'static str,
+        /// The underlying error.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// Too many operations are in progress. The operation was not started, and the caller may retry.
+    #[error("{store}: too many concurrent operations")]
+    Overloaded {
+        /// Short name of the keystore.
+        store: &'static str,
+    },
+    /// The keystore is out of disk space. The change was not made. Reads still work.
+    #[error("{store}: out of disk space, writes rejected: {source}")]
+    Full {
+        /// Short name of the keystore.
+        store: &'static str,
+        /// Describes which disk is full.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The keystore is temporarily unavailable. It is unknown whether the entry exists.
+    #[error("{store}: {source}")]
+    Unavailable {
+        /// Short name of the keystore.
+        store: &'static str,
+        /// The underlying error.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The current state of the key doesn't allow the operation. The message is sent to the client.
+    #[error("{0}")]
+    Refused(String),
+    /// The keystore has its maximum number of keys. The message is sent to the client.
+    #[error("{0}")]
+    LimitReached(String),
+    /// The central server (the KES server used as the keystore) rejected the client's input. Its response is forwarded
+    /// to the client.
+    #[error("rejected by the central server: {message}")]
+    RejectedByCentral {
+        /// HTTP status of the central server's response.
+        status: u16,
+        /// Error message in the central server's response.
+        message: String,
+    },
+    /// The keystore doesn't support the operation. The message is sent to the client.
+    #[error("{store}: {source}")]
+    Unsupported {
+        /// Short name of the keystore.
+        store: &'static str,
+        /// Explains what to do instead.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The keystore returned an error or an unexpected response.
+    #[error("{store}: {source}")]
+    Failed {
+        /// Short name of the keystore.
+        store: &'static str,
+        /// The underlying error.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+}
+
+impl StoreError {
+    /// Returns whether the keystore, or the keystore of the central server, doesn't support the operation.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(
+            self,
+            Self::Unsupported { .. } | Self::RejectedByCentral { status: 501, .. }
+        )
+    }
+
+    /// Returns whether a service has denied access. Most services use status 403 for that, and AWS uses 400.
+    pub fn is_access_denied(&self) -> bool {
+        let Self::Failed { source, .. } = self else {
+            return false;
+        };
+        matches!(
+            source.downcast_ref(),
+            Some(RemoteError::Refused {
+                status: 400 | 401 | 403,
+                ..
+            })
+        )
+    }
+
+    /// Returns whether the error is transient, so that a retry may succeed.
+    pub fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Unreachable { .. }
+                | Self::Unavailable { .. }
+                | Self::Overloaded { .. }
+                | Self::Full { .. }
+        )
+    }
+}
+
+/// One page of a listing.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Page {
+    /// Names in bytewise order, without duplicates.
+    pub names: Vec<String>,
+    /// First name of the next page, or `None` if this is the last page.
+    pub next: Option<String>,
+}
+
+/// How recent the result of a lookup must be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Freshness {
+    /// The state of this node is enough, as for a cached key.
+    Local,
+    /// The result must include every change that was acknowledged before the lookup.
+    Confirmed,
+}
+
+/// Kind and location of a keystore, for the startup banner and messages.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StoreDescription {
+    /// Display name of the keystore type, such as `Filesystem` or `In Memory`.
+    pub kind: &'static str,
+    /// Path or endpoint; empty if there is none.
+    pub location: String,
+}
+
+/// Leaves out the passwords in URLs.
+impl fmt::Display for StoreDescription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.location.as_str() {
+            "" => f.write_str(self.kind),
+            location => write!(f, "{}: {}", self.kind, redact_urls(location)),
+        }
+    }
+}
+
+/// Guarantees that differ between keystores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeystoreGuarantees {
+    /// Whether creation is atomic: if several processes create the same key concurrently, exactly one succeeds.
+    pub has_atomic_create: bool,
+    /// Whether key names are case-insensitive. `deny` rules and reserved names depend on this, so a wrapper must report
+    /// true if any keystore behind it does. The value never changes while the keystore is open.
+    pub ignores_case: bool,
+    /// Maximum delay before listings reflect a created or deleted key. Reads by name don't have this delay.
+    pub listing_lag: Duration,
+}
+
+impl KeystoreGuarantees {
+    /// Properties of a keystore with atomic creation, case-sensitive names and no listing lag.
+    pub const STRICT: Self = Self {
+        has_atomic_create: true,
+        ignores_case: false,
+        listing_lag: Duration::ZERO,
+    };
+}
+
+/// Common interface of all keystores. The suite in `contract.rs` tests its contract. Keystores on a remote service
+/// implement [`remote::RemoteStore`] instead.
+///
+/// Every operation is cancel-safe: after a dropped `create`, the entry exists either completely or not at all.
+///
+/// Features specific to one keystore are not part of this trait. Callers reach them by downcasting, for example with
+/// [`kes::KesStore::downcast`].
+pub trait KeyStore: Any + Send + Sync {
+    /// Returns the kind and location of the keystore.
+    fn describe(&self) -> StoreDescription;
+
+    /// Returns what the keystore guarantees.
+    fn properties(&self) -> KeystoreGuarantees;
+
+    /// Returns whether the cluster may have deleted the key `name` although this node still has it in its cache. A server
+    /// without a cluster doesn't learn of the deletions of other servers, and returns `false`.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] if the cluster has no quorum.
+    fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        Box::pin(async { Ok(false) })
+    }
+
+    /// Returns the key directory, or `None` if the keystore is not file-based.
+    fn files(&self) -> Option<&fs::AsyncDirectory> {
+        None
+    }
+
+    /// Returns whether the keystore supports key versions and removed (restorable) keys.
+    fn has_versions(&self) -> bool {
+        false
+    }
+
+    /// Checks that the keystore responds, and returns its latency.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unreachable`] if the keystore doesn't respond.
+    fn status(&self) -> StoreFuture<'_, Duration>;
+
+    /// Returns the state of the keystore's circuit breaker, or `None` if it has none.
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    /// Executes `command`. On success the change is durable.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::NotFound`] if the key doesn't exist and the keystore can tell; [`StoreError::Exists`] if a new or
+    /// restored key would replace another; [`StoreError::Refused`] if the state of the key doesn't allow the change;
+    /// [`StoreError::Unsupported`] if the keystore can't make such a change.
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome>;
+
+    /// Stores exactly `value` as the new key `name`. Shorthand for [`Self::change`]; don't override it.
+    fn create<'a>(&'a self, name: KeyName<'a>, value: SecretBytes) -> StoreFuture<'a, ()> {
+        let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Copied));
+        Box::pin(async move { self.change(&command).await.map(drop) })
+    }
+
+    /// Deletes the key `name`. Shorthand for [`Self::change`]; don't override it.
+    fn delete<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, ()> {
+        let command = KeyCommand::new(name, Change::Delete);
+        Box::pin(async move { self.change(&command).await.map(drop) })
+    }
+
+    /// Reads the value of `name`, exactly as it was stored.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::NotFound`] only if the key certainly doesn't exist. [`StoreError::Deleted`] if the key was deleted
+    /// but the keystore retains it.
+    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes>;
+
+    /// Reads the value of `name` from the primary server. In contrast, [`Self::get`] may read from a replica that still
+    /// has a recently deleted key.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] if only replicas respond, and any error of [`Self::get`].
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
+    }
+
+    /// Reads all versions of the key `name`. If the requested version exists, the result is guaranteed to include it.
+    ///
+    /// # Errors
+    ///
+    /// Any error of [`Self::get`].
+    fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
+        Box::pin(async move { self.get(name).await.map(StoredKey::from) })
+    }
+
+    /// Returns the number of hours for which a key that is removed now can be restored, or 0 if removals are final.
+    fn retention_hours(&self) -> u32 {
+        0
+    }
+
+    /// Lists removed keys that can still be restored, with the same paging as [`Self::list`]. Removed keys with the
+    /// same name are never split across pages, so a page can exceed `limit`.
+    fn list_deleted<'a>(
+        &'a self,
+        _prefix: &'a str,
+        _start: Option<&'a str>,
+        _limit: usize,
+    ) -> StoreFuture<'a, DeletedPage> {
+        Box::pin(async { Err(versions_unsupported(self.describe().kind)) })
+    }
+
+    /// Returns the key that `alias` refers to, or `None` if no such alias is stored. Only a cluster stores aliases.
+    fn find_alias<'a>(
+        &'a self,
+        _alias: &'a str,
+        _freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Lists at most `limit` stored aliases in bytewise order, from `start` (inclusive).
+    fn list_aliases<'a>(
+        &'a self,
+        _start: &'a str,
+        _limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Lists at most `limit` names that start with `prefix` and are not less than `start`. A caller that follows
+    /// [`Page::next`] to the end sees every name that existed during the whole listing.
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page>;
+
+    /// Stops background tasks and closes connections. Later calls may fail.
+    fn close(&self) -> StoreFuture<'_, ()>;
+}

@@ -1,0 +1,179 @@
+//! Checks the migration markers at the first request, for a keystore that has denied all calls at the start.
+//!
+//! Credentials can be limited to named keys. Only a request for such a key shows that the credentials work, and that the
+//! denial of the markers is permanent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use tokio::sync::OnceCell;
+
+use super::markers::{KeystoreUnusable, ensure_in_use, ensure_in_use_with};
+use crate::command::{ChangeOutcome, KeyCommand};
+use crate::fs::AsyncDirectory;
+use crate::remote::CircuitView;
+use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
+
+/// Checks that a migration has not marked `store` as incomplete or moved, and returns the keystore to serve. If `store`
+/// denies access, the returned keystore makes the check later. `allows_missing_keys` skips the check.
+///
+/// # Errors
+///
+/// [`KeystoreUnusable`] if `store` is marked or fails.
+pub async fn checked_for_use(
+    store: Arc<dyn KeyStore>,
+    allows_missing_keys: bool,
+) -> Result<Arc<dyn KeyStore>, KeystoreUnusable> {
+    match ensure_in_use(&*store, allows_missing_keys).await {
+        Err(error) if error.is_access_denied() => {
+            Ok(checked_at_first_use(store, allows_missing_keys))
+        }
+        checked => checked.map(|()| store),
+    }
+}
+
+/// Returns a keystore that reads and changes no key of `store` until the migration markers have been checked.
+pub fn checked_at_first_use(
+    store: Arc<dyn KeyStore>,
+    allows_missing_keys: bool,
+) -> Arc<dyn KeyStore> {
+    Arc::new(UncheckedKeyStore {
+        store,
+        allows_missing_keys,
+        checked: OnceCell::new(),
+    })
+}
+
+struct UncheckedKeyStore {
+    store: Arc<dyn KeyStore>,
+    allows_missing_keys: bool,
+    checked: OnceCell<()>,
+}
+
+impl UncheckedKeyStore {
+    /// Checks the markers unless a check has passed. `requested` is the key that a client has asked for, if any.
+    async fn check(&self, requested: Option<KeyName<'_>>) -> Result<&dyn KeyStore, StoreError> {
+        let check = || ensure_in_use_with(&*self.store, self.allows_missing_keys, requested);
+        match self.checked.get_or_try_init(check).await {
+            Ok(()) => Ok(&*self.store),
+            Err(KeystoreUnusable::Store(error)) => Err(error),
+            Err(marked) => Err(StoreError::Unavailable {
+                store: "keystore",
+                source: marked.into(),
+            }),
+        }
+    }
+}
+
+impl KeyStore for UncheckedKeyStore {
+    fn describe(&self) -> StoreDescription {
+        self.store.describe()
+    }
+
+    fn properties(&self) -> KeystoreGuarantees {
+        self.store.properties()
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        self.store.files()
+    }
+
+    fn status(&self) -> StoreFuture<'_, Duration> {
+        Box::pin(async {
+            match self.check(None).await {
+                Err(error) if !error.is_access_denied() => Err(error),
+                // Stay ready after a denial, because the check needs a request for a key.
+                _ => self.store.status().await,
+            }
+        })
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        self.store.circuit()
+    }
+
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        Box::pin(async move {
+            self.check(Some(command.name()))
+                .await?
+                .change(command)
+                .await
+        })
+    }
+
+    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        Box::pin(async move { self.check(Some(name)).await?.get(name).await })
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        Box::pin(async move { self.check(Some(name)).await?.get_newest(name).await })
+    }
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        Box::pin(async move { self.check(None).await?.list(prefix, start, limit).await })
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        self.store.close()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fault_store::FaultStore;
+    use crate::migration::mark_incomplete;
+
+    fn key() -> (KeyName<'static>, SecretBytes) {
+        (
+            KeyName::parse("app").expect("a name"),
+            SecretBytes::new(b"value".to_vec()),
+        )
+    }
+
+    #[tokio::test]
+    async fn a_marker_that_was_denied_at_the_start_still_takes_effect() {
+        let (store, (name, value)) = (FaultStore::new(), key());
+        mark_incomplete(&*store, &*store).await.expect("marked");
+        store.reject_reads(Some(("", 403)));
+        let served = checked_for_use(store.clone(), false)
+            .await
+            .expect("started");
+        assert!(served.create(name, value.clone()).await.is_err());
+        store.reject_reads(None);
+        for result in [
+            served.get(name).await.map(drop),
+            served.create(name, value).await,
+            served.status().await.map(drop),
+        ] {
+            let error = result.expect_err("incomplete");
+            assert!(
+                error.is_transient() && error.to_string().contains("is incomplete"),
+                "{error}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn credentials_that_are_limited_to_named_keys_work() {
+        let (store, (name, value)) = (FaultStore::new(), key());
+        store.reject_reads(Some(("-", 403)));
+        assert!(
+            store
+                .get(KeyName::MOVED)
+                .await
+                .is_err_and(|error| error.is_access_denied())
+        );
+        let served = checked_for_use(store, false).await.expect("started");
+        served.status().await.expect("ready");
+        assert!(matches!(served.get(name).await, Err(StoreError::NotFound)));
+        served.create(name, value).await.expect("created");
+    }
+}

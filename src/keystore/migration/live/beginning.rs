@@ -1,0 +1,236 @@
+//! Start of a migration: checks that the two keystores are a valid pair, and marks the new one as incomplete.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use keswick_base::name::KeyName;
+
+use super::LiveMigration;
+use crate::comparison::{KeyComparison, all_names, find_keys};
+use crate::migration::markers::{
+    self, KeystoreUnusable, MigrationMarker, SuccessorStatus, describe_store,
+};
+use crate::proof_entry::is_same_keystore;
+use crate::replacement::{LookupResult, sample_names};
+use crate::unavailable::cluster_unavailable;
+use crate::{KeyStore, StoreError};
+
+/// Maximum number of key names in an error message.
+const REPORTED_NAMES_MAX: usize = 10;
+
+/// A migration can't start, for example because the keystore that would be served doesn't have all keys.
+#[derive(Debug, thiserror::Error)]
+pub enum MigrationStartError {
+    /// The old keystore has already been replaced, or was never complete.
+    #[error(transparent)]
+    OutOfUse(#[from] KeystoreUnusable),
+    /// The new keystore has keys that the old one lacks.
+    #[error(
+        "{to} has keys that {from} does not have, which would be served: {names}. If {to} was in \
+         use, its keys are the correct ones; remove 'migrate' from the configuration. If these \
+         keys should be in {from}, check that its volume is mounted and its settings are correct. \
+         If they are left over from an earlier attempt, remove them from {to}, or set \
+         `allow_missing_keys: true` in the section `keystore`"
+    )]
+    OnlyInNew {
+        /// Kind and location of the old keystore.
+        from: String,
+        /// Kind and location of the new keystore.
+        to: String,
+        /// Names of some of the affected keys.
+        names: String,
+    },
+    /// The new keystore may have been in use, and lacks keys that the old one has.
+    #[error(
+        "{to} had all keys of {from}, but no longer has these: {names}. If {to} was in use, these \
+         keys were deleted; remove 'migrate' from the configuration. If {to} was not in use, set \
+         `allow_missing_keys: true` in the section `keystore` to copy these keys again"
+    )]
+    OnlyInOld {
+        /// Kind and location of the old keystore.
+        from: String,
+        /// Kind and location of the new keystore.
+        to: String,
+        /// Names of some of the affected keys.
+        names: String,
+    },
+    /// Both configuration sections refer to this keystore.
+    #[error(
+        "`keystore` and 'migrate: from:' are the same keystore ({0}); remove 'migrate' from the configuration"
+    )]
+    SameKeystore(String),
+    /// A keystore can't be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Checks that the two keystores of a migration are not the same. The cut-over would mark that keystore as moved.
+///
+/// # Errors
+///
+/// [`MigrationStartError`] if they are the same, or a keystore is unavailable.
+pub async fn ensure_distinct(
+    from: &dyn KeyStore,
+    to: &Arc<dyn KeyStore>,
+) -> Result<(), MigrationStartError> {
+    match is_same_keystore(to, from).await {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(MigrationStartError::SameKeystore(describe_store(from))),
+        Err(error) if error.is_transient() => Err(error.into()),
+        Err(problem) => {
+            tracing::warn!(%problem, "failed to verify that `keystore` and 'migrate: from:' are different keystores");
+            Ok(())
+        }
+    }
+}
+
+/// Returns whether the old keystore of a migration can be served before the new one responds. That is the case if it has
+/// keys, and no marker says that the new one may have been in use.
+///
+/// # Errors
+///
+/// [`StoreError`] if the old keystore is unavailable.
+pub async fn can_serve_alone(from: &dyn KeyStore) -> Result<bool, StoreError> {
+    let has_marker = markers::read_both(from).await?.iter().any(Option::is_some);
+    Ok(!has_marker && matches!(sample_names(from).await, LookupResult::There(_)))
+}
+
+/// Runs [`check_pair`], and removes the markers of an earlier shutdown, because the old keystore is about to be served.
+///
+/// # Errors
+///
+/// [`MigrationStartError`] if the check fails or a keystore can't be read. The message says what to do.
+pub async fn ensure_pair(
+    from: &dyn KeyStore,
+    to: &dyn KeyStore,
+    allows_missing_keys: bool,
+) -> Result<(), MigrationStartError> {
+    if !allows_missing_keys {
+        check_pair(from, to).await?;
+    }
+    if perhaps_moved_marker(from).await?.is_some() {
+        // Remove the old keystore's marker first. If it were the only marker left, it would indicate that the keys have
+        // moved.
+        markers::remove(from, KeyName::MOVED).await?;
+        markers::remove(to, KeyName::MOVED).await?;
+    }
+    Ok(markers::ensure_in_use(from, allows_missing_keys).await?)
+}
+
+/// Checks that the old keystore (`from`) is safe to serve during a migration. It must contain every key in the new
+/// keystore (`to`). Changes nothing.
+///
+/// This holds when a migration starts or resumes, but not after the cut-over, with a wrong path, or with the keystores
+/// swapped.
+///
+/// # Errors
+///
+/// [`MigrationStartError`] if the check fails or a keystore can't be read. The message says what to do.
+pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), MigrationStartError> {
+    let (from_text, to_text) = (describe_store(from), describe_store(to));
+    let marker = perhaps_moved_marker(from).await?;
+    match &marker {
+        None => markers::check_in_use(from).await?,
+        // The new keystore's marker is gone, so a server has used that keystore on its own. A key may have been deleted
+        // and recreated in it.
+        Some(marker) if marker.is_in_both && markers::read(to, KeyName::MOVED).await?.is_none() => {
+            return Err(KeystoreUnusable::Moved {
+                store: from_text,
+                to: to_text,
+            }
+            .into());
+        }
+        Some(_) => {}
+    }
+    let (old, new) = tokio::try_join!(all_names(from), all_names(to))?;
+    let is_extra =
+        |key: &KeyComparison| matches!(key, KeyComparison::OnlyInNew(_) | KeyComparison::Differs);
+    if let Some(names) =
+        find_names(from, to, new.difference(&old).cloned().collect(), is_extra).await?
+    {
+        return Err(MigrationStartError::OnlyInNew {
+            from: from_text,
+            to: to_text,
+            names,
+        });
+    }
+    if marker.is_some()
+        && let Some(names) = find_names(
+            from,
+            to,
+            old.difference(&new).cloned().collect(),
+            KeyComparison::is_difference,
+        )
+        .await?
+    {
+        return Err(MigrationStartError::OnlyInOld {
+            from: from_text,
+            to: to_text,
+            names,
+        });
+    }
+    Ok(())
+}
+
+/// Returns the marker that a server leaves if it stops while both keystores are equal, so that either can be served next.
+async fn perhaps_moved_marker(from: &dyn KeyStore) -> Result<Option<MigrationMarker>, StoreError> {
+    let text = markers::read(from, KeyName::MOVED).await?;
+    Ok(text
+        .as_ref()
+        .map(MigrationMarker::parse)
+        .filter(|marker| marker.is_perhaps))
+}
+
+/// Returns a list of some of the `names` whose keys `is_wanted` accepts, or `None` if there are none.
+async fn find_names(
+    from: &dyn KeyStore,
+    to: &dyn KeyStore,
+    names: Vec<String>,
+    is_wanted: fn(&KeyComparison) -> bool,
+) -> Result<Option<String>, StoreError> {
+    let found = find_keys(from, to, names, is_wanted, REPORTED_NAMES_MAX).await?;
+    let mut names = Vec::from_iter(found.iter().map(|(name, _)| name.as_str()));
+    if names.len() == REPORTED_NAMES_MAX {
+        names.push("...");
+    }
+    Ok((!names.is_empty()).then(|| names.join(", ")))
+}
+
+impl LiveMigration {
+    /// Marks the new keystore as incomplete. Must be called before a key is copied to it.
+    pub(super) async fn ensure_incomplete_marker(&self) -> Result<(), StoreError> {
+        if self.is_noted.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let mut note = self.note.lock().await;
+        let has_ended = self.is_cut_over() || self.is_stopped.load(Ordering::Acquire);
+        if has_ended || self.is_noted.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let text = markers::marker_text(&*self.from, SuccessorStatus::Certain)?;
+        match self.to.create(KeyName::INCOMPLETE, text.clone()).await {
+            Ok(()) => *note = Some(text),
+            // The marker already exists. An earlier process or an abandoned call wrote it.
+            Err(StoreError::Exists) => {
+                *note = markers::read(&*self.to, KeyName::INCOMPLETE).await?;
+            }
+            // The previous marker is still being deleted. Copy nothing until a new one can be written.
+            Err(
+                error @ StoreError::Deleted {
+                    frees_itself: true, ..
+                },
+            ) => return Err(cluster_unavailable(error)),
+            Err(error) if error.is_transient() => return Err(error),
+            Err(problem) => tracing::warn!(
+                %problem,
+                "failed to create the entry '{}' that marks the new keystore as incomplete; do not \
+                 remove `migrate` from the configuration before the migration is complete",
+                KeyName::INCOMPLETE
+            ),
+        }
+        // The new keystore is marked as moved if the keys are migrating back to it.
+        markers::remove(&*self.to, KeyName::MOVED).await?;
+        self.is_noted.store(true, Ordering::Release);
+        Ok(())
+    }
+}

@@ -1,0 +1,210 @@
+//! Copies keys in the background, and compares keys again after abandoned calls.
+
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use keswick_base::limits::{CLAIMS_INTERVAL, COPY_PAUSE_MAX, STORE_CALL_TIMEOUT};
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::key_version::KeyVersion;
+use tokio::time::{Instant, sleep};
+
+use super::LiveMigration;
+use super::suspects::Fingerprint;
+use crate::attempts::RetrySchedule;
+use crate::comparison::KeyComparison;
+use crate::migration::conflict::{Conflict, ReconcileOutcome, ReconcileStep};
+use crate::migration::rounds::{KeyCopier, compare_all, report_listing_lag};
+use crate::unavailable::cluster_unavailable;
+use crate::{KeyStore, StoreError};
+
+/// Copies keys until the migration is closed, dropped or cut over.
+///
+/// `lag` is how long the old keystore may take to list a new key.
+pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
+    // By this time, earlier calls to the old keystore have finished, including those of a killed process.
+    let settled_at = Instant::now() + STORE_CALL_TIMEOUT;
+    // By this time, the old keystore lists all keys created before the migration. Later keys are created in both
+    // keystores.
+    let listed_at = settled_at + lag;
+    let mut attempts = RetrySchedule::new(settled_at, COPY_PAUSE_MAX);
+    loop {
+        let Some(migration) = migration
+            .upgrade()
+            .filter(|store| store.ensure_in_progress().is_ok())
+        else {
+            return;
+        };
+        if let Err(error) = migration.ensure_incomplete_marker().await {
+            migration.progress.record_problem(error.to_string());
+        }
+        migration.recheck_suspects().await;
+        if migration.is_complete.load(Ordering::Acquire) || !attempts.is_due() {
+            drop(migration);
+            sleep(CLAIMS_INTERVAL).await;
+            continue;
+        }
+        let is_certain = Instant::now() >= listed_at;
+        match migration.copy_all(is_certain).await {
+            Ok(()) if is_certain => attempts.record_success(),
+            Ok(()) => attempts.postpone(listed_at.saturating_duration_since(Instant::now())),
+            Err(error) => {
+                tracing::warn!(%error, "key migration failed; will retry");
+                migration.progress.record_problem(error.to_string());
+                attempts.record_failure();
+            }
+        }
+        drop(migration);
+        sleep(CLAIMS_INTERVAL).await;
+    }
+}
+
+impl LiveMigration {
+    /// Compares all keys and copies the missing ones. Concurrent changes are made in both keystores.
+    ///
+    /// If the keystores then match and the listing is known to include every key (`is_certain`), the migration is
+    /// marked as complete.
+    async fn copy_all(&self, is_certain: bool) -> Result<(), StoreError> {
+        tracing::info!(
+            from = %self.from.describe(),
+            to = %self.to.describe(),
+            "copying keys; requests continue to be served"
+        );
+        self.progress.begin(0);
+        self.was_missed.store(false, Ordering::Release);
+        let state = compare_all(self, &self.progress).await?;
+        if !is_certain {
+            self.progress
+                .record_problem(report_listing_lag(&*self.from));
+            return Ok(());
+        }
+        self.progress.record_problem(String::new());
+        // Set the flag before checking `was_missed`, so that a concurrent `mark_incomplete` call is never lost.
+        self.is_complete.store(true, Ordering::Release);
+        if self.was_missed.load(Ordering::Acquire) {
+            self.is_complete.store(false, Ordering::Release);
+        } else {
+            tracing::info!(
+                keys = state.seen,
+                copied = state.copied,
+                left_out = state.absent,
+                "all keys copied; to cut over, remove `migrate` from the configuration and send \
+                 SIGHUP"
+            );
+        }
+        Ok(())
+    }
+
+    /// Rechecks keys for which a keystore call was abandoned, once the call can no longer be in flight.
+    async fn recheck_suspects(&self) {
+        for name in self.suspects.due_for_recheck() {
+            let Some(parsed) = KeyName::parse(&name) else {
+                self.suspects.clear(&name);
+                continue;
+            };
+            match self.copy_one(parsed).await {
+                Ok(_) => self.suspects.clear(&name),
+                Err(problem) => {
+                    tracing::warn!(
+                        key = %name,
+                        %problem,
+                        "failed to copy a key to the target keystore; will retry"
+                    );
+                    if Conflict::of(&problem).is_some() {
+                        // Ignore the conflict here. The next comparison round reports it.
+                        self.suspects.clear(&name);
+                        self.mark_incomplete();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Copies `value` to the new keystore, and verifies it by reading it back.
+    async fn copy(
+        &self,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+    ) -> Result<ReconcileOutcome, StoreError> {
+        let (doubt, is_known) = self.suspects.begin_change(name, Fingerprint::of(value));
+        if !is_known {
+            return Err(StoreError::Overloaded { store: "migration" });
+        }
+        match self.write_copy(name, value).await {
+            Ok(()) => {
+                doubt.end();
+                Ok(ReconcileOutcome::Copied)
+            }
+            Err(error) => {
+                if super::is_refusal(&error) || Conflict::of(&error).is_some() {
+                    doubt.end();
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Makes the new keystore match the old one for the key `name`. The caller must hold the lock on `name`.
+    async fn reconcile(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
+        let (wanted, found) = tokio::join!(self.from.get_newest(name), self.to.get_newest(name));
+        // A keystore that deletes in the background may report a recreated key as deleted. Keep the copy, and compare
+        // the name again later.
+        if let Err(StoreError::Deleted {
+            frees_itself: true, ..
+        }) = &wanted
+            && let Ok(left) = &found
+            && self.suspects.may_have_written(name, left)
+        {
+            return wanted.map(|_| ReconcileOutcome::Absent);
+        }
+        let is_damaged = wanted
+            .as_ref()
+            .is_ok_and(|value| KeyVersion::decode(value.expose()).is_err());
+        let compared = KeyComparison::of(wanted, found)?;
+        // A damaged key must not replace whatever the new keystore has.
+        if is_damaged && compared.is_difference() {
+            return Err(Conflict::Damaged.error());
+        }
+        match ReconcileStep::of(compared, |found| {
+            self.suspects.may_have_written(name, found)
+        })? {
+            ReconcileStep::None(outcome) => Ok(outcome),
+            ReconcileStep::Copy(value) => self.copy(name, &value).await,
+            ReconcileStep::Remove(found) => {
+                self.remove_copy(name, |again| *again == found).await?;
+                Ok(ReconcileOutcome::Copied)
+            }
+        }
+    }
+}
+
+impl KeyCopier for LiveMigration {
+    fn source(&self) -> &dyn KeyStore {
+        &*self.from
+    }
+
+    fn target(&self) -> &dyn KeyStore {
+        &*self.to
+    }
+
+    async fn copy_one(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
+        let _turn = self.turn.read().await;
+        self.ensure_in_progress()?;
+        let _name = self.locks.lock(name).await;
+        let reconciled = self.reconcile(name).await?;
+        self.uses.record_compared(name);
+        Ok(reconciled)
+    }
+
+    fn unlisted(&self) -> Vec<String> {
+        self.uses.pending_names()
+    }
+
+    fn ensure_in_progress(&self) -> Result<(), StoreError> {
+        match self.is_closed.load(Ordering::Acquire) || self.is_cut_over() {
+            true => Err(cluster_unavailable("the migration ended")),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! End of a migration: the cut-over to the new keystore, or the shutdown of the process.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use keswick_base::limits::{LIVE_COPY_TIMEOUT, LIVE_CUT_OVER_TIMEOUT};
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use tokio::time::timeout;
+
+use super::LiveMigration;
+use super::fallback::FallbackKeyStore;
+use crate::comparison::{KeyComparison, all_names, find_keys};
+use crate::migration::markers::{self, SuccessorStatus};
+use crate::{KeyStore, StoreError};
+
+/// Reason why a migration can't cut over to the new keystore now.
+#[derive(Debug, thiserror::Error)]
+pub enum CutOverError {
+    /// The new keystore doesn't have all keys yet.
+    #[error("migration incomplete: the new keystore does not have all keys yet; see 'kes status'")]
+    Incomplete,
+    /// The keystores do not have the same keys.
+    #[error(
+        "the old and the new keystore do not have the same keys: '{0}' is in only one of them, or differs"
+    )]
+    Differs(String),
+    /// The configured keystore is neither the old nor the new one.
+    #[error(
+        "`keystore` is neither the target keystore of the migration nor the source keystore as \
+         configured in 'migrate: from:'; finish the migration first, with one of them unchanged"
+    )]
+    Another,
+    /// The cut-over has already happened.
+    #[error(
+        "the new keystore is already active and may contain keys that the old one lacks; to go \
+         back, migrate in the other direction"
+    )]
+    Done,
+    /// The cut-over timed out, for example while waiting for key changes to finish.
+    #[error("timed out waiting for pending key changes")]
+    Busy,
+    /// A keystore cannot be listed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Maximum number of differing keys that are compared again while key changes wait. Changes in progress explain only a few.
+const RECHECKED_KEYS_MAX: usize = 1000;
+
+/// Removes the "incomplete" marker from `store`. A permanent failure is only logged.
+async fn remove_incomplete_marker(store: &dyn KeyStore) -> Result<(), StoreError> {
+    match markers::erase(store, KeyName::INCOMPLETE).await {
+        Err(error) if !error.is_transient() => {
+            tracing::error!(
+                %error,
+                "the new keystore has all keys, but its entry '{}' could not be removed; remove \
+                 the entry manually, otherwise no server starts with this keystore",
+                KeyName::INCOMPLETE
+            );
+            Ok(())
+        }
+        answer => answer,
+    }
+}
+
+/// Writes a marker to `store` saying that its keys have moved to `other`. Returns whether the write succeeded. A
+/// failure is only logged, because `store` is no longer served.
+async fn mark_moved(
+    store: &dyn KeyStore,
+    other: &dyn KeyStore,
+    successor: SuccessorStatus,
+) -> bool {
+    let noted = async {
+        let text = markers::marker_text(other, successor)?;
+        match store.create(KeyName::MOVED, text).await {
+            Err(StoreError::Exists) => Ok(()),
+            answer => answer,
+        }
+    };
+    let noted = timeout(LIVE_COPY_TIMEOUT, noted).await;
+    let problem = match noted {
+        Ok(Ok(())) => return true,
+        Ok(Err(error)) => error.to_string(),
+        Err(_elapsed) => "timed out".to_owned(),
+    };
+    tracing::warn!(
+        problem,
+        "{}: failed to create the entry '{}' that marks the keys as moved; make sure that only one \
+         of the two keystores is in use from now on",
+        markers::describe_store(store),
+        KeyName::MOVED
+    );
+    false
+}
+
+impl LiveMigration {
+    /// Makes the new keystore authoritative. `next` is a newly opened handle to that keystore. All keys are
+    /// compared first. Key changes wait only while the names, and the keys that seemed to differ, are compared again.
+    ///
+    /// # Errors
+    ///
+    /// [`CutOverError`] if the cut-over is not possible now. The old keystore then stays authoritative.
+    pub async fn cut_over(&self, next: &dyn KeyStore) -> Result<(), CutOverError> {
+        let checked = async {
+            self.check_cut_over(next, self.note.lock().await.as_ref())
+                .await
+        };
+        timeout(LIVE_CUT_OVER_TIMEOUT, checked)
+            .await
+            .unwrap_or(Err(CutOverError::Busy))?;
+        let names = Vec::from_iter(all_names(&*self.from).await?);
+        let doubtful = find_keys(
+            &*self.from,
+            next,
+            names,
+            KeyComparison::is_difference,
+            RECHECKED_KEYS_MAX,
+        )
+        .await?;
+        let doubtful = Vec::from_iter(doubtful.into_iter().map(|(name, _)| name));
+        let cut_over = async {
+            let _no_change = self.turn.write().await;
+            // Hold the lock, so that the "incomplete" marker can't be written again during the cut-over.
+            let note = self.note.lock().await;
+            self.check_cut_over(next, note.as_ref()).await?;
+            if let Some(name) = self.find_differing_key(next, doubtful).await? {
+                // Another program has changed one of the keystores.
+                self.mark_incomplete();
+                return Err(CutOverError::Differs(name));
+            }
+            // If the cut-over is interrupted from here on, the marker must be written again.
+            self.is_noted.store(false, Ordering::Release);
+            if note.is_some() {
+                remove_incomplete_marker(next).await?;
+            }
+            self.is_cut_over.store(true, Ordering::Release);
+            Ok(())
+        };
+        let done = timeout(LIVE_CUT_OVER_TIMEOUT, cut_over).await;
+        done.unwrap_or(Err(CutOverError::Busy))?;
+        mark_moved(&*self.from, &*self.to, SuccessorStatus::Certain).await;
+        Ok(())
+    }
+
+    /// Returns the keystore to serve after the cut-over. This is `next`, with the old keystore as a fallback for
+    /// missing keys if its listings may be incomplete.
+    pub fn store_after_cut_over(&self, next: Arc<dyn KeyStore>) -> Arc<dyn KeyStore> {
+        if !self.uses.is_enabled() {
+            return next;
+        }
+        self.is_source_in_fallback.store(true, Ordering::Release);
+        let (old, uses) = (Arc::clone(&self.from), Arc::clone(&self.uses));
+        Arc::new(FallbackKeyStore::new(next, old, uses))
+    }
+
+    /// Stops all key changes at shutdown. If the keystores match, writes markers that allow the next start to use
+    /// the new one, or to resume the migration.
+    pub async fn stop(&self) {
+        let _no_change = self.turn.write().await;
+        if self.is_cut_over() {
+            return;
+        }
+        self.is_stopped.store(true, Ordering::Release);
+        self.stop_copying();
+        let note = self.note.lock().await;
+        if !self.is_complete() {
+            return;
+        }
+        let erased = match *note {
+            Some(_) => remove_incomplete_marker(&*self.to).await,
+            None => Ok(()),
+        };
+        match erased {
+            Ok(()) => {
+                // Mark the new keystore first, because the old keystore's marker records whether that succeeded.
+                let successor =
+                    match mark_moved(&*self.to, &*self.from, SuccessorStatus::Perhaps).await {
+                        true => SuccessorStatus::Either,
+                        false => SuccessorStatus::Perhaps,
+                    };
+                mark_moved(&*self.from, &*self.to, successor).await;
+            }
+            Err(error) => tracing::warn!(
+                %error,
+                "the new keystore is still marked as incomplete; start again with `migrate` in the \
+                 configuration"
+            ),
+        }
+    }
+
+    /// Checks that the migration is complete, and that `next` is its new keystore, which has the "incomplete" `marker`.
+    async fn check_cut_over(
+        &self,
+        next: &dyn KeyStore,
+        marker: Option<&SecretBytes>,
+    ) -> Result<(), CutOverError> {
+        if marker.is_some() && markers::read(next, KeyName::INCOMPLETE).await?.as_ref() != marker {
+            return Err(CutOverError::Another);
+        }
+        match self.is_complete() {
+            true => Ok(()),
+            false => Err(CutOverError::Incomplete),
+        }
+    }
+
+    /// Returns the name of a key that differs between the old keystore and `next`, or `None` if there is none. Compares the
+    /// `doubtful` keys, and those that only one keystore lists.
+    async fn find_differing_key(
+        &self,
+        next: &dyn KeyStore,
+        mut doubtful: Vec<String>,
+    ) -> Result<Option<String>, StoreError> {
+        let (old, new) = tokio::try_join!(all_names(&*self.from), all_names(next))?;
+        doubtful.extend(old.symmetric_difference(&new).cloned());
+        let mut found =
+            find_keys(&*self.from, next, doubtful, KeyComparison::is_difference, 1).await?;
+        Ok(found.pop().map(|(name, _)| name))
+    }
+}

@@ -1,0 +1,139 @@
+//! Tracks *suspects*: key names for which a keystore may still execute an abandoned call.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use keswick_base::limits::LIVE_UNCONFIRMED_KEYS_MAX;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use sha2::{Digest as _, Sha256};
+use subtle::ConstantTimeEq as _;
+use tokio::time::Instant;
+
+/// How long to wait after an abandoned keystore call before its key is compared again.
+const RECHECK_DELAY: Duration = Duration::from_secs(8);
+
+/// Hash of a key's value, to recognize the value without keeping the secret.
+#[derive(Clone, Copy)]
+pub(super) struct Fingerprint([u8; 32]);
+
+impl Fingerprint {
+    pub(super) fn of(value: &SecretBytes) -> Self {
+        Self(Sha256::digest(value.expose()).into())
+    }
+
+    pub(super) fn is_of(self, value: &SecretBytes) -> bool {
+        let other = Self::of(value);
+        self.0.ct_eq(&other.0).into()
+    }
+}
+
+/// A key name for which an abandoned call may still take effect.
+#[derive(Clone, Copy)]
+struct UnsettledKey {
+    /// Hash of the value that this process may have written to the new keystore.
+    value: Fingerprint,
+    /// When the last keystore call for this key was abandoned. For a call that wasn't abandoned, its start time.
+    since: Instant,
+    /// Whether a call was abandoned. Otherwise, the first change of the key is still in progress.
+    is_abandoned: bool,
+}
+
+/// All key names for which an abandoned call may still take effect.
+#[derive(Default)]
+pub(super) struct UnsettledKeys(Mutex<HashMap<String, UnsettledKey>>);
+
+/// Guard for a key change in progress. If it is dropped without a call to `end`, the key is compared again later.
+pub(super) struct ChangeGuard<'a> {
+    suspects: &'a UnsettledKeys,
+    name: String,
+    /// Whether the key name was untracked before this change began.
+    is_first: bool,
+    has_ended: bool,
+}
+
+impl ChangeGuard<'_> {
+    /// Marks the change as finished, with a known outcome in both keystores.
+    pub(super) fn end(mut self) {
+        self.has_ended = true;
+    }
+}
+
+impl Drop for ChangeGuard<'_> {
+    fn drop(&mut self) {
+        let mut map = self.suspects.map();
+        if !self.has_ended {
+            if let Some(suspect) = map.get_mut(&self.name) {
+                suspect.since = Instant::now();
+                suspect.is_abandoned = true;
+            }
+        } else if self.is_first {
+            map.remove(&self.name);
+        }
+    }
+}
+
+impl UnsettledKeys {
+    /// Starts tracking a key change that may leave `value` in the new keystore. Returns a guard and a flag, which is
+    /// false if too many names are already tracked.
+    pub(super) fn begin_change(
+        &self,
+        name: KeyName<'_>,
+        value: Fingerprint,
+    ) -> (ChangeGuard<'_>, bool) {
+        let mut map = self.map();
+        let is_known = map.contains_key(name.as_str());
+        let suspect = UnsettledKey {
+            value,
+            since: Instant::now(),
+            is_abandoned: is_known,
+        };
+        let has_room = is_known || map.len() < LIVE_UNCONFIRMED_KEYS_MAX;
+        if has_room {
+            map.insert(name.as_str().to_owned(), suspect);
+        }
+        let doubt = ChangeGuard {
+            suspects: self,
+            name: name.as_str().to_owned(),
+            is_first: !is_known,
+            has_ended: false,
+        };
+        (doubt, has_room)
+    }
+
+    /// Returns whether this process may have written the value `found` to the new keystore under `name`.
+    pub(super) fn may_have_written(&self, name: KeyName<'_>, found: &SecretBytes) -> bool {
+        let suspect = self.map().get(name.as_str()).copied();
+        suspect.is_some_and(|suspect| suspect.value.is_of(found))
+    }
+
+    /// Returns the key names that are ready to be compared again, because their abandoned calls can no longer be in
+    /// flight.
+    pub(super) fn due_for_recheck(&self) -> Vec<String> {
+        let map = self.map();
+        let settled = map
+            .iter()
+            .filter(|(_, suspect)| suspect.since.elapsed() >= RECHECK_DELAY);
+        settled.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Stops tracking `name` after a comparison, unless a new call for it has started in the meantime.
+    pub(super) fn clear(&self, name: &str) {
+        let mut map = self.map();
+        let is_settled = |suspect: &UnsettledKey| suspect.since.elapsed() >= RECHECK_DELAY;
+        if map.get(name).is_some_and(is_settled) {
+            map.remove(name);
+        }
+    }
+
+    /// Returns whether an abandoned call may still take effect. A change in progress doesn't count.
+    pub(super) fn has_abandoned_calls(&self) -> bool {
+        self.map().values().any(|suspect| suspect.is_abandoned)
+    }
+
+    fn map(&self) -> MutexGuard<'_, HashMap<String, UnsettledKey>> {
+        // Ignore poisoning: no operation leaves the map half-updated.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,104 @@
+//! Tracks the keys that clients use during a migration, in case the old keystore's listing omits them.
+//!
+//! If only the old keystore ignores case, its listing has one spelling of each name. Every other spelling that clients
+//! use becomes a separate key in the new keystore.
+
+use std::collections::HashSet;
+use std::collections::hash_map::RandomState;
+use std::hash::BuildHasher as _;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use keswick_base::limits::{CLUSTER_KEYS_MAX, LIVE_UNCONFIRMED_KEYS_MAX};
+use keswick_base::name::KeyName;
+
+use crate::KeyStore;
+
+/// Tracks which key names were used, compared or deleted, to find keys that listings omit.
+pub(super) struct KeyUseTracker {
+    /// Whether key uses are tracked. This is only necessary if listings may omit keys.
+    are_noted: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    hasher: RandomState,
+    /// Name hashes of the keys that matched in both keystores.
+    compared: HashSet<u64>,
+    /// Names that were used but not compared yet.
+    waiting: HashSet<String>,
+    /// Hashed lowercase names of keys deleted from the new keystore.
+    deleted: HashSet<u64>,
+}
+
+impl KeyUseTracker {
+    /// Creates the tracker for a migration from `from` to `to`.
+    pub(super) fn of(from: &dyn KeyStore, to: &dyn KeyStore) -> Self {
+        let has_spellings = from.properties().ignores_case && !to.properties().ignores_case;
+        Self {
+            are_noted: has_spellings || !from.properties().listing_lag.is_zero(),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Returns whether key uses are tracked. Tracking is off if the old keystore lists all its keys.
+    pub(super) fn is_enabled(&self) -> bool {
+        self.are_noted
+    }
+
+    /// Records a use of the key `name`. Returns whether the key still has to be compared.
+    pub(super) fn record_use(&self, name: KeyName<'_>) -> bool {
+        if !self.are_noted || self.is_compared(name) {
+            return false;
+        }
+        let mut state = self.state();
+        if state.waiting.len() < LIVE_UNCONFIRMED_KEYS_MAX {
+            state.waiting.insert(name.as_str().to_owned());
+        }
+        true
+    }
+
+    /// Records that both keystores agree on the key `name`.
+    pub(super) fn record_compared(&self, name: KeyName<'_>) {
+        if !self.are_noted {
+            return;
+        }
+        let mut state = self.state();
+        state.waiting.remove(name.as_str());
+        if state.compared.len() < CLUSTER_KEYS_MAX {
+            let hash = state.hasher.hash_one(name.as_str());
+            state.compared.insert(hash);
+        }
+    }
+
+    /// Returns whether `name` was compared or deleted, and so needs no lookup in the old keystore.
+    pub(super) fn is_compared(&self, name: KeyName<'_>) -> bool {
+        let state = self.state();
+        let hash = |name: &str| state.hasher.hash_one(name);
+        state.compared.contains(&hash(name.as_str()))
+            || !state.deleted.is_empty()
+                && state
+                    .deleted
+                    .contains(&hash(&name.as_str().to_ascii_lowercase()))
+    }
+
+    /// Records that the key `name` was deleted from the new keystore, so that it isn't copied again under any spelling.
+    pub(super) fn record_deleted(&self, name: KeyName<'_>) {
+        self.record_compared(name);
+        let mut state = self.state();
+        if state.deleted.len() < CLUSTER_KEYS_MAX {
+            let hash = state.hasher.hash_one(name.as_str().to_ascii_lowercase());
+            state.deleted.insert(hash);
+        }
+    }
+
+    /// Returns the names that were used but not compared yet.
+    pub(super) fn pending_names(&self) -> Vec<String> {
+        self.state().waiting.iter().cloned().collect()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Ignore poisoning: no operation leaves the state half-updated.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

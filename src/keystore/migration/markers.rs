@@ -1,0 +1,420 @@
+//! Markers (*notes*) that a migration stores in a keystore next to the keys. A marker says that the keystore is
+//! incomplete, or that its keys have moved to another keystore. This protects against a configuration that is outdated
+//! or applied too early.
+//!
+//! Other programs see the markers as entries that are not valid keys.
+
+use keswick_base::limits::STORE_CALL_TIMEOUT;
+use keswick_base::name::KeyName;
+use keswick_base::redaction::redact_urls;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::random;
+use tokio::time::timeout;
+
+use crate::kes::KesStore;
+use crate::unavailable::cluster_unavailable;
+use crate::{KeyStore, StoreError, StoreFuture};
+
+/// Marker line indicating that the other keystore may or may not be in use.
+const PERHAPS: &str = "perhaps";
+
+/// Marker line indicating that both keystores were marked as "perhaps moved". It follows `PERHAPS`. A keystore's marker
+/// is removed when a server uses that keystore on its own.
+const BOTH: &str = "both";
+
+/// A keystore must not be served, because its keys may be missing or outdated.
+#[derive(Debug, thiserror::Error)]
+pub enum KeystoreUnusable {
+    /// A migration into the keystore has not finished.
+    #[error(
+        "{store} does not have all keys yet: the migration from {from} is incomplete. Complete the \
+         migration the way it was started: with 'migrate: from:' in the configuration until 'kes \
+         status' says 'complete', or with 'kes migrate --merge'. If the other keystore is lost, \
+         set `allow_missing_keys: true` in the section `keystore`"
+    )]
+    Incomplete {
+        /// Kind and location of the incomplete keystore.
+        store: String,
+        /// Kind and location of the keystore that has all keys.
+        from: String,
+    },
+    /// The keys have moved to another keystore.
+    #[error(
+        "the keys of {store} have moved to {to}, and may have changed there; configure {to} in the \
+         section `keystore`, and remove 'migrate'. To use only the old keys, set \
+         `allow_missing_keys: true` in the section `keystore`"
+    )]
+    Moved {
+        /// Kind and location of the old keystore.
+        store: String,
+        /// Kind and location of the keystore that now has the keys.
+        to: String,
+    },
+    /// A server was stopped when its migration was complete, and may have used the new keystore since.
+    #[error(
+        "all keys of {store} were migrated to {to}, which may have newer keys; configure {to} in the section `keystore`. \
+         To roll the migration back, start with both keystores and 'migrate' as before, and send SIGHUP with only the old \
+         one. If no server has used {to} alone, you can instead set `allow_missing_keys: true` in the section `keystore`"
+    )]
+    PerhapsMoved {
+        /// Kind and location of the old keystore.
+        store: String,
+        /// Kind and location of the new keystore.
+        to: String,
+    },
+    /// The keystore's markers can't be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl KeystoreUnusable {
+    /// Returns whether the markers are unknown because the keystore has denied every call so far.
+    pub fn is_access_denied(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_access_denied())
+    }
+}
+
+/// The keystore has responded, but neither with a marker nor with its absence.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "failed to read the entry '{name}', which shows whether a migration is unfinished: {cause}. If this persists and \
+     the keystore has all keys, set `allow_missing_keys: true` in the section `keystore`"
+)]
+struct UnreadableMarker {
+    name: KeyName<'static>,
+    cause: StoreError,
+}
+
+/// Parsed content of a migration marker.
+pub(super) struct MigrationMarker {
+    /// Kind and location of the other keystore.
+    pub(super) other: String,
+    /// Whether the marker says "perhaps moved": the other keystore may or may not be in use.
+    pub(super) is_perhaps: bool,
+    /// Whether the other keystore was also marked as "perhaps moved".
+    pub(super) is_in_both: bool,
+}
+
+/// Whether the other keystore in a migration is in use, according to a marker.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SuccessorStatus {
+    /// The other keystore is in use.
+    Certain,
+    /// The other keystore may be in use.
+    Perhaps,
+    /// Either keystore may be in use, and both are marked as "perhaps moved".
+    Either,
+}
+
+/// Returns the text of a marker that refers to `other`. A random ID makes the text unique.
+pub(super) fn marker_text(
+    other: &dyn KeyStore,
+    successor: SuccessorStatus,
+) -> Result<SecretBytes, StoreError> {
+    let id = random::array::<16>().map_err(|source| StoreError::Failed {
+        store: "note",
+        source: source.into(),
+    })?;
+    let other = describe_store(other);
+    let id = u128::from_be_bytes(id);
+    let doubt = match successor {
+        SuccessorStatus::Certain => String::new(),
+        SuccessorStatus::Perhaps => PERHAPS.to_owned(),
+        SuccessorStatus::Either => format!("{PERHAPS}\n{BOTH}"),
+    };
+    let text = format!("{other}\n{id:032x}\n{doubt}");
+    Ok(SecretBytes::new(text.into_bytes()))
+}
+
+/// Returns the kind and location of `store`, without passwords.
+pub(super) fn describe_store(store: &dyn KeyStore) -> String {
+    store.describe().to_string()
+}
+
+/// Reads the marker `name` once. Returns `None` only if the keystore reports that there is no marker.
+async fn read_once(
+    store: &dyn KeyStore,
+    name: KeyName<'static>,
+) -> Result<Option<SecretBytes>, StoreError> {
+    if KesStore::downcast(store).is_some() {
+        return Ok(None);
+    }
+    match within_timeout(store.get(name)).await {
+        Ok(text) => Ok(Some(text)),
+        Err(StoreError::NotFound | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
+            Ok(None)
+        }
+        Err(error) if error.is_transient() || error.is_access_denied() => Err(error),
+        // Report the error as transient, because services respond with status 500 while they start.
+        Err(cause) => Err(StoreError::Unavailable {
+            store: "keystore",
+            source: UnreadableMarker { name, cause }.into(),
+        }),
+    }
+}
+
+async fn within_timeout<T>(call: StoreFuture<'_, T>) -> Result<T, StoreError> {
+    let result = timeout(STORE_CALL_TIMEOUT, call).await;
+    result.unwrap_or_else(|_elapsed| Err(cluster_unavailable("keystore timed out")))
+}
+
+/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may never read it.
+///
+/// A keystore can also deny all calls for a moment. A denial therefore counts as absence only if it is repeated after
+/// another call has succeeded: a read of the key `readable`, or else a listing.
+async fn read_with(
+    store: &dyn KeyStore,
+    name: KeyName<'static>,
+    readable: Option<KeyName<'_>>,
+) -> Result<Option<SecretBytes>, StoreError> {
+    match read_once(store, name).await {
+        Err(error) if error.is_access_denied() => {}
+        read => return read,
+    }
+    let other_call = match readable {
+        Some(key) => within_timeout(store.get(key)).await.map(drop),
+        None => within_timeout(store.list("", None, 1)).await.map(drop),
+    };
+    match other_call {
+        Ok(()) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    match read_once(store, name).await {
+        Err(error) if error.is_access_denied() => {
+            tracing::warn!(
+                %error,
+                "the credentials may not read the entry '{name}', so an unfinished migration of this keystore would \
+                 not be noticed"
+            );
+            Ok(None)
+        }
+        read => read,
+    }
+}
+
+/// Reads the marker `name`. Returns `None` if there is no marker, or if the credentials may list keys but not read it.
+pub(super) async fn read(
+    store: &dyn KeyStore,
+    name: KeyName<'static>,
+) -> Result<Option<SecretBytes>, StoreError> {
+    read_with(store, name, None).await
+}
+
+/// Deletes the marker `name`. Succeeds if it is already gone.
+pub(super) async fn erase(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
+    match store.delete(name).await {
+        Err(StoreError::NotFound) => Ok(()),
+        answer => answer,
+    }
+}
+
+/// Deletes the marker `name` if it exists. Reads it first, because not every keystore allows deleting a missing entry.
+pub(super) async fn remove(store: &dyn KeyStore, name: KeyName<'static>) -> Result<(), StoreError> {
+    match read(store, name).await? {
+        None => Ok(()),
+        Some(_) => erase(store, name).await,
+    }
+}
+
+impl MigrationMarker {
+    pub(super) fn parse(text: &SecretBytes) -> Self {
+        let text = String::from_utf8_lossy(text.expose());
+        let mut lines = text.lines();
+        Self {
+            other: redact_urls(lines.next().unwrap_or_default()),
+            is_perhaps: lines.nth(1) == Some(PERHAPS),
+            is_in_both: lines.next() == Some(BOTH),
+        }
+    }
+}
+
+/// Reads the "incomplete" and the "moved" marker of `store`, in this order.
+pub(super) async fn read_both(
+    store: &dyn KeyStore,
+) -> Result<[Option<SecretBytes>; 2], StoreError> {
+    let incomplete = read(store, KeyName::INCOMPLETE).await?;
+    Ok([incomplete, read(store, KeyName::MOVED).await?])
+}
+
+/// Fails if the markers in `notes` say that `store` is incomplete, or is the old keystore of a complete migration.
+fn check_markers(
+    store: &dyn KeyStore,
+    notes: &[Option<SecretBytes>; 2],
+) -> Result<(), KeystoreUnusable> {
+    let [incomplete, moved] = notes
+        .each_ref()
+        .map(|text| text.as_ref().map(MigrationMarker::parse));
+    if let Some(note) = incomplete {
+        return Err(KeystoreUnusable::Incomplete {
+            store: describe_store(store),
+            from: note.other,
+        });
+    }
+    match moved {
+        Some(note) if !note.is_perhaps => Err(KeystoreUnusable::Moved {
+            store: describe_store(store),
+            to: note.other,
+        }),
+        // `is_in_both` identifies the old keystore, whose marker is written after that of the new one.
+        Some(note) if note.is_in_both => Err(KeystoreUnusable::PerhapsMoved {
+            store: describe_store(store),
+            to: note.other,
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a migration has not marked `store` as incomplete or moved. Changes nothing.
+///
+/// # Errors
+///
+/// [`KeystoreUnusable`] if `store` is marked or can't be read. The message says what to do.
+pub async fn check_in_use(store: &dyn KeyStore) -> Result<(), KeystoreUnusable> {
+    check_markers(store, &read_both(store).await?)
+}
+
+/// Checks that a migration has not marked `store` as incomplete or moved. Then removes any leftover markers, because
+/// the keystore is about to be served. `allows_missing_keys` skips the check.
+///
+/// # Errors
+///
+/// [`KeystoreUnusable`] if `store` is marked or can't be read. The message says what to do.
+pub(crate) async fn ensure_in_use(
+    store: &dyn KeyStore,
+    allows_missing_keys: bool,
+) -> Result<(), KeystoreUnusable> {
+    ensure_in_use_with(store, allows_missing_keys, None).await
+}
+
+/// Like [`ensure_in_use`], for credentials that may read the key `readable`, but perhaps no marker and no listing.
+pub(super) async fn ensure_in_use_with(
+    store: &dyn KeyStore,
+    allows_missing_keys: bool,
+    readable: Option<KeyName<'_>>,
+) -> Result<(), KeystoreUnusable> {
+    let read = async |name| match read_with(store, name, readable).await {
+        Err(StoreError::Unavailable { source, .. })
+            if allows_missing_keys && source.is::<UnreadableMarker>() =>
+        {
+            Ok(None)
+        }
+        read => read,
+    };
+    let notes = [
+        read(KeyName::INCOMPLETE).await?,
+        read(KeyName::MOVED).await?,
+    ];
+    if !allows_missing_keys {
+        check_markers(store, &notes)?;
+    }
+    for (name, text) in [KeyName::INCOMPLETE, KeyName::MOVED].into_iter().zip(notes) {
+        if let Some(note) = text.as_ref().map(MigrationMarker::parse) {
+            let (used, other) = (describe_store(store), note.other);
+            match note.is_perhaps {
+                true => tracing::warn!(
+                    "{used} is used from now on instead of {other}. Both had the same keys when \
+                     the migration ended; keys created, deleted or restored in {other} since then \
+                     are not known here"
+                ),
+                false => tracing::warn!(
+                    "{used} is used from now on; keys that only {other} has are missing"
+                ),
+            }
+            if let Err(problem) = erase(store, name).await {
+                tracing::warn!(
+                    %problem,
+                    "failed to remove the outdated entry '{name}' from the keystore"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Marks `store` as an incomplete copy of the keystore `from`. Does nothing if `store` already has keys or doesn't
+/// accept markers.
+///
+/// # Errors
+///
+/// [`StoreError`] if `store` fails, unless it denies access.
+pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Result<(), StoreError> {
+    let noted = match store.list("", None, 1).await {
+        Ok(page) if !page.names.is_empty() => return Ok(()),
+        Ok(_) => {
+            store
+                .create(
+                    KeyName::INCOMPLETE,
+                    marker_text(from, SuccessorStatus::Certain)?,
+                )
+                .await
+        }
+        Err(error) => Err(error),
+    };
+    match noted {
+        Err(StoreError::Exists | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
+            Ok(())
+        }
+        Err(error) if error.is_access_denied() => Ok(()),
+        noted => noted,
+    }
+}
+
+/// Removes the migration markers from `store`, which now has all keys.
+///
+/// # Errors
+///
+/// [`StoreError`] if a marker can't be removed.
+pub async fn mark_complete(store: &dyn KeyStore) -> Result<(), StoreError> {
+    remove(store, KeyName::INCOMPLETE).await?;
+    remove(store, KeyName::MOVED).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fault_store::FaultStore;
+    use crate::memory::MemoryStore;
+
+    #[tokio::test]
+    async fn a_marked_keystore_is_served_only_if_missing_keys_are_allowed() {
+        for name in [KeyName::INCOMPLETE, KeyName::MOVED] {
+            let store = MemoryStore::new();
+            ensure_in_use(&store, false).await.expect("no note");
+            let note = marker_text(&store, SuccessorStatus::Certain).expect("a note");
+            store.create(name, note).await.expect("noted");
+            let refused = ensure_in_use(&store, false).await.expect_err("refused");
+            assert!(refused.to_string().contains("In Memory"), "{refused}");
+            assert!(refused.to_string().contains("allow_missing_keys: true"));
+            ensure_in_use(&store, true).await.expect("allowed");
+            ensure_in_use(&store, false).await.expect("for good");
+        }
+    }
+
+    /// If the server stopped while both keystores were equal, either of them may be served.
+    #[tokio::test]
+    async fn a_keystore_that_was_perhaps_replaced_is_served() {
+        let store = MemoryStore::new();
+        let note = marker_text(&store, SuccessorStatus::Perhaps).expect("a note");
+        store.create(KeyName::MOVED, note).await.expect("noted");
+        ensure_in_use(&store, false).await.expect("served");
+        assert!(read(&store, KeyName::MOVED).await.expect("known").is_none());
+    }
+
+    #[tokio::test]
+    async fn an_unreachable_keystore_is_not_treated_as_unmarked() {
+        let store = FaultStore::new();
+        store.set_failing(true);
+        let refused = ensure_in_use(&*store, false).await;
+        assert!(matches!(refused, Err(KeystoreUnusable::Store(_))));
+    }
+
+    #[tokio::test]
+    async fn a_server_error_is_not_treated_as_a_missing_marker() {
+        let store = FaultStore::new();
+        store.reject_reads(Some(("", 500)));
+        let refused = ensure_in_use(&*store, false).await;
+        assert!(matches!(refused, Err(KeystoreUnusable::Store(error)) if error.is_transient()));
+        assert!(mark_incomplete(&*store, &MemoryStore::new()).await.is_err());
+        ensure_in_use(&*store, true).await.expect("allowed");
+    }
+}

@@ -1,0 +1,92 @@
+//! Progress of copying keys during a migration.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use keswick_machine::RequestId;
+
+use super::conflict::ReconcileOutcome;
+
+/// Maximum number of conflicting keys that a migration reports by name.
+const REPORTED_CONFLICTS_MAX: usize = 100;
+
+/// This node's progress in copying keys, shared between the copying task and status requests.
+#[derive(Default)]
+pub struct CopyProgress {
+    state: Mutex<CopyState>,
+}
+
+/// Progress of the current or last round of copying keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CopyState {
+    /// Request ID of the proposal that started the migration, or `None` if this node is not copying.
+    id: Option<RequestId>,
+    /// Number of key names seen in this round.
+    pub seen: u64,
+    /// Number of keys that had to be copied in this round.
+    pub copied: u64,
+    /// Number of listed names for which no key exists.
+    pub(crate) absent: u64,
+    /// Names of keys that can't be copied or didn't come from the old keystore. Truncated if there are many.
+    pub conflicts: Vec<String>,
+    /// Reason why the last copying round didn't finish. Empty if it finished.
+    pub problem: String,
+}
+
+impl CopyProgress {
+    /// Returns the current progress, or `None` if this node is not copying.
+    pub fn get(&self) -> Option<CopyState> {
+        let state = self.state().clone();
+        state.id.is_some().then_some(state)
+    }
+
+    /// Resets the progress for a new copying round. The previous round's error message is kept if it belongs to the
+    /// same migration.
+    pub fn begin(&self, id: RequestId) {
+        let mut state = self.state();
+        let problem = match state.id == Some(id) {
+            true => std::mem::take(&mut state.problem),
+            false => String::new(),
+        };
+        *state = CopyState {
+            id: Some(id),
+            problem,
+            ..CopyState::default()
+        };
+    }
+
+    /// Resets the progress at the end of a migration.
+    pub fn end(&self) {
+        *self.state() = CopyState::default();
+    }
+
+    pub(super) fn count(&self, name: &str, reconciled: ReconcileOutcome) {
+        let mut state = self.state();
+        state.seen += 1;
+        state.copied += u64::from(reconciled == ReconcileOutcome::Copied);
+        state.absent += u64::from(reconciled == ReconcileOutcome::Absent);
+        if reconciled == ReconcileOutcome::Absent && state.absent <= REPORTED_CONFLICTS_MAX as u64 {
+            tracing::info!(key = %name, "skipped a key that is listed but was deleted");
+        }
+    }
+
+    /// Records that the key `name` can't be copied. Returns false if the list of reported names is full.
+    pub(crate) fn record_conflict(&self, name: &str) -> bool {
+        let mut state = self.state();
+        state.seen += 1;
+        let has_room = state.conflicts.len() < REPORTED_CONFLICTS_MAX;
+        if has_room {
+            state.conflicts.push(name.to_owned());
+        }
+        has_room
+    }
+
+    /// Records why a copying round didn't finish.
+    pub fn record_problem(&self, problem: String) {
+        self.state().problem = problem;
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, CopyState> {
+        // Ignore poisoning: no operation leaves the state half-updated.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

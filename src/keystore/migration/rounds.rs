@@ -1,0 +1,222 @@
+//! Rounds of a migration. A round copies the keys that the new keystore lacks, and compares all other keys.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use keswick_base::limits::KEY_COPY_CONCURRENCY;
+use keswick_base::name::KeyName;
+use tokio::time::Instant;
+
+use super::conflict::{Conflict, ReconcileOutcome};
+use super::markers::describe_store;
+use super::progress::{CopyProgress, CopyState};
+use crate::comparison::{PAGE_NAMES, list_all};
+use crate::unavailable::cluster_unavailable;
+use crate::{KeyStore, StoreError};
+
+/// Interval at which a migration logs its progress.
+const COPY_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Copies keys from one keystore to another while both are in use.
+pub trait KeyCopier: Sync {
+    /// Returns the old keystore.
+    fn source(&self) -> &dyn KeyStore;
+
+    /// Returns the new keystore.
+    fn target(&self) -> &dyn KeyStore;
+
+    /// Makes the new keystore match the old one for the key `name`. Fails with a [`Conflict`] if the new keystore has a
+    /// conflicting key.
+    fn copy_one(
+        &self,
+        name: KeyName<'_>,
+    ) -> impl Future<Output = Result<ReconcileOutcome, StoreError>> + Send;
+
+    /// Fails if copying should stop because the migration has ended.
+    fn ensure_in_progress(&self) -> Result<(), StoreError>;
+
+    /// Returns key names that may exist in the old keystore but are missing from its listing.
+    fn unlisted(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// Names of keys that cannot be copied, or that conflict with keys in the target keystore.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "{} keys cannot be copied, or conflict with keys in the target keystore: {}",
+    .0.len(), .0.join(", ")
+)]
+pub struct Conflicts(pub Vec<String>);
+
+impl Conflicts {
+    /// Returns the conflicts that caused `error`, or `None` if it has another cause.
+    pub fn of(error: &StoreError) -> Option<&Self> {
+        match error {
+            StoreError::Unavailable { source, .. } => source.downcast_ref(),
+            _ => None,
+        }
+    }
+
+    /// Returns the current copy progress, or an error if any conflicts were recorded.
+    fn check(progress: &CopyProgress) -> Result<CopyState, StoreError> {
+        let state = progress.state().clone();
+        match state.conflicts.is_empty() {
+            true => Ok(state),
+            false => Err(cluster_unavailable(Self(state.conflicts))),
+        }
+    }
+}
+
+/// Compares all keys once, copies the missing ones and returns statistics. On success the keystores match, unless
+/// something else modifies them.
+pub async fn compare_all(
+    copying: &impl KeyCopier,
+    progress: &CopyProgress,
+) -> Result<CopyState, StoreError> {
+    let mut round = Round {
+        copying,
+        progress,
+        logged_at: Instant::now(),
+    };
+    let mut names = BTreeSet::new();
+    round.copy_listed_keys(|page| names.extend(page)).await?;
+    // Also check keys that only the new keystore has, because clients would see them after the cut-over.
+    let known = std::mem::take(&mut names);
+    let mut extra = copying.unlisted();
+    extra.retain(|name| !known.contains(name));
+    let unknown = |page: Vec<String>| {
+        extra.extend(page.into_iter().filter(|name| !known.contains(name)));
+    };
+    list_all(copying.target(), unknown).await?;
+    round.copy(extra).await?;
+    Conflicts::check(progress)
+}
+
+/// Compares the named keys and copies the missing ones.
+///
+/// # Errors
+///
+/// [`StoreError`] if a keystore fails, or if the keystores still differ for one of these names.
+pub async fn compare_some(
+    copying: &impl KeyCopier,
+    progress: &CopyProgress,
+    names: Vec<String>,
+) -> Result<(), StoreError> {
+    let mut round = Round {
+        copying,
+        progress,
+        logged_at: Instant::now(),
+    };
+    round.copy(names).await?;
+    Conflicts::check(progress).map(drop)
+}
+
+/// Logs that another round of copying is needed because `store` lists new keys with a delay. Returns the message.
+pub fn report_listing_lag(store: &dyn KeyStore) -> String {
+    let minutes = store.properties().listing_lag.as_secs().div_ceil(60);
+    let text = format!(
+        "all keys listed by {} are copied; new keys may be listed late, typically by {minutes} \
+         minutes, so all keys will be compared again then",
+        describe_store(store)
+    );
+    tracing::info!("{text}");
+    text
+}
+
+/// Returns the names in the new keystore that differ from `name` only in case. They are copies made for the spellings
+/// that clients use, and only exist if the old keystore is case-insensitive and the new one is case-sensitive.
+pub async fn other_spellings(
+    from: &dyn KeyStore,
+    to: &dyn KeyStore,
+    name: KeyName<'_>,
+) -> Result<Vec<String>, StoreError> {
+    let mut others = Vec::new();
+    if from.properties().ignores_case && !to.properties().ignores_case {
+        let is_other =
+            |other: &String| other != name.as_str() && other.eq_ignore_ascii_case(name.as_str());
+        list_all(to, |page| others.extend(page.into_iter().filter(is_other))).await?;
+    }
+    Ok(others)
+}
+
+/// A round of copying in progress.
+struct Round<'a, C: KeyCopier> {
+    copying: &'a C,
+    progress: &'a CopyProgress,
+    logged_at: Instant,
+}
+
+impl<C: KeyCopier> Round<'_, C> {
+    /// Copies all keys that the old keystore lists, and passes each page of names to `take`.
+    async fn copy_listed_keys(
+        &mut self,
+        mut take: impl FnMut(Vec<String>),
+    ) -> Result<(), StoreError> {
+        let mut start: Option<String> = None;
+        loop {
+            let from = self.copying.source();
+            let page = from.list("", start.as_deref(), PAGE_NAMES).await?;
+            take(page.names.clone());
+            self.copy(page.names).await?;
+            match page.next {
+                Some(next) => start = Some(next),
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Copies the named keys, several at a time. Stops when a keystore fails, because the remaining keys would fail
+    /// too.
+    async fn copy(&mut self, names: Vec<String>) -> Result<(), StoreError> {
+        let (copying, progress) = (self.copying, self.progress);
+        let copied = stream::iter(names).map(|name| async move {
+            let Some(parsed) = KeyName::parse(&name) else {
+                // Skip an invalid name, which no request can refer to.
+                progress.count(&name, ReconcileOutcome::Same);
+                return Ok(());
+            };
+            match copying.copy_one(parsed).await {
+                Ok(reconciled) => progress.count(&name, reconciled),
+                Err(error) if may_be_key_specific(&error) && progress.record_conflict(&name) => {
+                    tracing::warn!(key = %name, %error, "failed to copy a key");
+                }
+                Err(error) if Conflict::of(&error).is_some() => {}
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        });
+        let mut copied = copied.buffer_unordered(KEY_COPY_CONCURRENCY);
+        while let Some(result) = copied.next().await {
+            result?;
+            self.log_progress();
+            copying.ensure_in_progress()?;
+        }
+        Ok(())
+    }
+
+    fn log_progress(&mut self) {
+        if self.logged_at.elapsed() >= COPY_LOG_INTERVAL {
+            self.logged_at = Instant::now();
+            let state = self.progress.state().clone();
+            tracing::info!(
+                seen = state.seen,
+                copied = state.copied,
+                "keys are being copied"
+            );
+        }
+    }
+}
+
+/// Returns whether `error` may concern a single key rather than the whole keystore. One unreadable entry must not keep
+/// the other keys from being copied.
+fn may_be_key_specific(error: &StoreError) -> bool {
+    matches!(
+        error,
+        StoreError::Failed { .. }
+            | StoreError::Deleted { .. }
+            | StoreError::InvalidName { .. }
+            | StoreError::NotAuthentic { .. }
+    )
+}

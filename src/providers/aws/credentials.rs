@@ -1,0 +1,196 @@
+//! Looks up AWS credentials in the configuration or in the default provider chain: environment, web identity, files in
+//! the home directory, container metadata and instance metadata.
+
+use std::error::Error as _;
+use std::time::SystemTime;
+
+use aws_config::Region;
+use aws_config::default_provider::credentials::DefaultCredentialsChain;
+use aws_config::provider_config::ProviderConfig;
+use aws_credential_types::Credentials as SdkCredentials;
+use aws_credential_types::provider::ProvideCredentials as _;
+use aws_credential_types::provider::error::CredentialsError;
+use keswick_base::limits::REMOTE_ATTEMPT_TIMEOUT;
+use keswick_base::secret::SecretString;
+use keswick_keystore::remote::{
+    Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse,
+};
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use super::StaticCredentials;
+use super::sdk_http::CredentialsHttp;
+use super::wire::{AwsErrorCode, code};
+
+/// Credentials for signing a request.
+pub(super) struct Credentials(StaticCredentials);
+
+/// Separates the access key, secret key and session token when they are packed into one string. Credentials that contain
+/// this character are rejected.
+const SEPARATOR: char = '\n';
+
+impl Credentials {
+    /// Packs the credentials into one string, because a `Session` stores a single token. Trims each part, because a value
+    /// from a file often ends with a line break.
+    fn pack(parts: &StaticCredentials) -> SecretString {
+        let parts = [&parts.access_key, &parts.secret_key, &parts.session_token];
+        let length: usize = parts.iter().map(|part| part.expose().len() + 1).sum();
+        let mut packed = String::with_capacity(length);
+        for part in parts {
+            packed.push_str(part.expose().trim());
+            packed.push(SEPARATOR);
+        }
+        SecretString::new(packed)
+    }
+
+    /// Unpacks a string that [`Self::pack`] produced.
+    pub(super) fn unpack(packed: &str) -> Result<Self, RemoteError> {
+        let mut parts = packed.split_terminator(SEPARATOR).map(str::to_owned);
+        let mut next = || parts.next().map(SecretString::new);
+        match (next(), next(), next(), next()) {
+            (Some(access_key), Some(secret_key), Some(session_token), None) => {
+                Ok(Self(StaticCredentials {
+                    access_key,
+                    secret_key,
+                    session_token,
+                }))
+            }
+            _ => Err(RemoteError::Unusable(
+                "the credentials contain a line break".to_owned(),
+            )),
+        }
+    }
+
+    /// Converts to the SDK's credentials type, which is also wiped on drop and redacted in output.
+    pub(super) fn for_sdk(&self) -> SdkCredentials {
+        let text = |secret: &SecretString| secret.expose().to_owned();
+        let token = Some(text(&self.0.session_token)).filter(|token| !token.is_empty());
+        let (access_key, secret_key) = (text(&self.0.access_key), text(&self.0.secret_key));
+        SdkCredentials::new(access_key, secret_key, token, None, "keswick")
+    }
+}
+
+/// Looks up AWS credentials whenever the `Session` needs to log in.
+pub(super) struct AwsAuthenticator {
+    configured: Option<SecretString>,
+    region: String,
+}
+
+impl AwsAuthenticator {
+    pub(super) fn new(configured: Option<&StaticCredentials>, region: &str) -> Self {
+        Self {
+            configured: configured.map(Credentials::pack),
+            region: region.to_owned(),
+        }
+    }
+
+    async fn look_up(&self) -> Result<IssuedToken, RemoteError> {
+        if let Some(secret) = self.configured.clone() {
+            return Ok(IssuedToken {
+                secret,
+                lifetime: None,
+                renewable: false,
+            });
+        }
+        // Build a new chain for each lookup, because the providers cache what they have read.
+        let search = async {
+            let region = Region::new(self.region.clone());
+            let config = ProviderConfig::default().with_http_client(CredentialsHttp);
+            let chain = DefaultCredentialsChain::builder().configure(config);
+            chain
+                .region(region)
+                .build()
+                .await
+                .provide_credentials()
+                .await
+        };
+        match timeout(REMOTE_ATTEMPT_TIMEOUT, search).await {
+            Ok(Ok(found)) => Ok(to_session_token(&found)),
+            Ok(Err(error)) => Err(lookup_error(&error)),
+            Err(_elapsed) => Err(RemoteError::TimedOut {
+                origin: "AWS credentials provider chain".to_owned(),
+                limit: REMOTE_ATTEMPT_TIMEOUT,
+            }),
+        }
+    }
+}
+
+fn to_session_token(found: &SdkCredentials) -> IssuedToken {
+    let secret = |text: &str| SecretString::new(text.to_owned());
+    let parts = StaticCredentials {
+        access_key: secret(found.access_key_id()),
+        secret_key: secret(found.secret_access_key()),
+        session_token: secret(found.session_token().unwrap_or_default()),
+    };
+    let left = |expiry: SystemTime| expiry.duration_since(SystemTime::now()).unwrap_or_default();
+    IssuedToken {
+        secret: Credentials::pack(&parts),
+        lifetime: found.expiry().map(left),
+        renewable: false,
+    }
+}
+
+/// Converts a credentials lookup error, including its chain of causes. The outermost error only says that no
+/// credentials were found.
+fn lookup_error(error: &CredentialsError) -> RemoteError {
+    let mut reason = Zeroizing::new(error.to_string());
+    let mut source = error.source();
+    while let Some(cause) = source {
+        reason.push_str(": ");
+        reason.push_str(&cause.to_string());
+        source = cause.source();
+    }
+    if reason.contains("certificate") {
+        reason.push_str(" (AWS_CA_BUNDLE is not used to look up credentials; set SSL_CERT_FILE)");
+    }
+    match error {
+        CredentialsError::CredentialsNotLoaded(_) | CredentialsError::InvalidConfiguration(_) => {
+            RemoteError::Unusable(format!("no AWS credentials: {}", *reason))
+        }
+        _ => RemoteError::Connect {
+            origin: "AWS credentials provider chain".to_owned(),
+            reason: reason.to_string(),
+        },
+    }
+}
+
+impl Authenticator for AwsAuthenticator {
+    fn log_in(&self) -> LogInFuture<'_> {
+        Box::pin(self.look_up())
+    }
+
+    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
+        matches!(
+            code(answer),
+            Some(AwsErrorCode::Credentials | AwsErrorCode::Signature)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_break_never_turns_the_secret_key_into_the_session_token() {
+        let unpack = |id: &str| {
+            let found = SdkCredentials::new(id, "secret\r\n", None, None, "test");
+            Credentials::unpack(to_session_token(&found).secret.expose())
+        };
+        let trimmed = unpack("id\n").map(|found| found.for_sdk()).expect("valid");
+        assert_eq!(trimmed.access_key_id(), "id");
+        assert_eq!(trimmed.secret_access_key(), "secret");
+        assert_eq!(trimmed.session_token(), None);
+        assert!(unpack("i\nd").is_err());
+    }
+
+    #[test]
+    fn an_unknown_issuer_error_suggests_ssl_cert_file() {
+        let told =
+            |reason: &str| lookup_error(&CredentialsError::provider_error(reason)).to_string();
+        let text = told("invalid peer certificate: UnknownIssuer");
+        assert!(text.contains("set SSL_CERT_FILE"), "{text}");
+        let text = told("connection refused");
+        assert!(!text.contains("SSL_CERT_FILE"), "{text}");
+    }
+}

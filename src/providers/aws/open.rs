@@ -1,0 +1,150 @@
+//! Opens the keystore, so that configuration errors show up at startup instead of at the first request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::limits::AWS_DELETION_TIME_MAX;
+use keswick_keystore::remote::{
+    ClientSettings, HttpClient, RemoteError, Roots, Session, TlsOptions,
+};
+use keswick_keystore::rest::{self, RestOpenError};
+use reqwest::Url;
+
+use super::api::{Api, Operation, SECRETS, STORE, Service, error_from_response, request};
+use super::credentials::AwsAuthenticator;
+use super::wire::{AwsErrorCode, ListSecrets, SecretList, code, explain, status_of};
+use super::{AwsSettings, AwsStore};
+
+/// Pause before a missing key is requested again, because another node may have just created it.
+const AWS_REREAD_DELAY: Duration = Duration::from_millis(500);
+
+const SECTION: &str = "keystore.aws.secretsmanager";
+
+pub(super) fn invalid_setting(setting: &str, problem: impl ToString) -> RestOpenError {
+    RestOpenError::new(SECTION, setting, problem.to_string())
+}
+
+impl AwsStore {
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
+    /// connections and background tasks.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
+    pub fn new(settings: &AwsSettings) -> Result<Self, RestOpenError> {
+        Ok(Self {
+            endpoint: settings.endpoint.clone(),
+            kms_key: Some(settings.kms_key.clone()).filter(|key| !key.is_empty()),
+            api: Api::new(SECRETS, settings)?,
+            startup_timeout: settings.startup_timeout,
+            deletion_timeout: AWS_DELETION_TIME_MAX,
+            reread_delay: AWS_REREAD_DELAY,
+        })
+    }
+
+    /// Looks up the credentials and checks that the service accepts them. Must succeed before the keystore is used.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    pub async fn connect(&self) -> Result<(), RestOpenError> {
+        let reached = rest::check_reachable(STORE, &self.api.client).await;
+        reached.map_err(|error| {
+            invalid_setting("endpoint", &error).transient_if(error.is_transient())
+        })?;
+        let credentials = self.api.session.first_token(self.startup_timeout).await;
+        credentials.map_err(|error| {
+            invalid_setting("credentials", &error).transient_if(error.is_outage())
+        })?;
+        self.check_credentials().await
+    }
+
+    /// Creates the keystore and connects to its service.
+    #[cfg(test)]
+    pub async fn open(config: AwsSettings) -> Result<Self, RestOpenError> {
+        let store = Self::new(&config)?;
+        store.connect().await.map(|()| store)
+    }
+
+    /// Sends a `ListSecrets` request to check that the credentials are valid. A missing permission is not an error,
+    /// because not every setup needs to list keys.
+    async fn check_credentials(&self) -> Result<(), RestOpenError> {
+        let body = ListSecrets {
+            next_token: None,
+            max_results: 1,
+        };
+        let request = request(&body).map_err(|error| invalid_setting("endpoint", error))?;
+        let answer = self.api.call(Operation::ListSecrets, request).await;
+        let answer = answer.map_err(|error| match &error {
+            RemoteError::Unusable(_) => invalid_setting("credentials", error),
+            _ => invalid_setting("endpoint", &error).transient_if(error.is_outage()),
+        })?;
+        let problem = || error_from_response(&answer, "check the credentials");
+        match (answer.status, code(&answer)) {
+            (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),
+            (_, Some(AwsErrorCode::Credentials)) => Err(invalid_setting("credentials", problem())),
+            (_, Some(AwsErrorCode::Signature)) => Err(invalid_setting("region", problem())),
+            // Any other AWS error at least confirms that the endpoint is the right service.
+            (400..500, _) if explain(&answer).is_some() => Ok(()),
+            _ => Err(invalid_setting("endpoint", problem()).transient_if(answer.status >= 500)),
+        }
+    }
+}
+
+impl Api {
+    /// Creates a client for `service`. Credentials are looked up when they are first needed. Must be called on a Tokio
+    /// runtime.
+    pub(super) fn new(service: Service, settings: &AwsSettings) -> Result<Self, RestOpenError> {
+        let url = url(&settings.endpoint)?;
+        if let Some(credentials) = &settings.credentials {
+            let parts = [&credentials.access_key, &credentials.secret_key];
+            if parts.iter().any(|part| part.expose().is_empty()) {
+                let problem = "access key and secret key must both be set";
+                return Err(invalid_setting("credentials", problem));
+            }
+        }
+        let client = HttpClient::new(ClientSettings {
+            tls: TlsOptions {
+                roots: settings.ca.clone().map_or(Roots::System, Roots::Only),
+                client_certificate: None,
+            },
+            status_of,
+            ..ClientSettings::new(STORE, vec![url.clone()])
+        });
+        let client = client.map_err(|error| invalid_setting("endpoint", error))?;
+        let log_in = AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
+        Ok(Self {
+            service,
+            client: Arc::new(client),
+            session: Session::new(STORE, log_in),
+            url,
+            region: settings.region.clone(),
+        })
+    }
+}
+
+/// Parses the endpoint URL. The scheme defaults to HTTPS.
+fn url(endpoint: &str) -> Result<Url, RestOpenError> {
+    let endpoint = endpoint.trim();
+    let text = match endpoint.contains("://") {
+        true => endpoint.to_owned(),
+        false => format!("https://{endpoint}"),
+    };
+    let url = Url::parse(&text).ok().filter(|url| {
+        let is_http = matches!(url.scheme(), "http" | "https") && url.has_host();
+        // Reject a path, query or user name, which the signature wouldn't cover.
+        is_http && url.path() == "/" && url.query().is_none() && url.username().is_empty()
+    });
+    // Don't quote an endpoint that may contain a password.
+    let shown = if text.contains('@') {
+        "<redacted>"
+    } else {
+        endpoint
+    };
+    url.ok_or_else(|| {
+        invalid_setting(
+            "endpoint",
+            format!("'{shown}' is not a valid server address"),
+        )
+    })
+}

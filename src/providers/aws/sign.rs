@@ -1,0 +1,51 @@
+//! Signs requests with AWS Signature Version 4.
+
+use std::time::SystemTime;
+
+use aws_sigv4::http_request::{SignableBody, SignableRequest, SigningSettings, sign as sign_http};
+use aws_sigv4::sign::v4::SigningParams;
+use http::header::HeaderName;
+use keswick_keystore::remote::RemoteError;
+use reqwest::Url;
+use sha2::{Digest as _, Sha256};
+
+use super::credentials::Credentials;
+
+/// Signs a `POST` request for the given AWS service and region, and returns the authentication headers.
+pub(super) fn sign(
+    url: &Url,
+    (service, region): (&str, &str),
+    credentials: &Credentials,
+    headers: &[(&str, &str)],
+    body: &[u8],
+) -> Result<Vec<(HeaderName, String)>, RemoteError> {
+    let unusable = |error: &dyn std::error::Error| {
+        RemoteError::Unusable(format!("failed to sign the request: {error}"))
+    };
+    let identity = credentials.for_sdk().into();
+    let params = SigningParams::builder()
+        .identity(&identity)
+        .region(region)
+        .name(service)
+        .time(SystemTime::now())
+        .settings(SigningSettings::default())
+        .build()
+        .map_err(|error| unusable(&error))?;
+    // Pass only the hash of the body, because the signing library logs its input.
+    let digest = SignableBody::Precomputed(hex(&Sha256::digest(body)));
+    let headers = headers.iter().copied();
+    let request = SignableRequest::new("POST", url.as_str(), headers, digest)
+        .map_err(|error| unusable(&error))?;
+    let signed = sign_http(request, &params.into()).map_err(|error| unusable(&error))?;
+    let (instructions, _signature) = signed.into_parts();
+    let headers = instructions.headers().map(|(name, value)| {
+        let name = HeaderName::from_bytes(name.as_bytes());
+        name.map(|name| (name, value.to_owned()))
+    });
+    let headers: Result<Vec<_>, _> = headers.collect();
+    headers.map_err(|error| unusable(&error))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,63 @@
+//! Tests of the AWS keystore against a fake service: contract, faults, credentials and unusual secrets.
+
+mod faults;
+mod start;
+mod values;
+
+use keswick_keystore::KeyStore;
+use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
+use keswick_keystore::fault_checks::{create, failure, get, name};
+
+use super::fake::FakeAws;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn passes_the_contract_tests() {
+    let values = AcceptedValues {
+        large: contract::LARGE,
+        text_only: false,
+    };
+    contract::check_remote(values, AcceptedNames::All, FakeAws::start, async |aws| {
+        aws.open().await
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn thousands_of_keys_are_listed_page_by_page() {
+    let aws = FakeAws::start();
+    let store = aws.open().await;
+    let names: Vec<String> = (0..5000).map(|number| format!("key-{number:04}")).collect();
+    for name in &names {
+        let secret = serde_json::json!({ "Name": name, "SecretString": "value" });
+        aws.state().secrets.insert(name.clone(), secret);
+    }
+    let before = aws.server.count("POST /");
+    let page = store.list("", None, usize::MAX).await.expect("a listing");
+    assert_eq!(page.names, names);
+    let pages = 1 + 50; // the first page is empty
+    assert_eq!(aws.server.count("POST /") - before, pages);
+    assert_eq!(aws.server.connections(), 1, "one connection is enough");
+}
+
+#[tokio::test]
+async fn a_page_of_secrets_with_maximum_metadata_is_listed() {
+    let aws = FakeAws::start();
+    let store = aws.open().await;
+    for number in 0..100 {
+        let name = format!("key-{number:02}");
+        let secret = serde_json::json!({ "Name": name, "SecretString": "value" });
+        aws.state().secrets.insert(name, secret);
+    }
+    // The size of a description and 50 tags.
+    aws.state().listed_bytes = 2048 + 50 * (128 + 256);
+    let page = store.list("", None, usize::MAX).await.expect("a listing");
+    assert_eq!(page.names.len(), 100);
+}
+
+#[tokio::test]
+async fn the_banner_names_the_endpoint() {
+    let aws = FakeAws::start();
+    let store = aws.open().await;
+    let expected = format!("AWS SecretsManager: {}", aws.server.url());
+    assert_eq!(store.describe().to_string(), expected);
+}

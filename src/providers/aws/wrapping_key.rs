@@ -1,0 +1,158 @@
+//! Wraps this server's secrets with an AWS KMS key.
+
+use keswick_base::base64;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_keystore::remote::{SecretText, as_base64};
+use keswick_keystore::rest::RestOpenError;
+use keswick_keystore::wrapping::{RequiredRootKeys, WrappingKey};
+use keswick_keystore::{StoreError, StoreFuture};
+use serde::{Deserialize, Serialize};
+
+use super::AwsSettings;
+use super::api::{Api, KMS, Operation, STORE, failed, request};
+use super::open::invalid_setting;
+use super::wire::explain;
+
+/// A symmetric AWS KMS key.
+pub struct AwsWrappingKey {
+    api: Api,
+    /// Key ID, ARN or alias.
+    key: String,
+    required: RequiredRootKeys,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Encrypt<'a> {
+    key_id: &'a str,
+    #[serde(serialize_with = "as_base64")]
+    plaintext: &'a [u8],
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Decrypt<'a> {
+    #[serde(serialize_with = "as_base64")]
+    ciphertext_blob: &'a [u8],
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct EncryptResponse {
+    ciphertext_blob: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct DecryptResponse {
+    plaintext: SecretText,
+}
+
+impl AwsWrappingKey {
+    /// Creates a client for the key `settings.kms_key`, using the region's public endpoint if none is set. Sends no
+    /// request yet. Must be called on a Tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] with the name of the setting that is wrong.
+    pub fn new(mut settings: AwsSettings) -> Result<Self, RestOpenError> {
+        if settings.region.is_empty() {
+            return Err(invalid_setting("region", "not specified"));
+        }
+        if settings.kms_key.is_empty() {
+            return Err(invalid_setting("key", "not specified"));
+        }
+        if settings.endpoint.is_empty() {
+            settings.endpoint = public_endpoint(&settings.region);
+        }
+        Ok(Self {
+            api: Api::new(KMS, &settings)?,
+            key: settings.kms_key,
+            required: RequiredRootKeys::new(),
+        })
+    }
+
+    async fn call_kms<T: serde::de::DeserializeOwned>(
+        &self,
+        operation: Operation,
+        body: &impl Serialize,
+        what: &str,
+    ) -> Result<T, StoreError> {
+        let request =
+            RequiredRootKeys::ask(request(body)?).map_err(|error| error.into_store(STORE))?;
+        let answer = self.api.call(operation, request).await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        self.required.record(&answer);
+        match answer.status {
+            200 => answer.json().map_err(|error| error.into_store(STORE)),
+            _ => Err(answer.refused(what, explain).into_store(STORE)),
+        }
+    }
+}
+
+impl WrappingKey for AwsWrappingKey {
+    fn wrap<'a>(&'a self, secret: &'a [u8]) -> StoreFuture<'a, Vec<u8>> {
+        Box::pin(async move {
+            let body = Encrypt {
+                key_id: &self.key,
+                plaintext: secret,
+            };
+            let what = format!("encrypt with the KMS key '{}'", self.key);
+            let reply: EncryptResponse = self.call_kms(Operation::Encrypt, &body, &what).await?;
+            let wrapped = base64::decode(reply.ciphertext_blob.as_bytes());
+            wrapped.map_err(|_| failed("the response of KMS contains no ciphertext"))
+        })
+    }
+
+    /// Decrypts `wrapped` with AWS KMS. No key ID is sent, because the ciphertext identifies its key.
+    fn unwrap<'a>(&'a self, wrapped: &'a [u8]) -> StoreFuture<'a, SecretBytes> {
+        Box::pin(async move {
+            let body = Decrypt {
+                ciphertext_blob: wrapped,
+            };
+            let what = format!("decrypt with the KMS key '{}'", self.key);
+            let reply: DecryptResponse = self.call_kms(Operation::Decrypt, &body, &what).await?;
+            let secret = base64::decode(reply.plaintext.0.expose().as_bytes());
+            let secret = secret.map_err(|_| failed("the response of KMS contains no plaintext"))?;
+            Ok(SecretBytes::new(secret))
+        })
+    }
+
+    fn required_root_keys(&self) -> Vec<RootKeyId> {
+        self.required.ids()
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        Box::pin(async {
+            self.api.session.close().await;
+            Ok(())
+        })
+    }
+}
+
+/// Returns the URL of AWS KMS in `region`.
+fn public_endpoint(region: &str) -> String {
+    let domain = match region.split('-').next() {
+        Some("cn") => "amazonaws.com.cn",
+        Some("eusc") => "amazonaws.eu",
+        _ => "amazonaws.com",
+    };
+    format!("https://kms.{region}.{domain}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_partition_has_its_own_domain() {
+        for (region, expected) in [
+            ("eu-west-1", "https://kms.eu-west-1.amazonaws.com"),
+            ("cn-north-1", "https://kms.cn-north-1.amazonaws.com.cn"),
+            ("eusc-de-east-1", "https://kms.eusc-de-east-1.amazonaws.eu"),
+        ] {
+            assert_eq!(public_endpoint(region), expected);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Logs in to Azure to get an access token for the vault.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Method;
+use http::header::WWW_AUTHENTICATE;
+use keswick_base::clock::Timestamp;
+use keswick_keystore::remote::{
+    Authenticator, ClientSettings, HttpClient, IssuedToken, LogInFuture, RemoteError,
+    RemoteResponse, Request, TlsOptions,
+};
+use reqwest::Url;
+use tokio::sync::OnceCell;
+
+use super::api::{STORE, VERSION};
+use super::challenge::Challenge;
+use super::config::AzureInternalSettings;
+use super::credential::{Credential, ManagedTokenSource};
+use super::wire::{TokenReply, explain_login};
+
+/// Fetches Azure access tokens whenever the `Session` needs to log in.
+pub(super) struct AzureAuthenticator {
+    vault: Url,
+    client: Arc<HttpClient>,
+    credential: Credential,
+    tls: TlsOptions,
+    /// Login host for applications, if `AZURE_AUTHORITY_HOST` is set.
+    authority: Option<String>,
+    entrance: OnceCell<TokenEndpoint>,
+}
+
+/// HTTP client for the token service, and the Azure resource that tokens are requested for.
+struct TokenEndpoint {
+    resource: String,
+    tokens: HttpClient,
+}
+
+impl AzureAuthenticator {
+    pub(super) fn new(
+        vault: Url,
+        client: Arc<HttpClient>,
+        credential: Credential,
+        circumstances: &AzureInternalSettings,
+    ) -> Self {
+        Self {
+            vault,
+            client,
+            credential,
+            tls: circumstances.tls.clone(),
+            authority: circumstances.environment.authority_host.clone(),
+            entrance: OnceCell::new(),
+        }
+    }
+
+    async fn discover_token_endpoint(&self) -> Result<TokenEndpoint, RemoteError> {
+        let challenge = self.challenge().await?;
+        let address = match &self.credential {
+            Credential::Application { .. } => self.authority(&challenge)?,
+            Credential::Managed {
+                source: ManagedTokenSource::Metadata(host),
+                ..
+            } => parse(host, "the address of the metadata service")?,
+            Credential::Managed {
+                source: ManagedTokenSource::Service { url, .. },
+                ..
+            } => parse(url, "IDENTITY_ENDPOINT")?,
+        };
+        let settings = ClientSettings {
+            tls: self.tls.clone(),
+            status_of: match &self.credential {
+                Credential::Managed {
+                    source: ManagedTokenSource::Metadata(_),
+                    ..
+                } => status_of_metadata,
+                _ => |answer| answer.status,
+            },
+            // Bypass the proxy for managed identities, whose tokens come from the host itself.
+            uses_proxy: matches!(self.credential, Credential::Application { .. }),
+            ..ClientSettings::new(STORE, vec![address])
+        };
+        let tokens = HttpClient::new(settings);
+        let tokens = tokens.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+        Ok(TokenEndpoint {
+            resource: challenge.resource,
+            tokens,
+        })
+    }
+
+    /// Sends a request without a token to get the vault's authentication challenge.
+    async fn challenge(&self) -> Result<Challenge, RemoteError> {
+        let path = format!("/secrets?{VERSION}&maxresults=1");
+        let answer = self.client.send(&Request::new(Method::GET, path)).await?;
+        if answer.status >= 500 || answer.status == 429 {
+            return Err(answer.refused("look up the login authority", |_| None));
+        }
+        let headers = answer.headers.get_all(WWW_AUTHENTICATE);
+        let mut headers = headers.iter().filter_map(|header| header.to_str().ok());
+        let found = headers.find_map(|header| Challenge::parse(header, &self.vault));
+        found.ok_or_else(|| {
+            RemoteError::Malformed(format!(
+                "the server does not name a login authority as a Key Vault would (HTTP {})",
+                answer.status
+            ))
+        })
+    }
+
+    fn authority(&self, challenge: &Challenge) -> Result<Url, RemoteError> {
+        if let Some(host) = &self.authority {
+            return parse(host, "AZURE_AUTHORITY_HOST");
+        }
+        challenge.known_authority().ok_or_else(|| {
+            let named = challenge.authority.as_ref().and_then(Url::host_str);
+            RemoteError::Malformed(format!(
+                "the vault requests login at '{}', which is not a known Azure authority; set \
+                 AZURE_AUTHORITY_HOST if this is correct",
+                named.unwrap_or_default()
+            ))
+        })
+    }
+
+    async fn request_token(&self) -> Result<IssuedToken, RemoteError> {
+        let entrance = self
+            .entrance
+            .get_or_try_init(|| self.discover_token_endpoint())
+            .await?;
+        let request = self.credential.request(&entrance.resource).await?;
+        let answer = entrance.tokens.send(&request).await?;
+        if answer.status != 200 {
+            return Err(answer.refused("log in to Azure", explain_login));
+        }
+        let reply: TokenReply = answer.json()?;
+        let lifetime = reply.expires_in.or_else(|| {
+            let now = u64::try_from(Timestamp::now().seconds).ok()?;
+            reply.expires_on.map(|at| at.saturating_sub(now))
+        });
+        Ok(IssuedToken {
+            secret: reply.access_token.0,
+            lifetime: lifetime.map(Duration::from_secs),
+            renewable: false,
+        })
+    }
+}
+
+/// Returns the effective HTTP status of a metadata service response. The service sends 404 and 410 while it is being
+/// updated, so both are treated as 503.
+fn status_of_metadata(answer: &RemoteResponse) -> u16 {
+    match answer.status {
+        404 | 410 => 503,
+        status => status,
+    }
+}
+
+fn parse(text: &str, what: &str) -> Result<Url, RemoteError> {
+    let url = Url::parse(text).ok().filter(Url::has_host);
+    url.ok_or_else(|| RemoteError::Unusable(format!("{what} is not a URL: '{text}'")))
+}
+
+impl Authenticator for AzureAuthenticator {
+    fn log_in(&self) -> LogInFuture<'_> {
+        Box::pin(self.request_token())
+    }
+
+    /// Only 401 means that the token was rejected. With 403, the token is valid but lacks the permission.
+    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
+        answer.status == 401
+    }
+}

@@ -1,0 +1,193 @@
+//! Keystore backed by Azure Key Vault secrets.
+//!
+//! As in MinIO KES, each key is the first version of a secret with the same name. Later versions are ignored.
+//!
+//! Key Vault has no atomic create: writing to an existing secret adds a version. A create therefore checks that the
+//! secret doesn't exist, and writes it. It then waits until no other write can get the same creation time, which has a
+//! resolution of one second. The create succeeds only if its version is the oldest. Readers of a new key wait in the
+//! same way, so they never get a version that later loses the race. Within this process, creates of the same name are
+//! serialized.
+//!
+//! Two risks remain. Key Vault's internal clocks may differ by more than a second, and a MinIO KES server that shares
+//! the vault doesn't check its writes.
+
+mod api;
+mod challenge;
+mod config;
+mod credential;
+#[cfg(test)]
+mod fake;
+mod login;
+mod open;
+mod purges;
+mod remove;
+#[cfg(test)]
+mod tests;
+mod versions;
+mod wire;
+mod wrapping_key;
+mod write;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Method;
+use keswick_base::clock::Timestamp;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::remote::{HttpClient, NameLocks, RemoteStore, Request};
+use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
+use tokio::time::sleep;
+
+use api::{Api, STORE, error_from_response, failed, is_secret_not_found, path, versions_path};
+pub use config::{AzureAuthMethod, AzureConfig, AzureEnvironment};
+use purges::Purges;
+use versions::{FirstVersion, is_within_race_window, name_in, oldest_version, unusable_reason};
+use wire::Secret;
+pub use wrapping_key::AzureWrappingKey;
+
+/// Prefix of the error for an invalid key name. Explains which characters Key Vault allows.
+const INVALID_NAME_PREFIX: &str =
+    "azure: Key Vault allows letters, digits and '-' in names, and no '_'";
+/// Maximum number of attempts to read the first version of a secret. A read retries if the key is only seconds old, or
+/// is deleted and recreated during the read.
+const READ_ATTEMPTS_MAX: usize = 6;
+
+/// Keystore backed by an Azure Key Vault.
+pub struct AzureStore {
+    location: String,
+    api: Arc<Api>,
+    locks: NameLocks,
+    settles: Duration,
+    deletion_timeout: Duration,
+    purges: Purges,
+}
+
+impl AzureStore {
+    /// Looks up the oldest version of the secret `name`, or returns `None` if it has no versions. The flag is true if
+    /// the version is so recent that a concurrent write could still take its place.
+    async fn find_first_version(
+        &self,
+        name: KeyName<'_>,
+    ) -> Result<Option<(FirstVersion, bool)>, StoreError> {
+        let listing = self.api.listing(versions_path(name)).await?;
+        Ok(listing.and_then(|listing| {
+            let first = oldest_version(&listing)?;
+            let is_young = is_within_race_window(&first, listing.at, self.settles.as_secs());
+            Some((first, is_young))
+        }))
+    }
+
+    /// Reads the value of a version. Returns `None` if the version no longer exists.
+    async fn read(
+        &self,
+        name: KeyName<'_>,
+        version: &FirstVersion,
+    ) -> Result<Option<SecretBytes>, StoreError> {
+        let version = version.version.as_deref().unwrap_or_default();
+        let path = path(["secrets", name.as_str(), version]);
+        let answer = self.api.call(Request::new(Method::GET, path)).await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        match answer.status {
+            200 => {}
+            404 if is_secret_not_found(&answer) => return Ok(None),
+            _ => return Err(error_from_response(&answer, "read a key")),
+        }
+        let secret: Secret = answer.json().map_err(|error| error.into_store(STORE))?;
+        if let Some(seconds) = secret.attributes.expires {
+            let end = Timestamp { seconds, nanos: 0 };
+            tracing::warn!(
+                store = STORE,
+                key = %name,
+                "this key expires at {end}, and all data encrypted with it will be lost then; \
+                 remove the expiration date of the secret"
+            );
+        }
+        match unusable_reason(&secret.attributes, Timestamp::now()) {
+            Some(reason) => Err(failed(format!(
+                "the secret of the key '{name}' cannot be used: {reason}"
+            ))),
+            None => Ok(Some(secret.value.into_bytes())),
+        }
+    }
+}
+
+/// Rejects key names that Key Vault doesn't allow.
+fn ensure_name(name: KeyName<'_>) -> Result<(), StoreError> {
+    match name.as_str().contains('_') {
+        true => Err(StoreError::InvalidName {
+            store: INVALID_NAME_PREFIX,
+        }),
+        false => Ok(()),
+    }
+}
+
+impl RemoteStore for AzureStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "Azure KeyVault",
+            location: self.location.clone(),
+        }
+    }
+
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            has_atomic_create: false,
+            ignores_case: true,
+            ..KeystoreGuarantees::STRICT
+        }
+    }
+
+    fn client(&self) -> &HttpClient {
+        &self.api.client
+    }
+
+    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        ensure_name(name)?;
+        for _ in 0..READ_ATTEMPTS_MAX {
+            let Some((first, is_young)) = self.find_first_version(name).await? else {
+                return Err(StoreError::NotFound);
+            };
+            if is_young {
+                // Wait at most a second per attempt, because the service's clocks may differ permanently.
+                sleep(Duration::from_secs(1).min(self.settles)).await;
+                continue;
+            }
+            // If the version was deleted between the two requests, list the versions again.
+            if let Some(value) = self.read(name, &first).await? {
+                return Ok(value);
+            }
+        }
+        Err(StoreError::Unavailable {
+            store: STORE,
+            source: format!("the key '{name}' is being created or deleted").into(),
+        })
+    }
+
+    async fn names(&self) -> Result<Vec<String>, StoreError> {
+        let listing = self.api.listing(path(["secrets"])).await?;
+        let listing = listing.ok_or_else(|| failed("secret listing not found"))?;
+        let names = listing.items.iter().map(|item| match name_in(&item.id) {
+            Some(name) => Ok(name.to_owned()),
+            None => Err(failed("unexpected item in the secret listing")),
+        });
+        names.collect()
+    }
+
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        ensure_name(name)?;
+        self.create_first(name, value).await
+    }
+
+    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        ensure_name(name)?;
+        self.delete_and_purge(name).await
+    }
+
+    async fn log_out(&self) {
+        self.purges.abort_remaining();
+        self.api.session.close().await;
+    }
+}

@@ -1,0 +1,90 @@
+//! Purges secrets in the background if their deletion takes longer than a request can wait.
+//!
+//! Until a key is purged, anyone with the Azure permission can recover it. Only deleted secrets are purged, so a key
+//! that is recreated in the meantime is safe.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use keswick_base::limits::AZURE_PURGE_TIME_MAX;
+use keswick_base::name::KeyName;
+use keswick_keystore::StoreError;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::api::{Api, STORE};
+use super::remove::PurgeOutcome;
+
+/// Maximum number of concurrent background purges.
+const AZURE_PURGES_MAX: usize = 1000;
+
+/// The background purge tasks. They are aborted on drop.
+pub(super) struct Purges {
+    pause: Duration,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+impl Purges {
+    /// Creates an empty task set. `pause` is the delay before each purge attempt.
+    pub(super) fn new(pause: Duration) -> Self {
+        let tasks = Mutex::default();
+        Self { pause, tasks }
+    }
+
+    /// Starts purging the deleted secret `name` in the background.
+    pub(super) fn add(&self, api: Arc<Api>, name: KeyName<'_>) {
+        let mut tasks = self.tasks();
+        while tasks.try_join_next().is_some() {}
+        if tasks.len() >= AZURE_PURGES_MAX {
+            return warn_not_purged(name.as_str(), &"too many purges in progress");
+        }
+        let (name, pause) = (name.as_str().to_owned(), self.pause);
+        tasks.spawn(async move { purge(&api, &name, pause).await });
+    }
+
+    /// Aborts the remaining purges and logs a warning if there are any.
+    pub(super) fn abort_remaining(&self) {
+        let mut tasks = self.tasks();
+        while tasks.try_join_next().is_some() {}
+        if !tasks.is_empty() {
+            tracing::warn!(
+                store = STORE,
+                keys = tasks.len(),
+                "deleted keys are not purged yet, and can be recovered in Azure until their \
+                 retention period ends; purge the deleted secrets there"
+            );
+        }
+        tasks.abort_all();
+    }
+
+    fn tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn purge(api: &Api, name: &str, pause: Duration) {
+    let deadline = Instant::now() + AZURE_PURGE_TIME_MAX;
+    loop {
+        sleep(pause).await;
+        let is_late = Instant::now() >= deadline;
+        match api.purge(name).await {
+            Ok(PurgeOutcome::Done | PurgeOutcome::Absent) => return,
+            Ok(PurgeOutcome::BeingDeleted) if is_late => {
+                return warn_not_purged(name, &"Azure is still deleting the secret");
+            }
+            Ok(PurgeOutcome::BeingDeleted) => {}
+            Err(StoreError::Unreachable { .. } | StoreError::Unavailable { .. }) if !is_late => {}
+            Err(error) => return warn_not_purged(name, &error),
+        }
+    }
+}
+
+fn warn_not_purged(key: &str, reason: &dyn std::fmt::Display) {
+    tracing::warn!(
+        store = STORE,
+        key,
+        %reason,
+        "key deleted but not purged: recoverable in Azure until its retention period ends; purge \
+         the deleted secret there"
+    );
+}

@@ -1,0 +1,147 @@
+//! Tests of the Azure keystore with network and vault failures.
+
+use std::time::Duration;
+
+use keswick_keystore::{KeyStore, StoreError};
+use keswick_test_services::server::{FakeResponse, Fault};
+use serde_json::json;
+
+use super::{create, failure, get};
+use crate::azure::fake::{FakeVault, error_response};
+
+#[tokio::test]
+async fn no_fault_is_reported_as_a_missing_key() {
+    let vault = FakeVault::start();
+    let faults = [
+        Fault::Answer(FakeResponse::empty(404)),
+        Fault::Answer(FakeResponse::json(404, &json!("not found"))),
+        Fault::Answer(error_response(404, "ResourceNotFound", None)),
+        Fault::Answer(FakeResponse::json(200, &json!({}))),
+        Fault::Answer(FakeResponse::json(200, &json!({ "value": null }))),
+        Fault::Answer(FakeResponse::json(302, &json!({}))),
+        Fault::Answer(error_response(403, "Forbidden", Some("ForbiddenByPolicy"))),
+        Fault::Answer(FakeResponse::empty(429)),
+        Fault::Answer(FakeResponse::empty(500)),
+        Fault::Answer(FakeResponse::empty(503)),
+        Fault::Reset,
+        Fault::Truncate,
+    ];
+    vault.add("there", "1", 1_700_000_000, "value");
+    for fault in &faults {
+        let store = vault.open().await;
+        vault.server.inject(fault, 3);
+        failure(get(&store, "key").await);
+        vault.server.clear_faults();
+        vault.server.inject(fault, 3);
+        failure(store.list("", None, 10).await);
+        vault.server.clear_faults();
+        vault.server.inject(fault, 3);
+        failure(create(&store, "key", "value").await);
+        vault.server.clear_faults();
+        // Once the fault is gone, both missing and existing keys are reported correctly.
+        assert!(matches!(
+            get(&store, "key").await,
+            Err(StoreError::NotFound)
+        ));
+        assert_eq!(get(&store, "there").await.expect("a value"), "value");
+    }
+}
+
+/// The fault occurs after listing the versions, when the value is read.
+#[tokio::test]
+async fn an_unreadable_version_is_not_reported_as_missing() {
+    let vault = FakeVault::start();
+    vault.add("key", "1", 1_700_000_000, "value");
+    for answer in [
+        FakeResponse::empty(404),
+        error_response(404, "SecretNotFound", None),
+        error_response(403, "Forbidden", Some("SecretDisabled")),
+        FakeResponse::json(200, &json!({ "value": 7 })),
+    ] {
+        let store = vault.open().await;
+        let is_read =
+            |request: &keswick_test_services::server::FakeRequest| request.path.ends_with("/key/1");
+        vault.server.inject_for(is_read, &Fault::Answer(answer), 10);
+        failure(get(&store, "key").await);
+        vault.server.clear_faults();
+    }
+}
+
+#[tokio::test]
+async fn transient_faults_are_retried() {
+    let vault = FakeVault::start();
+    vault.add("key", "1", 1_700_000_000, "value");
+    let store = vault.open().await;
+    for fault in [
+        Fault::Answer(FakeResponse::empty(429).header("Retry-After", "0")),
+        Fault::Answer(FakeResponse::empty(500)),
+        Fault::Answer(FakeResponse::empty(503)),
+        Fault::Answer(error_response(401, "Unauthorized", None)),
+        Fault::Reset,
+        Fault::Truncate,
+        Fault::Delay(Duration::from_millis(100)),
+    ] {
+        vault.server.inject(&fault, 1);
+        let value = get(&store, "key").await;
+        assert_eq!(
+            value.unwrap_or_else(|error| panic!("{fault:?}: {error}")),
+            "value"
+        );
+    }
+}
+
+/// The connection stays open but the vault never responds.
+#[tokio::test]
+async fn an_unresponsive_vault_times_out_as_unreachable() {
+    let vault = FakeVault::start();
+    vault.add("key", "1", 1_700_000_000, "value");
+    let store = vault.open().await;
+    vault.server.inject(&Fault::Hang, 3);
+    let began = std::time::Instant::now();
+    let silent = get(&store, "key").await;
+    assert!(matches!(silent, Err(StoreError::Unreachable { .. })));
+    assert!(began.elapsed() < Duration::from_secs(12));
+    vault.server.clear_faults();
+    assert_eq!(get(&store, "key").await.expect("a value"), "value");
+}
+
+#[tokio::test]
+async fn a_stopped_vault_is_unreachable() {
+    let vault = FakeVault::start();
+    let store = vault.open().await;
+    drop(vault);
+    let outcomes = [
+        get(&store, "key").await.err(),
+        create(&store, "key", "value").await.err(),
+        store.list("", None, 10).await.err(),
+        store.delete(super::name("key")).await.err(),
+        store.status().await.err(),
+    ];
+    for error in outcomes {
+        let error = error.expect("an error");
+        assert!(matches!(error, StoreError::Unreachable { .. }), "{error}");
+        assert!(error.to_string().starts_with("azure: "), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn errors_do_not_leak_secrets() {
+    let vault = FakeVault::start();
+    let store = vault.open().await;
+    vault.add("key", "1", 1_700_000_000, "streng-geheim");
+    let torn = FakeResponse::json(
+        200,
+        &json!({ "value": "streng-geheim", "attributes": "odd" }),
+    );
+    vault.server.inject_for(
+        |request| request.path.ends_with("/key/1"),
+        &Fault::Answer(torn),
+        1,
+    );
+    let error = store.get(super::name("key")).await.err().expect("an error");
+    let text = format!("{error} {error:?}");
+    assert!(
+        !text.contains("geheim") && !text.contains("token-"),
+        "{text}"
+    );
+}

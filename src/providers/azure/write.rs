@@ -1,0 +1,160 @@
+//! Emulates an atomic create as far as possible. Key Vault itself can only add versions.
+
+use http::Method;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::remote::{
+    RemoteError, RemoteResponse, RemoteStore as _, Request, resolve_uncertain_create,
+};
+use keswick_keystore::{StoreError, rest};
+use tokio::time::{Instant, sleep};
+
+use super::AzureStore;
+use super::api::{STORE, failed, path};
+use super::remove::{PurgeOutcome, deletion_pause};
+use super::versions::version_in;
+use super::wire::{KeyVaultError, NewSecret, SetSecretResponse, explain};
+
+/// A failed write, which may still have taken effect.
+struct WriteFailure {
+    error: StoreError,
+    may_have_been_done: bool,
+}
+
+impl From<RemoteError> for WriteFailure {
+    fn from(error: RemoteError) -> Self {
+        let may_have_been_done = error.may_have_been_done();
+        Self {
+            error: error.into_store(STORE),
+            may_have_been_done,
+        }
+    }
+}
+
+impl From<StoreError> for WriteFailure {
+    fn from(error: StoreError) -> Self {
+        Self {
+            error,
+            may_have_been_done: false,
+        }
+    }
+}
+
+impl AzureStore {
+    pub(super) async fn create_first(
+        &self,
+        name: KeyName<'_>,
+        value: SecretBytes,
+    ) -> Result<(), StoreError> {
+        let text = rest::text_of(STORE, &value)?;
+        let written = {
+            let _lock = self.locks.lock(name).await;
+            if self.find_first_version(name).await?.is_some() {
+                return Err(StoreError::Exists);
+            }
+            self.write(name, text).await
+        };
+        match written {
+            Ok(version) => {
+                sleep(self.settles).await;
+                self.ensure_first(name, text, &version).await
+            }
+            Err(unwritten) if unwritten.may_have_been_done => {
+                sleep(self.settles).await;
+                resolve_uncertain_create(value.expose(), unwritten.error, self.value(name)).await
+            }
+            Err(unwritten) => Err(unwritten.error),
+        }
+    }
+
+    /// Checks that this create won any race with concurrent creates.
+    ///
+    /// It won if `version` is the secret's first version. It also won if the first version has the same value, because
+    /// an earlier attempt of this request must have written it.
+    async fn ensure_first(
+        &self,
+        name: KeyName<'_>,
+        text: &str,
+        version: &str,
+    ) -> Result<(), StoreError> {
+        let gone = || failed(format!("the key '{name}' was deleted while being created"));
+        let (first, _) = self.find_first_version(name).await?.ok_or_else(gone)?;
+        if first.version.as_deref() == Some(version) {
+            return Ok(());
+        }
+        match self.read(name, &first).await? {
+            Some(stored) if stored.expose() == text.as_bytes() => Ok(()),
+            Some(_) => {
+                tracing::info!(
+                    store = STORE,
+                    key = name.as_str(),
+                    "lost a concurrent create: another server's version of the key was stored first"
+                );
+                Err(StoreError::Exists)
+            }
+            None => Err(gone()),
+        }
+    }
+
+    /// Writes a secret version and returns its ID. If a deleted secret occupies the name, purges that secret first.
+    async fn write(&self, name: KeyName<'_>, text: &str) -> Result<String, WriteFailure> {
+        let mut earlier = false;
+        let written = self.write_with_retries(name, text, &mut earlier).await;
+        written.map_err(|unwritten| WriteFailure {
+            may_have_been_done: unwritten.may_have_been_done || earlier,
+            ..unwritten
+        })
+    }
+
+    /// Writes a version, retrying while a deleted secret occupies the name. Sets `earlier` if a retried attempt may
+    /// have taken effect.
+    async fn write_with_retries(
+        &self,
+        name: KeyName<'_>,
+        text: &str,
+        earlier: &mut bool,
+    ) -> Result<String, WriteFailure> {
+        let deadline = Instant::now() + self.deletion_timeout;
+        loop {
+            let request = Request::new(Method::PUT, path(["secrets", name.as_str()]));
+            let request = request.json(&NewSecret { value: text })?;
+            let answer = self.api.call(request).await?;
+            *earlier |= answer.may_have_been_done;
+            match answer.status {
+                200 => return version(&answer),
+                409 if is_deletion_conflict(&answer) => {}
+                _ => return Err(answer.refused("create a key", explain).into()),
+            }
+            if Instant::now() > deadline {
+                return Err(being_deleted(name).into());
+            }
+            // Pause even after a successful purge, because the name only becomes free a moment later.
+            let _: PurgeOutcome = self.api.purge(name.as_str()).await?;
+            sleep(deletion_pause()).await;
+        }
+    }
+}
+
+fn version(answer: &RemoteResponse) -> Result<String, WriteFailure> {
+    let stored: SetSecretResponse = answer.json()?;
+    let version = version_in(&stored.id).map(str::to_owned);
+    let nameless = "the response does not name the stored version";
+    Ok(version.ok_or_else(|| RemoteError::Malformed(nameless.to_owned()))?)
+}
+
+/// Returns whether the error says that the secret is being deleted, or is deleted but not purged.
+pub(super) fn is_deletion_conflict(answer: &RemoteResponse) -> bool {
+    KeyVaultError::of(answer).is_some_and(|problem| {
+        matches!(
+            problem.inner_code(),
+            "ObjectIsDeletedButRecoverable" | "ObjectIsBeingDeleted"
+        )
+    })
+}
+
+fn being_deleted(name: KeyName<'_>) -> StoreError {
+    StoreError::Unavailable {
+        store: STORE,
+        source: format!("a previous key '{name}' is still being deleted").into(),
+    }
+}

@@ -1,0 +1,293 @@
+//! Keystore backed by Entrust KeyControl. Keys are stored as secrets in a single box (secret container).
+//!
+//! The layout matches MinIO KES: each secret is named after its key, and holds the encoded key in base64. KeyControl
+//! refuses to create a name that already exists.
+
+#[cfg(test)]
+mod fake;
+mod login;
+mod open;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::Method;
+use http::header::HeaderName;
+use keswick_base::base64;
+use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
+use keswick_base::name::KeyName;
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_keystore::remote::{
+    HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, RetryPolicy, Session, Token,
+    all_pages,
+};
+use keswick_keystore::rest::{self, CreateOutcome};
+use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use login::EntrustAuthenticator;
+use wire::{BoxBody, ListBody, NewSecret, Secret, SecretBody, Secrets, extract_error_message};
+
+/// Short name of this keystore in errors and logs.
+const STORE: &str = "entrust";
+/// Number of secrets per listing page.
+const PAGE: u32 = 256;
+const TOKEN: HeaderName = HeaderName::from_static("x-vault-auth");
+/// Exact error message that KeyControl returns if the name already exists.
+const EXISTS: &str = "Secret already exists";
+/// Exact error message that KeyControl returns if the name doesn't exist.
+const ABSENT: &str = "Secret not found";
+
+/// Settings of the config section `keystore.entrust.keycontrol`.
+pub struct EntrustConfig {
+    /// URL of the server.
+    pub endpoint: String,
+    /// ID of the vault.
+    pub vault_id: String,
+    /// Name or ID of the box in the vault.
+    pub box_id: String,
+    /// User to log in as.
+    pub username: String,
+    /// The user's password.
+    pub password: SecretString,
+    /// File or directory with CA certificates, in addition to the system's.
+    pub ca: Option<PathBuf>,
+}
+
+/// Keystore backed by one box (secret container) in a KeyControl vault.
+pub struct EntrustStore {
+    location: String,
+    box_id: String,
+    client: Arc<HttpClient>,
+    session: Session<EntrustAuthenticator>,
+}
+
+impl EntrustStore {
+    /// Calls `operation` with the session token. Retries are safe, because every operation is either read-only or
+    /// rejected by KeyControl when repeated.
+    async fn call(
+        &self,
+        operation: &str,
+        body: &impl Serialize,
+    ) -> Result<RemoteResponse, RemoteError> {
+        let request = Request::new(Method::POST, operation_path(&[operation])).json(body)?;
+        let request = match operation {
+            "CreateSecret" | "DeleteSecret" => request.retry_policy(RetryPolicy::Always),
+            _ => request.read_only(),
+        };
+        let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let send = |token: Arc<Token>| {
+            let request = request.clone();
+            async move {
+                let request = request.secret_header(TOKEN, token.expose())?;
+                self.client.send(&request).await
+            }
+        };
+        self.session.call(send).await
+    }
+
+    /// Calls a KeyControl API operation. Returns a `StoreError` if no response arrives.
+    async fn call_or_store_error(
+        &self,
+        operation: &str,
+        body: &impl Serialize,
+    ) -> Result<RemoteResponse, StoreError> {
+        let answer = self.call(operation, body).await;
+        answer.map_err(|error| error.into_store(STORE))
+    }
+
+    /// Checks that the box exists and that this user may access it.
+    async fn check_box(&self) -> Result<(), RemoteError> {
+        let box_id = self.box_id.as_str();
+        let answer = self.call("GetBox", &BoxBody { box_id }).await?;
+        match answer.status {
+            200 => Ok(()),
+            _ => Err(answer.refused("look up the box", extract_error_message)),
+        }
+    }
+
+    /// Reads the secret that holds the key `name`.
+    async fn check_out(&self, name: KeyName<'_>) -> Result<Secret, StoreError> {
+        let answer = self
+            .call_or_store_error("CheckoutSecret", &self.secret(name))
+            .await?;
+        match answer.status {
+            200 => answer.json().map_err(|error| error.into_store(STORE)),
+            _ if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(answer
+                .refused("read a key", extract_error_message)
+                .into_store(STORE)),
+        }
+    }
+
+    /// Deletes a newly created key that KeyControl would expire at `end`, and returns the error for the client. This is
+    /// safe because the create has not been acknowledged yet.
+    async fn roll_back_create(&self, name: KeyName<'_>, end: &str) -> StoreError {
+        let problem = format!(
+            "the new key '{name}' would expire at {end}; set the expiration of secrets in the box \
+             '{}' to none",
+            self.box_id
+        );
+        let source = match self.remove(name).await {
+            Ok(()) => format!("{problem}, and create the key again"),
+            Err(error) => {
+                format!(
+                    "{problem}, and delete the secret, which this server failed to remove: {error}"
+                )
+            }
+        };
+        StoreError::Failed {
+            store: STORE,
+            source: source.into(),
+        }
+    }
+
+    fn secret<'a>(&'a self, name: KeyName<'a>) -> SecretBody<'a> {
+        SecretBody {
+            box_id: &self.box_id,
+            secret_id: name.as_str(),
+        }
+    }
+
+    async fn page(
+        &self,
+        mark: Option<String>,
+    ) -> Result<(Vec<String>, Option<String>), StoreError> {
+        let body = ListBody {
+            box_id: &self.box_id,
+            max_items: PAGE,
+            next_token: mark.as_deref(),
+        };
+        let is_silent = |answer: &RemoteResponse| answer.status == 404 && answer.body.is_empty();
+        let mut answer = self.call_or_store_error("ListSecretIds", &body).await?;
+        if is_silent(&answer) && mark.is_none() {
+            // KeyControl sends a bodyless 404 for an empty box, but a proxy may send one too. Check that the box
+            // exists, then request the listing again.
+            let checked = self.check_box().await;
+            checked.map_err(|error| error.into_store(STORE))?;
+            answer = self.call_or_store_error("ListSecretIds", &body).await?;
+            if is_silent(&answer) {
+                return Ok((Vec::new(), None));
+            }
+        }
+        if answer.status != 200 {
+            return Err(answer
+                .refused("list keys", extract_error_message)
+                .into_store(STORE));
+        }
+        let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
+        // Skip expired secrets, because they can't be read.
+        let live = page.secrets.into_iter().filter(|secret| !secret.expired);
+        let names = live.map(|secret| secret.name).collect();
+        Ok((names, page.next_token.filter(|token| !token.is_empty())))
+    }
+}
+
+/// Returns the URL path of an operation, with a trailing slash.
+fn operation_path(operation: &[&str]) -> String {
+    let path = ["vault", "1.0"]
+        .into_iter()
+        .chain(operation.iter().copied());
+    format!("{}/", Request::path_of(path))
+}
+
+/// Returns whether the response has `status` and exactly this error message.
+fn is_error_response(answer: &RemoteResponse, status: u16, error: &str) -> bool {
+    answer.status == status && extract_error_message(answer).is_some_and(|said| said == error)
+}
+
+impl RemoteStore for EntrustStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "Entrust KeyControl",
+            location: self.location.clone(),
+        }
+    }
+
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees::STRICT
+    }
+
+    fn client(&self) -> &HttpClient {
+        &self.client
+    }
+
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        let text = Zeroizing::new(base64::encode(value.expose()));
+        let secret = NewSecret {
+            box_id: &self.box_id,
+            name: name.as_str(),
+            secret_data: &text,
+            expires_at: (),
+        };
+        let answer = self.call("CreateSecret", &secret).await;
+        let confirmed = answer.as_ref().ok().filter(|answer| answer.status == 200);
+        let confirmed =
+            confirmed.and_then(|answer| answer.json::<wire::CreateSecretResponse>().ok());
+        let mut expiry = confirmed.and_then(|created| created.expires_at.time());
+        let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
+        let created = CreateOutcome::from_response(answer, 200, exists, extract_error_message);
+        // If the response was lost, the secret is read back, and has the expiry time too.
+        let stored = async {
+            let secret = self.check_out(name).await?;
+            expiry = secret.expires_at.time();
+            rest::decode_base64_value(STORE, &secret.secret_data)
+        };
+        created
+            .into_final_result(STORE, value.expose(), stored)
+            .await?;
+        match expiry {
+            Some(end) => Err(self.roll_back_create(name, &end).await),
+            None => Ok(()),
+        }
+    }
+
+    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        let secret = self.check_out(name).await?;
+        if let Some(end) = secret.expires_at.time() {
+            tracing::warn!(
+                store = STORE,
+                key = %name,
+                "this key expires at {end}, and all data encrypted with it will be lost then; \
+                 remove the expiration of the secret"
+            );
+        }
+        rest::decode_base64_value(STORE, &secret.secret_data)
+    }
+
+    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        let answer = self
+            .call_or_store_error("DeleteSecret", &self.secret(name))
+            .await?;
+        match answer.status {
+            200 => Ok(()),
+            404 if is_error_response(&answer, 404, ABSENT) && answer.may_have_been_done => Ok(()),
+            404 if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(answer
+                .refused("delete a key", extract_error_message)
+                .into_store(STORE)),
+        }
+    }
+
+    async fn names(&self) -> Result<Vec<String>, StoreError> {
+        all_pages(STORE, |mark| self.page(mark)).await
+    }
+
+    async fn health(&self) -> Result<Duration, StoreError> {
+        let began = Instant::now();
+        let checked = self.check_box().await;
+        checked.map_err(|error| error.into_store(STORE))?;
+        Ok(began.elapsed())
+    }
+
+    async fn log_out(&self) {
+        self.session.close().await;
+    }
+}

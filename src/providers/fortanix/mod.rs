@@ -1,0 +1,194 @@
+//! Keystore that stores keys as opaque objects in Fortanix SDKMS.
+//!
+//! The layout matches MinIO KES: each key is an `OPAQUE` object with the key's name, whose value is the encoded key
+//! (base64 in the API). SDKMS refuses to create a name that already exists. There is no session: every request carries
+//! the API key.
+
+#[cfg(test)]
+mod fake;
+mod open;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::path::PathBuf;
+
+use http::Method;
+use http::header::AUTHORIZATION;
+use keswick_base::base64;
+use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
+use keswick_base::name::KeyName;
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_keystore::remote::{
+    HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, all_pages,
+};
+use keswick_keystore::rest::{self, CreateOutcome};
+use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
+use zeroize::Zeroizing;
+
+use wire::{ByName, ExportResponse, NewObject, Object, extract_error_message};
+
+/// Short name of this keystore in errors and logs.
+const STORE: &str = "fortanix";
+/// Number of objects per listing page.
+const PAGE: usize = 100;
+/// Exact error message that SDKMS returns if the name already exists.
+const EXISTS: &str = "sobject already exists";
+/// Exact error message that SDKMS returns if the name doesn't exist.
+const ABSENT: &str = "sobject does not exist";
+
+/// Settings of the config section `keystore.fortanix.sdkms`.
+pub struct FortanixConfig {
+    /// URL of the server.
+    pub endpoint: String,
+    /// Group in which new keys are created. Empty selects the application's default group.
+    pub group_id: String,
+    /// API key of the application.
+    pub api_key: SecretString,
+    /// File or directory with CA certificates, used instead of the system's.
+    pub ca: Option<PathBuf>,
+}
+
+/// Keystore backed by Fortanix SDKMS, accessed as a single application.
+pub struct FortanixStore {
+    location: String,
+    client: HttpClient,
+    /// Value of the `Authorization` header: `Basic` followed by the API key.
+    authorization: SecretString,
+    group_id: String,
+}
+
+impl FortanixStore {
+    async fn call(&self, request: Request) -> Result<RemoteResponse, RemoteError> {
+        let request = request.secret_header(AUTHORIZATION, self.authorization.expose())?;
+        self.client.send(&request).await
+    }
+
+    async fn export(&self, name: KeyName<'_>) -> Result<ExportResponse, StoreError> {
+        let name = ByName {
+            name: name.as_str(),
+        };
+        let request = Request::new(Method::POST, "/crypto/v1/keys/export").json(&name);
+        let request = request.map_err(|error| error.into_store(STORE))?;
+        // An export only reads, so the POST is safe to retry.
+        let answer = self.call(request.read_only()).await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        match answer.status {
+            200 => answer.json().map_err(|error| error.into_store(STORE)),
+            _ if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(answer
+                .refused("read a key", extract_error_message)
+                .into_store(STORE)),
+        }
+    }
+
+    /// Lists one page of names, beginning at `start`. Also returns the start of the next page, or `None` after the last
+    /// page.
+    async fn names_from(
+        &self,
+        start: Option<String>,
+    ) -> Result<(Vec<String>, Option<String>), StoreError> {
+        let mut path = format!("/crypto/v1/keys?sort=name:asc&limit={PAGE}");
+        if let Some(start) = &start {
+            // Percent-encode the name as a path segment, and strip the leading slash.
+            path.push_str("&start=");
+            path.push_str(&Request::path_of([start.as_str()])[1..]);
+        }
+        let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let answer = self.call(request).await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        if answer.status != 200 {
+            return Err(answer
+                .refused("list keys", extract_error_message)
+                .into_store(STORE));
+        }
+        let objects: Vec<Object> = answer.json().map_err(|error| error.into_store(STORE))?;
+        let is_full = objects.len() >= PAGE;
+        // Objects may have no name. Each page repeats the last name of the previous page, and `all_pages` stops a
+        // listing that makes no progress.
+        let names: Vec<String> = objects
+            .into_iter()
+            .filter_map(|object| object.name)
+            .collect();
+        match names.last().cloned() {
+            None if is_full => Err(StoreError::Failed {
+                store: STORE,
+                source: format!(
+                    "the listing cannot continue after {PAGE} objects without a name; name them, \
+                     or use an application for keys only"
+                )
+                .into(),
+            }),
+            last => Ok((names, last.filter(|_| is_full))),
+        }
+    }
+}
+
+/// Returns whether the response has `status` and exactly this `message`.
+fn is_error_response(answer: &RemoteResponse, status: u16, message: &str) -> bool {
+    answer.status == status && extract_error_message(answer).is_some_and(|said| said == message)
+}
+
+impl RemoteStore for FortanixStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "Fortanix SDKMS",
+            location: self.location.clone(),
+        }
+    }
+
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees::STRICT
+    }
+
+    fn client(&self) -> &HttpClient {
+        &self.client
+    }
+
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        let text = Zeroizing::new(base64::encode(value.expose()));
+        let object = NewObject::new(name.as_str(), &self.group_id, &text);
+        // The request is safe to retry, because SDKMS refuses a duplicate create.
+        let request = Request::new(Method::PUT, "/crypto/v1/keys").json(&object);
+        let request = request.map_err(|error| error.into_store(STORE))?;
+        let answer = self.call(request).await;
+        let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
+        let created = CreateOutcome::from_response(answer, 201, exists, extract_error_message);
+        let stored = self.value(name);
+        created
+            .into_final_result(STORE, value.expose(), stored)
+            .await
+    }
+
+    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        let exported = self.export(name).await?;
+        match exported.enabled {
+            true => rest::decode_base64_value(STORE, &exported.value),
+            false => Err(StoreError::Failed {
+                store: STORE,
+                source: format!("the object of the key '{name}' is disabled").into(),
+            }),
+        }
+    }
+
+    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        let object = self.export(name).await?;
+        let path = Request::path_of(["crypto", "v1", "keys", &object.kid]);
+        let answer = self.call(Request::new(Method::DELETE, path)).await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        match answer.status {
+            204 => Ok(()),
+            404 if is_error_response(&answer, 404, ABSENT) && answer.may_have_been_done => Ok(()),
+            404 if is_error_response(&answer, 404, ABSENT) => Err(StoreError::NotFound),
+            _ => Err(answer
+                .refused("delete a key", extract_error_message)
+                .into_store(STORE)),
+        }
+    }
+
+    async fn names(&self) -> Result<Vec<String>, StoreError> {
+        all_pages(STORE, |start| self.names_from(start)).await
+    }
+}

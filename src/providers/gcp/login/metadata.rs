@@ -1,0 +1,51 @@
+//! Fetches service account tokens from the GCP metadata server of a VM, container or pod.
+
+use http::Method;
+use http::header::HeaderName;
+use keswick_keystore::remote::{IssuedToken, RemoteError};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::CredentialsError;
+use super::oauth::{Endpoint, TokenResponse};
+
+const HOST: &str = "metadata.google.internal";
+const FLAVOR: HeaderName = HeaderName::from_static("metadata-flavor");
+
+/// Client of the GCP metadata server.
+pub(super) struct MetadataServer {
+    endpoint: Endpoint,
+}
+
+impl MetadataServer {
+    pub(super) fn new(host: Option<&str>, scopes: &[&str]) -> Result<Self, CredentialsError> {
+        let scopes = scopes.join(",");
+        let scopes = utf8_percent_encode(&scopes, NON_ALPHANUMERIC);
+        let url = format!(
+            "http://{}/computeMetadata/v1/instance/service-accounts/default/token?scopes={scopes}",
+            host.unwrap_or(HOST)
+        );
+        // Bypass any proxy, because it can't reach this machine's metadata server.
+        let endpoint = Endpoint::new(&url, false)?;
+        Ok(Self { endpoint })
+    }
+
+    pub(super) async fn issue(&self) -> Result<IssuedToken, RemoteError> {
+        let request = self
+            .endpoint
+            .request(Method::GET)
+            .header(FLAVOR, "Google")?;
+        let what = "get the token of this machine's service account";
+        let answer = self.endpoint.send(what, &request).await;
+        let answer = answer.map_err(|error| match error {
+            RemoteError::Connect { origin, reason } => RemoteError::Connect {
+                origin,
+                reason: format!(
+                    "{reason} (no other credentials found: neither in the configuration, nor in \
+                     GOOGLE_APPLICATION_CREDENTIALS, nor those of gcloud)"
+                ),
+            },
+            other => other,
+        })?;
+        Ok(answer.json::<TokenResponse>()?.into_issued_token())
+    }
+}

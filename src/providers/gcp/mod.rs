@@ -1,0 +1,303 @@
+//! Keystore that stores keys in GCP Secret Manager, using the REST API (see `src/docs/adr`).
+//!
+//! The layout matches MinIO KES: each key is a secret with the key's name, and its value is the payload of version 1.
+//! Other versions are never read.
+//!
+//! A create has two steps: it creates the secret, which only one client can do, and then adds the version. A failure
+//! between the steps leaves a secret without a version. Such a key counts as not found, and a later create completes
+//! it. Only the create that adds version 1 succeeds.
+
+mod api;
+#[cfg(test)]
+mod fake;
+mod login;
+mod open;
+#[cfg(test)]
+mod tests;
+mod wire;
+mod wrapping_key;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use http::Method;
+use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
+use keswick_base::name::KeyName;
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_keystore::remote::{
+    HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, RetryPolicy, all_pages,
+    resolve_uncertain_create,
+};
+use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
+
+use api::{Api, STORE, failed, refused};
+use wire::status;
+use wire::{
+    AccessedVersion, AddedVersion, NewPayload, NewSecret, SecretCreationTime, SecretList, Status,
+};
+pub use wrapping_key::GcpWrappingKey;
+
+/// Assumed maximum delay until a change appears in listings. GCP usually takes minutes and guarantees no limit.
+const GCP_LISTING_LAG: Duration = Duration::from_secs(10 * 60);
+
+/// Settings of the GCP keystore.
+pub struct GcpSettings {
+    /// ID of the GCP project.
+    pub project_id: String,
+    /// Address of the API. Empty selects the public endpoint.
+    pub endpoint: String,
+    /// OAuth scopes. Empty selects the default scope.
+    pub scopes: Vec<String>,
+    /// Service account to log in as. If `None`, Application Default Credentials are used.
+    pub service_account: Option<ServiceAccount>,
+    /// Locations of the Application Default Credentials.
+    pub ambient: AmbientCredentials,
+}
+
+/// Credentials of a GCP service account.
+#[derive(Clone)]
+pub struct ServiceAccount {
+    /// Email address of the service account.
+    pub client_email: String,
+    /// Numeric ID of the service account.
+    pub client_id: String,
+    /// Identifier of the private key.
+    pub private_key_id: String,
+    /// PEM-encoded private key. A literal `\n` is treated as a newline.
+    pub private_key: SecretString,
+}
+
+impl ServiceAccount {
+    /// Returns whether all fields are empty.
+    pub fn is_empty(&self) -> bool {
+        let texts = [&self.client_email, &self.client_id, &self.private_key_id];
+        texts.iter().all(|text| text.is_empty()) && self.private_key.expose().is_empty()
+    }
+}
+
+/// Locations of Application Default Credentials, in search order.
+#[derive(Clone, Default)]
+pub struct AmbientCredentials {
+    /// The file that `GOOGLE_APPLICATION_CREDENTIALS` names.
+    pub file: Option<PathBuf>,
+    /// The file that `gcloud` writes. Only used if it exists.
+    pub user_file: Option<PathBuf>,
+    /// Host of the metadata server. `None` selects the default host.
+    pub metadata_host: Option<String>,
+    /// How long startup waits for the metadata server, which may not be ready yet in a new pod.
+    pub startup_timeout: Duration,
+}
+
+/// Keystore backed by the secrets of one GCP project.
+pub struct GcpStore {
+    /// How long one attempt to connect waits for the metadata server.
+    startup_timeout: Duration,
+    project: String,
+    api: Api,
+}
+
+/// Age after which a secret with no version is assumed to be left over from a failed create. A create that is still
+/// running would have timed out by then.
+const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+
+/// Number of secrets per listing page. GCP allows more.
+const PAGE_MAX: u32 = 1000;
+
+/// Field mask for listings. It omits the annotations, which can take 16 KiB per secret.
+const LIST_FIELD_MASK: &str = "secrets.name,nextPageToken";
+
+impl GcpStore {
+    async fn call(&self, request: Request) -> Result<RemoteResponse, StoreError> {
+        let answer = self.api.call(request).await;
+        answer.map_err(|error| error.into_store(STORE))
+    }
+
+    fn secrets(&self) -> String {
+        Request::path_of(["v1", "projects", &self.project, "secrets"])
+    }
+
+    fn secret(&self, name: KeyName<'_>) -> String {
+        Request::path_of(["v1", "projects", &self.project, "secrets", name.as_str()])
+    }
+
+    /// Returns whether a secret with no version is old enough to be left over from a failed create. The age is measured
+    /// by GCP's clock.
+    async fn is_abandoned(&self, name: KeyName<'_>) -> bool {
+        let request = Request::new(Method::GET, self.secret(name));
+        let Ok(answer) = self.call(request).await else {
+            return false;
+        };
+        let age = answer.json::<SecretCreationTime>().ok();
+        let age = age.and_then(|secret| secret.age_at(&answer));
+        answer.status == 200 && age.is_some_and(|age| age >= ABANDONED_AFTER)
+    }
+
+    /// Adds version 1 to an empty secret. `is_new` is true if the current request created the secret.
+    async fn add_first_version(
+        &self,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+        is_new: bool,
+    ) -> Result<(), StoreError> {
+        let path = format!("{}:addVersion", self.secret(name));
+        // The request is safe to retry: a duplicate adds a second version, and only the first is read.
+        let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
+        let request = request.json(&NewPayload::of(value.expose()));
+        let request = request.map_err(|error| error.into_store(STORE))?;
+        let answer = match self.api.call(request).await {
+            Ok(answer) => answer,
+            Err(error) => return self.resolve_add_version(name, value, error).await,
+        };
+        match answer.json::<AddedVersion>() {
+            Ok(added) if answer.status == 200 && added.is_first() => Ok(()),
+            // Version 1 was added by another client, or by an earlier attempt of this request.
+            _ if answer.status == 200 => {
+                resolve_uncertain_create(value.expose(), StoreError::Exists, self.value(name)).await
+            }
+            _ if answer.status >= 500 || answer.may_have_been_done => {
+                let error = answer.refused("create a key", wire::extract_error_message);
+                self.resolve_add_version(name, value, error).await
+            }
+            _ => {
+                if is_new {
+                    self.roll_back_create(name).await;
+                }
+                Err(refused(&answer, "create a key"))
+            }
+        }
+    }
+
+    /// Reads the key back to determine whether a failed `addVersion` call took effect anyway.
+    async fn resolve_add_version(
+        &self,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+        error: RemoteError,
+    ) -> Result<(), StoreError> {
+        let outcome = error.into_store(STORE);
+        resolve_uncertain_create(value.expose(), outcome, self.value(name)).await
+    }
+
+    /// Deletes the newly created secret if it still has no version. If the deletion fails, a later create adds the
+    /// missing version.
+    async fn roll_back_create(&self, name: KeyName<'_>) {
+        if matches!(self.value(name).await, Err(StoreError::NotFound)) {
+            let removed = self.remove(name).await;
+            if let Err(error) = removed {
+                tracing::warn!(
+                    store = STORE,
+                    key = %name,
+                    %error,
+                    "left behind a secret without a version"
+                );
+            }
+        }
+    }
+}
+
+impl RemoteStore for GcpStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "GCP SecretManager",
+            location: format!("Project={}", self.project),
+        }
+    }
+
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            listing_lag: GCP_LISTING_LAG,
+            ..KeystoreGuarantees::STRICT
+        }
+    }
+
+    fn client(&self) -> &HttpClient {
+        &self.api.client
+    }
+
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        let path = format!("{}?secretId={name}", self.secrets());
+        let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
+        let request = request.json(&NewSecret::default());
+        let answer = self
+            .call(request.map_err(|error| error.into_store(STORE))?)
+            .await?;
+        match (answer.status, status(&answer)) {
+            (200, _) => self.add_first_version(name, &value, true).await,
+            (_, Some(Status::AlreadyExists)) => {
+                // An earlier attempt of this request may have created the secret and lost the response.
+                let is_own = answer.may_have_been_done;
+                match self.value(name).await {
+                    Err(StoreError::NotFound) if is_own || self.is_abandoned(name).await => {
+                        self.add_first_version(name, &value, false).await
+                    }
+                    // The secret may have no version, in which case the key doesn't exist.
+                    Err(error) if is_own || error.is_transient() => Err(error),
+                    _ => Err(StoreError::Exists),
+                }
+            }
+            _ => Err(refused(&answer, "create a key")),
+        }
+    }
+
+    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        let path = format!("{}/versions/1:access", self.secret(name));
+        let answer = self.call(Request::new(Method::GET, path)).await?;
+        match (answer.status, status(&answer)) {
+            (200, _) => {}
+            (_, Some(Status::NotFound)) => return Err(StoreError::NotFound),
+            _ => return Err(refused(&answer, "read a key")),
+        }
+        let version: AccessedVersion = answer.json().map_err(|error| error.into_store(STORE))?;
+        if !version
+            .name
+            .ends_with(&format!("/secrets/{name}/versions/1"))
+        {
+            return Err(failed(format!(
+                "requested version 1 of the secret '{name}', but the service returned '{}'",
+                version.name.escape_default()
+            )));
+        }
+        version.into_bytes().ok_or_else(|| {
+            failed(format!(
+                "the secret '{name}' is not a key: no content found"
+            ))
+        })
+    }
+
+    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        let request = Request::new(Method::DELETE, self.secret(name));
+        let answer = self.call(request).await?;
+        match (answer.status, status(&answer)) {
+            (200, _) => Ok(()),
+            // An earlier attempt of this request deleted the secret.
+            (_, Some(Status::NotFound)) if answer.may_have_been_done => Ok(()),
+            (_, Some(Status::NotFound)) => Err(StoreError::NotFound),
+            _ => Err(refused(&answer, "delete a key")),
+        }
+    }
+
+    async fn names(&self) -> Result<Vec<String>, StoreError> {
+        all_pages(STORE, |mark: Option<String>| async move {
+            let mark = mark.as_deref().unwrap_or_default();
+            let mark =
+                percent_encoding::utf8_percent_encode(mark, percent_encoding::NON_ALPHANUMERIC);
+            let page = format!("pageSize={PAGE_MAX}&pageToken={mark}&fields={LIST_FIELD_MASK}");
+            let request = Request::new(Method::GET, format!("{}?{page}", self.secrets()));
+            let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+            let answer = self.call(request).await?;
+            if answer.status != 200 {
+                return Err(refused(&answer, "list keys"));
+            }
+            let page: SecretList = answer.json().map_err(|error| error.into_store(STORE))?;
+            page.into_names()
+                .ok_or_else(|| failed("the listing contains a secret without a name"))
+        })
+        .await
+    }
+
+    async fn log_out(&self) {
+        self.api.session.close().await;
+    }
+}

@@ -1,0 +1,144 @@
+//! Opens the GCP keystore and validates its settings, so that configuration errors surface at startup.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Method;
+use keswick_keystore::remote::{ClientSettings, HttpClient, Request, Session};
+use keswick_keystore::rest::{self, RestOpenError};
+use reqwest::Url;
+
+use super::api::{Api, STORE, refused};
+use super::login::GcpAuthenticator;
+use super::wire::{SecretList, Status, extract_error_message, status};
+use super::{GcpSettings, GcpStore};
+
+/// Public endpoint of Secret Manager.
+const PUBLIC_ENDPOINT: &str = "https://secretmanager.googleapis.com";
+
+const SECTION: &str = "keystore.gcp.secretmanager";
+
+pub(super) fn setting_error(setting: &str, problem: impl ToString) -> RestOpenError {
+    RestOpenError::new(SECTION, setting, problem.to_string())
+}
+
+impl GcpStore {
+    /// Creates the keystore without contacting the service. Must be called on a Tokio runtime, which then runs the
+    /// connections and background tasks.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if a setting is invalid. The error names the setting.
+    pub fn new(settings: GcpSettings) -> Result<Self, RestOpenError> {
+        let (api, startup_timeout) = Api::new(PUBLIC_ENDPOINT, &settings)?;
+        Ok(Self {
+            project: settings.project_id,
+            api,
+            startup_timeout,
+        })
+    }
+
+    /// Logs in and checks that GCP accepts the credentials. Must succeed before the keystore is used.
+    ///
+    /// # Errors
+    ///
+    /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
+    pub async fn connect(&self) -> Result<(), RestOpenError> {
+        let reached = rest::check_reachable(STORE, &self.api.client).await;
+        reached.map_err(|error| {
+            setting_error("endpoint", &error).transient_if(error.is_transient())
+        })?;
+        let token = self.api.session.first_token(self.startup_timeout).await;
+        token.map_err(|error| {
+            setting_error("credentials", &error).transient_if(error.is_outage())
+        })?;
+        self.check_credentials().await
+    }
+
+    /// Creates the keystore and connects to its service.
+    #[cfg(test)]
+    pub async fn open(config: GcpSettings) -> Result<Self, RestOpenError> {
+        let store = Self::new(config)?;
+        store.connect().await.map(|()| store)
+    }
+
+    /// Lists one secret to verify the credentials and the project. A missing list permission is only logged, because
+    /// not every deployment needs it.
+    async fn check_credentials(&self) -> Result<(), RestOpenError> {
+        let path = format!("{}?pageSize=1", self.secrets());
+        let answer = self.api.call(Request::new(Method::GET, path)).await;
+        let answer = answer
+            .map_err(|error| setting_error("endpoint", &error).transient_if(error.is_outage()))?;
+        let problem = || refused(&answer, "check the credentials");
+        match (answer.status, status(&answer)) {
+            (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),
+            (_, Some(Status::Unauthenticated)) => Err(setting_error("credentials", problem())),
+            (_, Some(Status::NotFound)) => Err(setting_error("project_id", problem())),
+            (_, Some(Status::PermissionDenied)) => {
+                // GCP responds the same way for a wrong project and for a missing permission.
+                tracing::warn!(
+                    store = STORE,
+                    error = %problem(),
+                    "credentials lack permission to list the project's secrets"
+                );
+                Ok(())
+            }
+            (429, _) => Ok(()),
+            (400..500, _) if extract_error_message(&answer).is_some() => {
+                Err(setting_error("project_id", problem()))
+            }
+            _ => Err(setting_error("endpoint", problem()).transient_if(answer.status >= 500)),
+        }
+    }
+}
+
+impl Api {
+    /// Creates a client for the configured endpoint, which defaults to `public`. Also returns how long startup should
+    /// wait for the first login. Must be called on a Tokio runtime.
+    pub(super) fn new(
+        public: &str,
+        settings: &GcpSettings,
+    ) -> Result<(Self, Duration), RestOpenError> {
+        let url = url(public, &settings.endpoint)?;
+        let client = HttpClient::new(ClientSettings::new(STORE, vec![url]));
+        let client = client.map_err(|error| setting_error("endpoint", error))?;
+        let log_in =
+            GcpAuthenticator::new(settings).map_err(|error| setting_error("credentials", error))?;
+        let startup_timeout = match log_in.uses_metadata_server() {
+            true => settings.ambient.startup_timeout,
+            false => Duration::ZERO,
+        };
+        let api = Self {
+            quota_project: log_in.quota_project.clone(),
+            client: Arc::new(client),
+            session: Session::new(STORE, log_in),
+        };
+        Ok((api, startup_timeout))
+    }
+}
+
+/// Parses `endpoint` as a URL. A bare host name implies HTTPS, and an empty string selects the default URL `public`.
+fn url(public: &str, endpoint: &str) -> Result<Url, RestOpenError> {
+    let endpoint = endpoint.trim();
+    let text = match endpoint {
+        "" => public.to_owned(),
+        url if url.contains("://") => url.to_owned(),
+        host => format!("https://{host}"),
+    };
+    let url = Url::parse(&text).ok().filter(|url| {
+        let is_http = matches!(url.scheme(), "http" | "https") && url.has_host();
+        is_http && url.query().is_none() && url.username().is_empty()
+    });
+    // Don't show an endpoint that may contain a password.
+    let shown = if text.contains('@') {
+        "<redacted>"
+    } else {
+        endpoint
+    };
+    url.ok_or_else(|| {
+        setting_error(
+            "endpoint",
+            format!("'{shown}' is not a valid server address"),
+        )
+    })
+}

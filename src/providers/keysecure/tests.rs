@@ -1,0 +1,219 @@
+//! Tests of the keystore against a fake CipherTrust Manager.
+
+use std::time::{Duration, Instant};
+
+use keswick_base::secret::SecretString;
+use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
+use keswick_keystore::fault_checks::{self, name};
+use keswick_keystore::{KeyStore, StoreError};
+use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
+use serde_json::json;
+
+use super::fake::{FakeManager, REFRESH_TOKEN, error_response};
+use super::{KeySecureConfig, KeySecureStore};
+use crate::minio_compatibility;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keeps_the_contract() {
+    let values = AcceptedValues {
+        large: contract::LARGE,
+        text_only: true,
+    };
+    contract::check_remote(
+        values,
+        AcceptedNames::All,
+        FakeManager::start,
+        async |manager| manager.open().await,
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn stored_values_match_minio_kes() {
+    let manager = FakeManager::start();
+    let store = manager.open().await;
+    let put = |key: &str, value: &str| manager.put(key, value);
+    let stored = |key: &str| {
+        let secret = manager.state().secrets[key].clone();
+        secret["material"].as_str().expect("a text").to_owned()
+    };
+    minio_compatibility::check(&store, put, stored).await;
+}
+
+#[tokio::test]
+async fn secrets_and_logins_match_minio_kes() {
+    let manager = FakeManager::start();
+    let config = KeySecureConfig {
+        domain: "team".to_owned(),
+        ..manager.config()
+    };
+    let store = KeySecureStore::open(config).await;
+    let store = store.unwrap_or_else(|error| panic!("{error}"));
+    fault_checks::create(&store, "key", "CiQKIA==")
+        .await
+        .expect("created");
+    assert_eq!(
+        manager.state().secrets["key"],
+        json!({ "dataType": "seed", "material": "CiQKIA==", "name": "key" })
+    );
+    manager.open().await;
+    let log_in = |domain| json!({ "grant_type": "refresh_token", "refresh_token": REFRESH_TOKEN, "domain": domain });
+    assert_eq!(manager.state().log_ins, [log_in("team"), log_in("")]);
+    assert_eq!(store.describe().kind, "Gemalto KeySecure");
+}
+
+#[tokio::test]
+async fn faults_are_classified_correctly() {
+    let manager = FakeManager::start();
+    let odd = [
+        FakeResponse::empty(404),
+        FakeResponse::json(404, &json!({ "message": "no route" })),
+        error_response(403, "NCERRForbidden: forbidden"),
+        FakeResponse::json(200, &json!({})),
+        FakeResponse::json(
+            200,
+            &json!({ "material": 7, "skip": 9, "total": 0, "resources": [] }),
+        ),
+    ];
+    fault_checks::check(&manager.server, &odd, async || manager.open().await).await;
+}
+
+#[tokio::test]
+async fn a_stopped_server_is_unreachable() {
+    let manager = FakeManager::start();
+    let store = manager.open().await;
+    drop(manager);
+    fault_checks::check_unreachable(&store, "keysecure: ").await;
+}
+
+#[tokio::test]
+async fn a_delete_without_permission_fails() {
+    let manager = FakeManager::start();
+    let store = manager.open().await;
+    manager.put("key", "value");
+    manager.state().may_delete = false;
+    let text = fault_checks::failure(store.delete(name("key")).await);
+    assert!(text.contains("NCERRResourceNotFound"), "{text}");
+    manager.state().may_delete = true;
+    let is_delete =
+        |request: &keswick_test_services::server::FakeRequest| request.method == "DELETE";
+    manager.server.inject_for(is_delete, &Fault::ResetAfter, 1);
+    store.delete(name("key")).await.expect("deleted");
+    let again = store.delete(name("key")).await;
+    assert!(matches!(again, Err(StoreError::NotFound)));
+}
+
+#[tokio::test]
+async fn thousands_of_keys_are_listed_page_by_page() {
+    let manager = FakeManager::start();
+    for number in 0..5000 {
+        manager.put(&format!("key-{number:04}"), "value");
+    }
+    let store = manager.open().await;
+    let page = store.list("", None, usize::MAX).await.expect("a listing");
+    assert_eq!(page.names.len(), 5000);
+    assert_eq!(manager.server.count("GET /api/v1/vault/secrets?"), 25);
+}
+
+/// A deletion shifts later secrets across page boundaries, so the listing must start over.
+#[tokio::test]
+async fn a_listing_misses_no_name_during_concurrent_deletions() {
+    let manager = FakeManager::start();
+    for number in 0..450 {
+        manager.put(&format!("key-{number:04}"), "value");
+    }
+    let store = manager.open().await;
+    manager.state().delete_while_listing = vec!["key-0001".to_owned(), "key-0002".to_owned()];
+    let page = store.list("", None, usize::MAX).await.expect("a listing");
+    assert_eq!(page.names.len(), 448);
+    assert!(page.names.contains(&"key-0200".to_owned()));
+}
+
+#[tokio::test]
+async fn startup_errors_name_the_wrong_setting() {
+    let manager = FakeManager::start();
+    let open = async |config: KeySecureConfig| {
+        let opened = KeySecureStore::open(config).await;
+        opened.err().expect("refused").to_string()
+    };
+    let text = open(KeySecureConfig {
+        token: SecretString::new("falsch".to_owned()),
+        ..manager.config()
+    })
+    .await;
+    assert!(
+        text.starts_with("keystore.gemalto.keysecure.credentials: "),
+        "{text}"
+    );
+    assert!(
+        text.contains("Invalid credentials") && !text.contains("falsch"),
+        "{text}"
+    );
+    let odd = FakeServer::start(|_| {
+        FakeResponse::json(
+            200,
+            &json!({ "token_type": "MAC", "jwt": "geheim", "duration": 1 }),
+        )
+    });
+    for endpoint in [
+        odd.url(),
+        "nonsense".to_owned(),
+        "http://127.0.0.1:1".to_owned(),
+    ] {
+        let text = open(KeySecureConfig {
+            endpoint,
+            ..manager.config()
+        })
+        .await;
+        assert!(
+            text.starts_with("keystore.gemalto.keysecure.endpoint: "),
+            "{text}"
+        );
+        assert!(!text.contains("geheim"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_rejected_token_is_replaced_once() {
+    let manager = FakeManager::start();
+    let store = manager.open().await;
+    manager.put("key", "value");
+    manager.state().tokens.clear();
+    assert_eq!(
+        fault_checks::get(&store, "key").await.expect("a value"),
+        "value"
+    );
+    assert_eq!(manager.state().log_ins.len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn short_lived_tokens_are_replaced_before_they_expire() {
+    let manager = FakeManager::start();
+    manager.state().token_life = Duration::from_secs(2);
+    let store = manager.open().await;
+    manager.put("key", "value");
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(5) {
+        assert_eq!(
+            fault_checks::get(&store, "key").await.expect("a value"),
+            "value"
+        );
+    }
+    let log_ins = manager.state().log_ins.len();
+    assert!((3..10).contains(&log_ins), "{log_ins} log-ins");
+}
+
+#[tokio::test]
+async fn the_server_certificate_is_verified() {
+    let any = FakeManager::start();
+    fault_checks::check_ca_verification(async |endpoint, ca| {
+        let config = KeySecureConfig {
+            endpoint,
+            ca,
+            ..any.config()
+        };
+        let opened = KeySecureStore::open(config).await;
+        opened.err().expect("an error").to_string()
+    })
+    .await;
+}

@@ -1,0 +1,21 @@
+//! Keystores and unseal services of vendors, one module for each.
+//!
+//! A keystore, such as [`vault::VaultStore`], implements [`keswick_keystore::remote::RemoteStore`]. An unseal service
+//! implements [`keswick_keystore::wrapping::WrappingKey`]. Start with [`fortanix`], which is the smallest.
+
+#[cfg(feature = "aws")]
+pub mod aws;
+pub mod azure;
+pub mod entrust;
+pub mod fortanix;
+#[cfg(test)]
+mod free_port;
+#[cfg(feature = "gcp")]
+pub mod gcp;
+pub mod keysecure;
+#[cfg(test)]
+pub(crate) mod minio_compatibility;
+#[cfg(feature = "pkcs11")]
+pub mod pkcs11;
+pub mod rejected_credentials;
+pub mod vault;

@@ -1,0 +1,130 @@
+//! Sends a read to the active Vault node, even if the configured address leads to a standby.
+//!
+//! Only needed for servers that don't report their [replication progress](super::progress). Servers that do can forward
+//! the request themselves.
+
+use std::sync::Arc;
+
+use http::Method;
+use keswick_keystore::remote::{RemoteError, RemoteResponse, Request, Token};
+use reqwest::Url;
+
+use super::api::{Api, health_request, in_namespace, with_token};
+use super::wire::{Health, Leader, extract_error_message};
+
+/// Number of health checks used to detect a standby behind the configured address. They run if the active node can't be
+/// reached directly. One is not enough, because a load balancer may pick a different node each time.
+const STANDBY_PROBES: usize = 5;
+
+impl Api {
+    /// Sends the read-only `request` to the active node.
+    pub(super) async fn send_to_active_node(
+        &self,
+        request: Request,
+    ) -> Result<RemoteResponse, RemoteError> {
+        let leader = match self.leader().await {
+            // A proxy may allow only the paths that MinIO KES needs, which exclude `sys/leader`.
+            Err(error) if error.is_refusal() => {
+                self.ensure_no_stale_standby(&error).await?;
+                return self.call(request).await;
+            }
+            leader => leader?,
+        };
+        if !leader.ha_enabled {
+            // Without high availability, this is the only node.
+            return self.call(request).await;
+        }
+        if leader.leader_address.is_empty() {
+            return Err(no_active_node("Vault has no active node at the moment"));
+        }
+        let address = match self.active_address(&leader.leader_address).await {
+            Ok(address) => address,
+            Err(error) => {
+                self.ensure_no_stale_standby(&error).await?;
+                return self.call(request).await;
+            }
+        };
+        let request = in_namespace(request, &self.namespace)?;
+        let send = |token: Arc<Token>| {
+            let request = request.clone();
+            let address = &address;
+            async move {
+                let request = with_token(request, token.expose())?;
+                self.client.send_once_to(&request, address).await
+            }
+        };
+        let answer = self.session.call(send).await?;
+        match self.health(&address).await?.may_be_behind() {
+            None => Ok(answer),
+            Some(_) => Err(no_active_node("the active node changed during the request")),
+        }
+    }
+
+    async fn leader(&self) -> Result<Leader, RemoteError> {
+        // This endpoint describes the server, so it takes no namespace.
+        let request = in_namespace(Request::new(Method::GET, "/v1/sys/leader"), "")?;
+        let answer = self.client.send(&request).await?;
+        match answer.status {
+            200 => answer.json(),
+            _ => Err(answer.refused("look up the active node", extract_error_message)),
+        }
+    }
+
+    async fn health(&self, address: &Url) -> Result<Health, RemoteError> {
+        self.client
+            .send_once_to(&health_request()?, address)
+            .await?
+            .json()
+    }
+
+    /// Validates the address that the active node advertises, because the token will be sent there. It must lead to the
+    /// same Vault cluster, and must use TLS if the configured address does.
+    async fn active_address(&self, text: &str) -> Result<Url, RemoteError> {
+        let unusable = |problem: &str| {
+            RemoteError::Unusable(format!("the active node's api_addr, {text}, {problem}"))
+        };
+        let configured = self.client.preferred_address();
+        let address = Url::parse(text).map_err(|_| unusable("is not a URL"))?;
+        if address.scheme() != "https" && configured.scheme() == "https" {
+            return Err(unusable("is not https"));
+        }
+        let (here, there) = (self.health(configured).await?, self.health(&address).await?);
+        match here.cluster_id == there.cluster_id {
+            true => Ok(address),
+            false => Err(unusable("leads to a different Vault from this server")),
+        }
+    }
+
+    /// Checks that the configured address doesn't lead to a standby that may serve stale data. `error` explains why the
+    /// active node can't be reached directly.
+    async fn ensure_no_stale_standby(&self, error: &RemoteError) -> Result<(), RemoteError> {
+        for _ in 0..STANDBY_PROBES {
+            let address = self.client.preferred_address();
+            let health = self.health(address).await?;
+            match health.may_be_behind() {
+                None => {}
+                Some(false) => return Ok(()),
+                Some(true) => {
+                    return Err(no_active_node(&format!(
+                        "{error}: a standby that may not have the newest keys yet answers at {}; \
+                         let this server reach the active node at its api_addr, or set \
+                         keystore.vault.endpoint to an address that always leads to the active \
+                         node",
+                        address.origin().ascii_serialization(),
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Builds the error for an unreachable active node. It is a retryable 503, because only that node can confirm whether a
+/// key exists.
+fn no_active_node(reason: &str) -> RemoteError {
+    RemoteError::Refused {
+        what: "query the active node".to_owned(),
+        status: 503,
+        message: reason.to_owned(),
+    }
+}

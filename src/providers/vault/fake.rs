@@ -1,0 +1,432 @@
+//! Fake Vault for tests: AppRole and Kubernetes login, both K/V versions, transit, sealing and standbys.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use keswick_base::base64;
+use keswick_base::secret::SecretString;
+use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
+use serde_json::{Value, json};
+
+use crate::vault::{VaultAuthMethod, VaultConfig, VaultStore};
+
+pub(super) const ROLE: &str = "role-id";
+const SECRET: &str = "secret-id";
+
+/// Number of rejected logins after which the role is locked.
+const REFUSALS_MAX: usize = 5;
+
+/// Contents and settings of the fake.
+pub(super) struct State {
+    pub(super) sealed: bool,
+    pub(super) initialized: bool,
+    /// Whether the server is a standby. By default, a standby responds to health checks with 429.
+    pub(super) standby: bool,
+    /// Lifetime of a token in seconds. 0 means unlimited.
+    pub(super) token_life: u64,
+    pub(super) renewable: bool,
+    pub(super) tokens: BTreeMap<String, Instant>,
+    issued: usize,
+    /// The valid secret ID.
+    pub(super) secret: &'static str,
+    pub(super) log_ins: usize,
+    /// Number of rejected logins to the role.
+    pub(super) refusals: usize,
+    pub(super) renewals: usize,
+    /// Namespace of each request other than a login.
+    pub(super) namespaces: Vec<Option<String>>,
+    pub(super) login_namespaces: Vec<Option<String>>,
+    /// Service account tokens received in logins.
+    pub(super) jwts: Vec<String>,
+    /// K/V version of each mount path.
+    pub(super) mounts: BTreeMap<String, u8>,
+    /// Entry fields, keyed by full path. K/V version 2 entries hold their first version here. `None` marks a
+    /// soft-deleted entry.
+    pub(super) entries: BTreeMap<String, Option<Value>>,
+    /// For entries with several versions: the latest version number, and whether version 1 still exists.
+    pub(super) later: BTreeMap<String, (u64, bool)>,
+    /// `deletion_time` that new versions get, as with `delete_version_after`.
+    pub(super) deletion_time: String,
+    /// Generation number in the engines' UUIDs. Incrementing it simulates recreating the engines.
+    pub(super) engines: u32,
+    /// Stale entries from which standbys serve reads.
+    pub(super) behind: BTreeMap<String, Option<Value>>,
+    /// Whether responses carry the `X-Vault-Index` header.
+    pub(super) tells_index: bool,
+    /// Address of the active server, if there are standbys.
+    pub(super) leader: Option<String>,
+    pub(super) transit_version: u32,
+    /// Whether the policies allow writing to an existing entry.
+    pub(super) may_update: bool,
+}
+
+/// A running fake Vault.
+pub(super) struct FakeVault {
+    pub(super) server: FakeServer,
+    state: Arc<Mutex<State>>,
+}
+
+impl FakeVault {
+    /// Starts a Vault with the engines `kv` (version 1), `kv2` (version 2) and `transit`.
+    pub(super) fn start() -> Self {
+        let state = Arc::new(Mutex::new(State {
+            sealed: false,
+            initialized: true,
+            standby: false,
+            token_life: 0,
+            renewable: true,
+            tokens: BTreeMap::new(),
+            issued: 0,
+            secret: SECRET,
+            log_ins: 0,
+            refusals: 0,
+            renewals: 0,
+            namespaces: Vec::new(),
+            login_namespaces: Vec::new(),
+            jwts: Vec::new(),
+            mounts: [("kv".to_owned(), 1), ("kv2".to_owned(), 2)].into(),
+            entries: BTreeMap::new(),
+            later: BTreeMap::new(),
+            deletion_time: String::new(),
+            engines: 1,
+            behind: BTreeMap::new(),
+            tells_index: false,
+            leader: None,
+            transit_version: 1,
+            may_update: true,
+        }));
+        let shared = Arc::clone(&state);
+        let server = FakeServer::start(move |request| lock(&shared).respond(request));
+        Self { server, state }
+    }
+
+    /// Starts a standby of this Vault, which serves requests itself whenever it can. It imitates OpenBao 2.7 if
+    /// `tells_index` is true, otherwise OpenBao 2.5.
+    pub(super) fn standby(&self, tells_index: bool) -> FakeServer {
+        self.state().tells_index = tells_index;
+        self.state().leader = Some(self.server.url());
+        let shared = Arc::clone(&self.state);
+        FakeServer::start(move |request| lock(&shared).respond_as_standby(request))
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Returns settings for the K/V engine of the given version.
+    pub(super) fn config(&self, version: &str) -> VaultConfig {
+        let engine = if version == "v1" { "kv" } else { "kv2" };
+        VaultConfig {
+            endpoints: vec![self.server.url()],
+            engine: engine.to_owned(),
+            version: version.to_owned(),
+            namespace: String::new(),
+            prefix: String::new(),
+            login: VaultAuthMethod::AppRole {
+                engine: "approle".to_owned(),
+                namespace: String::new(),
+                id: SecretString::new(ROLE.to_owned()),
+                secret: SecretString::new(self.state().secret.to_owned()),
+            },
+            transit: None,
+            client_certificate: None,
+            ca: None,
+        }
+    }
+
+    pub(super) async fn open(&self, version: &str) -> VaultStore {
+        let store = VaultStore::open(self.config(version)).await;
+        store.unwrap_or_else(|error| panic!("{error}"))
+    }
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(super) fn error(status: u16, message: &str) -> FakeResponse {
+    FakeResponse::json(status, &json!({ "errors": [message] }))
+}
+
+fn not_found_response() -> FakeResponse {
+    FakeResponse::json(404, &json!({ "errors": [] }))
+}
+
+fn data(data: &Value) -> FakeResponse {
+    FakeResponse::json(
+        200,
+        &json!({ "data": data, "warnings": null, "auth": null }),
+    )
+}
+
+impl State {
+    /// Revokes all tokens.
+    pub(super) fn revoke(&mut self) {
+        self.tokens.clear();
+    }
+
+    fn respond_as_standby(&mut self, request: &FakeRequest) -> FakeResponse {
+        let is_demanded = request.header("x-vault-index").is_some_and(|index| {
+            let index = base64::decode(index.as_bytes()).expect("base64");
+            let index: Value = serde_json::from_slice(&index).expect("JSON");
+            let value: u64 = index["value"]
+                .as_str()
+                .expect("a text")
+                .parse()
+                .expect("a number");
+            value > 7 && request.header("x-vault-inconsistent") == Some("forward-active-node")
+        });
+        if request.path == "/v1/sys/leader" {
+            return self.active_node(false);
+        }
+        if request.method != "GET" || is_demanded {
+            return self.respond(request);
+        }
+        self.standby = true;
+        std::mem::swap(&mut self.entries, &mut self.behind);
+        let answer = self.respond(request);
+        std::mem::swap(&mut self.entries, &mut self.behind);
+        self.standby = false;
+        answer
+    }
+
+    fn active_node(&self, is_self: bool) -> FakeResponse {
+        let leader = self.leader.clone().unwrap_or_default();
+        let ha_enabled = self.leader.is_some();
+        FakeResponse::json(
+            200,
+            &json!({ "ha_enabled": ha_enabled, "is_self": is_self, "leader_address": leader }),
+        )
+    }
+
+    fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
+        let answer = self.route_request(request);
+        match self.tells_index && answer.status < 300 && !request.path.starts_with("/v1/sys/health")
+        {
+            true => {
+                let index = base64::encode(br#"{"cluster":"c","value":"7"}"#);
+                answer.header("X-Vault-Index", &index)
+            }
+            false => answer,
+        }
+    }
+
+    fn route_request(&mut self, request: &FakeRequest) -> FakeResponse {
+        if request.header("x-vault-request") != Some("true") {
+            return error(400, "no X-Vault-Request");
+        }
+        let namespace = request.header("x-vault-namespace").map(str::to_owned);
+        let path = request
+            .path
+            .strip_prefix("/v1/")
+            .unwrap_or_default()
+            .to_owned();
+        if path == "sys/health" {
+            return self.health(request, namespace.is_some());
+        }
+        if path == "sys/leader" {
+            return self.active_node(true);
+        }
+        if self.sealed {
+            return error(503, "Vault is sealed");
+        }
+        if path.starts_with("auth/") && path.ends_with("/login") {
+            self.login_namespaces.push(namespace);
+            return self.log_in(&request.json());
+        }
+        self.namespaces.push(namespace);
+        let token = request.header("x-vault-token").unwrap_or_default();
+        match self.tokens.get(token) {
+            Some(expiry) if Instant::now() < *expiry => {}
+            _ => return error(403, "permission denied"),
+        }
+        if path == "auth/token/renew-self" {
+            self.renewals += 1;
+            let token = token.to_owned();
+            return self.issue(&token);
+        }
+        if path == "auth/token/lookup-self" {
+            return data(&json!({ "renewable": self.renewable }));
+        }
+        if path == "auth/token/revoke-self" && request.method == "POST" {
+            self.tokens.remove(token);
+            return FakeResponse::empty(204);
+        }
+        self.handle_authorized(&path, request)
+    }
+
+    fn health(&self, request: &FakeRequest, in_namespace: bool) -> FakeResponse {
+        if in_namespace {
+            return error(400, "operation unavailable in namespaces");
+        }
+        let (code, plain) = match (self.initialized, self.sealed, self.standby) {
+            (false, ..) => ("uninitcode", 501),
+            (_, true, _) => ("sealedcode", 503),
+            (_, _, true) => ("standbycode", 429),
+            _ => ("", 200),
+        };
+        let forced = request.parameter(code).and_then(|code| code.parse().ok());
+        let state = json!({
+            "initialized": self.initialized,
+            "sealed": self.sealed || !self.initialized,
+            "standby": self.standby,
+        });
+        FakeResponse::json(forced.unwrap_or(plain), &state)
+    }
+
+    fn log_in(&mut self, body: &Value) -> FakeResponse {
+        self.log_ins += 1;
+        if let Some(jwt) = body["jwt"].as_str() {
+            self.jwts.push(jwt.to_owned());
+        } else if self.refusals >= REFUSALS_MAX {
+            return error(403, "permission denied");
+        } else if body["role_id"] != ROLE || body["secret_id"] != self.secret {
+            self.refusals += 1;
+            return error(400, "invalid role or secret ID");
+        }
+        self.issued += 1;
+        let token = format!("s.token-{}", self.issued);
+        self.issue(&token)
+    }
+
+    fn issue(&mut self, token: &str) -> FakeResponse {
+        let life = match self.token_life {
+            0 => Duration::from_secs(3600),
+            seconds => Duration::from_secs(seconds),
+        };
+        self.tokens.insert(token.to_owned(), Instant::now() + life);
+        FakeResponse::json(
+            200,
+            &json!({ "data": null, "auth": {
+                "client_token": token,
+                "lease_duration": self.token_life,
+                "renewable": self.renewable,
+            }}),
+        )
+    }
+
+    fn handle_authorized(&mut self, path: &str, request: &FakeRequest) -> FakeResponse {
+        if let Some(mount) = path.strip_prefix("sys/internal/ui/mounts/") {
+            return match self.mounts.get(mount) {
+                None => error(403, "preflight capability check returned 403"),
+                Some(version) => {
+                    let options = json!({ "version": version.to_string() });
+                    let uuid = format!("{mount}-{}", self.engines);
+                    data(&json!({ "type": "kv", "options": options, "uuid": uuid }))
+                }
+            };
+        }
+        if let Some(action) = path.strip_prefix("transit/") {
+            return self.transit(action, &request.json());
+        }
+        let (mount, rest) = path.split_once('/').unwrap_or((path, ""));
+        match self.mounts.get(mount) {
+            None => error(404, &format!("no handler for route \"{path}\"")),
+            Some(1) => self.version_1(mount, rest, request),
+            Some(_) => self.version_2(mount, rest, request),
+        }
+    }
+
+    fn transit(&self, action: &str, body: &Value) -> FakeResponse {
+        let key = action.rsplit('/').next().unwrap_or_default();
+        if action.starts_with("encrypt/") {
+            let plaintext = body["plaintext"].as_str().unwrap_or_default();
+            let wrapped = base64::encode(format!("{key}:{plaintext}").as_bytes());
+            let version = self.transit_version;
+            return data(&json!({ "ciphertext": format!("vault:v{version}:{wrapped}") }));
+        }
+        let ciphertext = body["ciphertext"].as_str().unwrap_or_default();
+        let wrapped = ciphertext.splitn(3, ':').nth(2).unwrap_or_default();
+        let text = base64::decode(wrapped.as_bytes()).unwrap_or_default();
+        let text = String::from_utf8(text).unwrap_or_default();
+        match text.strip_prefix(&format!("{key}:")) {
+            Some(plaintext) => data(&json!({ "plaintext": plaintext })),
+            None => error(400, "cipher: message authentication failed"),
+        }
+    }
+
+    fn version_1(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeResponse {
+        let full = format!("{mount}/{path}");
+        match request.method.as_str() {
+            "GET" if request.query == "list=true" => self.list(&full),
+            "GET" => match self.entries.get(&full) {
+                Some(Some(fields)) => data(fields),
+                _ => not_found_response(),
+            },
+            "PUT" => {
+                self.entries.insert(full, Some(request.json()));
+                FakeResponse::empty(204)
+            }
+            _ => {
+                self.entries.remove(&full);
+                FakeResponse::empty(204)
+            }
+        }
+    }
+
+    fn version_2(&mut self, mount: &str, path: &str, request: &FakeRequest) -> FakeResponse {
+        let (kind, path) = path.split_once('/').unwrap_or((path, ""));
+        let full = format!("{mount}/{path}");
+        match (request.method.as_str(), kind) {
+            ("GET", "metadata") => self.list(&full),
+            ("DELETE", "metadata") => {
+                self.entries.remove(&full);
+                FakeResponse::empty(204)
+            }
+            ("GET", "data") => self.version(&full, request.query == "version=1"),
+            ("PUT", "data") => {
+                let body = request.json();
+                assert_eq!(
+                    body["options"]["cas"], 0,
+                    "creates demand that there is nothing"
+                );
+                if self.entries.contains_key(&full) {
+                    if !self.may_update {
+                        return error(403, "permission denied");
+                    }
+                    let said = "check-and-set parameter did not match the current version";
+                    return error(400, said);
+                }
+                self.entries.insert(full, Some(body["data"].clone()));
+                data(&json!({ "version": 1, "deletion_time": self.deletion_time }))
+            }
+            _ => FakeResponse::json(404, &json!({ "data": null, "warnings": ["Invalid path"] })),
+        }
+    }
+
+    /// Responds with the first or the latest version of an entry. All versions have the same value.
+    fn version(&self, path: &str, is_first: bool) -> FakeResponse {
+        let (latest, has_first) = self.later.get(path).copied().unwrap_or((1, true));
+        let number = if is_first { 1 } else { latest };
+        let metadata = json!({ "version": number, "deletion_time": self.deletion_time });
+        match self.entries.get(path) {
+            Some(_) if is_first && !has_first => not_found_response(),
+            Some(Some(fields)) => data(&json!({ "data": fields, "metadata": metadata })),
+            Some(None) => {
+                let data = json!({ "data": null, "metadata": metadata });
+                FakeResponse::json(404, &json!({ "data": data }))
+            }
+            None => not_found_response(),
+        }
+    }
+
+    fn list(&self, folder: &str) -> FakeResponse {
+        let prefix = format!("{}/", folder.trim_end_matches('/'));
+        let below = self
+            .entries
+            .keys()
+            .filter_map(|path| path.strip_prefix(&prefix));
+        let mut keys: Vec<String> = below
+            .map(|path| match path.split_once('/') {
+                Some((folder, _)) => format!("{folder}/"),
+                None => path.to_owned(),
+            })
+            .collect();
+        keys.dedup();
+        match keys.is_empty() {
+            true => not_found_response(),
+            false => data(&json!({ "keys": keys })),
+        }
+    }
+}

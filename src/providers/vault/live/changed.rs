@@ -1,0 +1,97 @@
+//! Tests of changes that operators make to a real Vault while the keystore is open.
+
+use http::Method;
+use keswick_keystore::{KeyStore, StoreError};
+use serde_json::json;
+
+use super::bao::Bao;
+use super::{get, name, value};
+
+fn failure<T>(result: Result<T, StoreError>) -> String {
+    match result.err().expect("an error") {
+        error @ StoreError::Failed { .. } => error.to_string(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
+    let bao = Bao::start().await;
+    let store = bao.open("v2").await;
+    let created = store.create(name("key"), value("value")).await;
+    created.expect("created");
+    for version in ["1", "2"] {
+        bao.call_as_root(Method::DELETE, "sys/mounts/kv2", json!(null))
+            .await;
+        let mount = json!({ "type": "kv", "options": { "version": version } });
+        bao.put("sys/mounts/kv2", mount).await;
+        for text in [
+            failure(get(&store, "key").await),
+            failure(store.create(name("key"), value("another value")).await),
+            failure(store.delete(name("key")).await),
+            failure(store.list("", None, 10).await),
+        ] {
+            let expected = match version {
+                "1" => "the engine 'kv2' has version v1, not v2",
+                // A new engine responds with 400 while it initializes.
+                _ if text.contains("HTTP 400") => continue,
+                _ => "disabled and enabled again",
+            };
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
+    let bao = Bao::start().await;
+    let store = bao.open("v2").await;
+    let created = store.create(name("key"), value("value")).await;
+    created.expect("created");
+    for _ in 0..10 {
+        bao.put("kv2/data/key", json!({ "data": { "key": "value" } }))
+            .await;
+    }
+    for text in [
+        failure(get(&store, "key").await),
+        failure(store.create(name("key"), value("another value")).await),
+        failure(store.delete(name("key")).await),
+    ] {
+        assert!(text.contains("if version 11 has the same"), "{text}");
+    }
+    // Follow the repair steps in the error message.
+    let latest = bao
+        .call_as_root(Method::GET, "kv2/data/key", json!(null))
+        .await;
+    bao.call_as_root(Method::DELETE, "kv2/metadata/key", json!(null))
+        .await;
+    bao.put("kv2/data/key", json!({ "data": latest["data"]["data"] }))
+        .await;
+    assert_eq!(get(&store, "key").await.expect("a value"), "value");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn a_key_that_vault_would_delete_is_not_created() {
+    let bao = Bao::start().await;
+    let store = bao.open("v2").await;
+    let after = |time: &str| json!({ "delete_version_after": time });
+    bao.put("kv2/config", after("1h")).await;
+    let text = failure(store.create(name("key"), value("value")).await);
+    assert!(text.contains("delete_version_after"), "{text}");
+    // A key that already has a deletion time can be kept by undeleting it.
+    bao.put("kv2/data/old", json!({ "data": { "old": "value" } }))
+        .await;
+    bao.put("kv2/config", after("0s")).await;
+    bao.put("kv2/undelete/old", json!({ "versions": [1] }))
+        .await;
+    let old = bao
+        .call_as_root(Method::GET, "kv2/data/old", json!(null))
+        .await;
+    assert_eq!(old["data"]["metadata"]["deletion_time"], "");
+    let created = store.create(name("key"), value("value")).await;
+    created.expect("created");
+    assert_eq!(get(&store, "key").await.expect("a value"), "value");
+}

@@ -1,0 +1,234 @@
+//! Keystore that stores keys in a K/V engine (version 1 or 2) of HashiCorp Vault or OpenBao.
+//!
+//! The layout matches MinIO KES: each key is an entry with the key's name under the configured prefix. The entry has
+//! one field, also named after the key, that holds the value or its transit ciphertext. In K/V version 2, only the
+//! entry's first version is used, and a delete removes its whole history.
+//!
+//! K/V version 1 always overwrites, so `create` is not atomic there: it reads the entry before and after the write.
+//! Creates of the same name within this process are serialized.
+//!
+//! Standbys may serve stale data, so only the active node can confirm that a key doesn't exist. Creates, deletes and
+//! listings also verify that the engine is still the one that was opened.
+
+mod active;
+mod api;
+mod config;
+mod engine;
+#[cfg(test)]
+mod fake;
+#[cfg(test)]
+mod live;
+mod login;
+mod open;
+mod path;
+mod progress;
+mod read;
+mod rights;
+#[cfg(test)]
+mod tests;
+mod transit;
+mod wire;
+mod wrapping_key;
+mod write;
+
+use std::any::Any;
+use std::time::{Duration, Instant};
+
+use http::Method;
+use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
+use keswick_base::name::KeyName;
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_keystore::remote::{
+    HttpClient, NameLocks, RecentlyDeletedNames, RemoteResponse, RemoteStore, Request, WasDeleted,
+};
+use keswick_keystore::{KeyStore, KeystoreGuarantees, StoreDescription, StoreError};
+
+use api::{Api, STORE, failed, refused};
+pub use config::{KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit};
+use engine::Engine;
+use path::{KvVersion, Layout};
+use progress::Freshness;
+use read::{EntryState, StoredText, pruned_error, soft_deleted_error};
+use transit::{TransitKeyPaths, is_wrapped};
+use wire::{Health, Names, Reply};
+pub use wrapping_key::VaultWrappingKey;
+
+/// Health check path. The query makes a standby, sealed or otherwise inactive Vault respond with 299 instead of an
+/// error status. The response body has the details.
+const HEALTH: &str = "/v1/sys/health?standbycode=299&drsecondarycode=299&\
+                      performancestandbycode=299&sealedcode=299&uninitcode=299&removedcode=299&\
+                      haunhealthycode=299";
+
+/// Keystore in a Vault K/V engine.
+pub struct VaultStore {
+    /// Name of the configuration section with the credentials.
+    auth_method: &'static str,
+    location: String,
+    api: Api,
+    engine: Engine,
+    layout: Layout,
+    transit: Option<TransitKeyPaths>,
+    locks: NameLocks,
+    /// Keys that this server has recently deleted.
+    deleted: RecentlyDeletedNames,
+}
+
+impl VaultStore {
+    /// Downcasts `store` to a `VaultStore`. Returns `None` for other keystores.
+    pub fn downcast(store: &dyn KeyStore) -> Option<&Self> {
+        (store as &dyn Any).downcast_ref()
+    }
+
+    async fn read_value(
+        &self,
+        name: KeyName<'_>,
+        freshness: Freshness,
+    ) -> Result<SecretBytes, StoreError> {
+        let mut stored = self.read_once(name, freshness).await?;
+        if !matches!(stored, EntryState::Key(_)) {
+            // The node that responded may be stale, so confirm with the active node.
+            stored = self.read_authoritative(name).await?;
+        }
+        let StoredText { text, end } = match stored {
+            EntryState::Key(stored) => stored,
+            EntryState::Absent => return Err(StoreError::NotFound),
+            EntryState::Deleted => return Err(soft_deleted_error(name)),
+            EntryState::Pruned { latest } => return Err(pruned_error(name, latest)),
+        };
+        if let Some(end) = end {
+            tracing::warn!(
+                store = STORE,
+                key = %name,
+                "Vault will delete this key at {end}: delete_version_after was set when the key \
+                 was created; set it to 0s, and undelete version 1 of the entry"
+            );
+        }
+        match (&self.transit, is_wrapped(text.expose())) {
+            (_, false) => Ok(SecretBytes::new(text.expose().as_bytes().to_vec())),
+            (Some(transit), true) => transit.unwrap(&self.api, text.expose(), None).await,
+            (None, true) => Err(failed(format!(
+                "the key '{name}' is wrapped by a transit engine, but keystore.vault.transit is \
+                 not configured"
+            ))),
+        }
+    }
+}
+
+/// Checks a health response. Fails with `Some(reason)` if the server is sealed or not initialized, and with `None` for
+/// other problems.
+fn check_health_response(answer: &RemoteResponse) -> Result<(), Option<&'static str>> {
+    match answer.json::<Health>() {
+        Ok(Health {
+            initialized: false, ..
+        }) => Err(Some("the server is not initialized")),
+        Ok(Health { sealed: true, .. }) => Err(Some("the server is sealed")),
+        Ok(_) if matches!(answer.status, 200..=299) => Ok(()),
+        Ok(_) | Err(_) => Err(None),
+    }
+}
+
+/// Returns whether `reply` has neither errors nor warnings. Vault sends one of them if the engine is missing or has the
+/// wrong version.
+fn has_no_errors_or_warnings<D>(reply: &Reply<D>) -> bool {
+    let is_empty = |said: &Option<Vec<String>>| said.as_ref().is_none_or(Vec::is_empty);
+    is_empty(&reply.errors) && is_empty(&reply.warnings)
+}
+
+/// Converts `value` to a string, because Vault can only store text.
+fn text_of(value: &SecretBytes) -> Result<SecretString, StoreError> {
+    match std::str::from_utf8(value.expose()) {
+        Ok(text) => Ok(SecretString::new(text.to_owned())),
+        Err(_) => Err(failed("value is not UTF-8 text; Vault can store text only")),
+    }
+}
+
+impl RemoteStore for VaultStore {
+    const NAME: &'static str = STORE;
+
+    fn description(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "Hashicorp Vault",
+            location: self.location.clone(),
+        }
+    }
+
+    fn guarantees(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees {
+            has_atomic_create: self.layout.version == KvVersion::V2,
+            ..KeystoreGuarantees::STRICT
+        }
+    }
+
+    fn client(&self) -> &HttpClient {
+        &self.api.client
+    }
+
+    async fn names(&self) -> Result<Vec<String>, StoreError> {
+        let request = Request::new(Method::GET, format!("{}?list=true", self.layout.folder()));
+        let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+        let answer = self.api.call_newest(request).await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        let reply = match answer.status {
+            200 | 404 => answer.json::<Reply<Names>>(),
+            _ => return Err(refused(&answer, "list keys")),
+        };
+        // Verify the engine, because callers treat unlisted keys as nonexistent.
+        self.engine.check(&self.api).await?;
+        let reply = reply.map_err(|error| error.into_store(STORE))?;
+        match reply.data {
+            // Names that end in a slash are folders.
+            Some(Names { keys }) => {
+                Ok(keys.into_iter().filter(|key| !key.ends_with('/')).collect())
+            }
+            None if answer.status == 404 && has_no_errors_or_warnings(&reply) => Ok(Vec::new()),
+            None => Err(refused(&answer, "list keys")),
+        }
+    }
+
+    /// Checks each server until it finds an unsealed one.
+    async fn health(&self) -> Result<Duration, StoreError> {
+        let unreachable = |source: String| StoreError::Unreachable {
+            store: STORE,
+            source: source.into(),
+        };
+        let began = Instant::now();
+        let request = api::health_request();
+        let request = request.map_err(|error| error.into_store(STORE))?;
+        let answer = self
+            .api
+            .client
+            .probe_addresses(&request, |answer| check_health_response(answer).is_ok())
+            .await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        check_health_response(&answer).map_err(|problem| match problem {
+            Some(problem) => unreachable(problem.to_owned()),
+            None => refused(&answer, "health check"),
+        })?;
+        Ok(began.elapsed())
+    }
+
+    async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
+        self.create_entry(name, value).await
+    }
+
+    async fn value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        // A standby may still have a key that this server has deleted.
+        let freshness = match self.deleted.find(name.as_str()) {
+            WasDeleted::No => Freshness::AsBefore,
+            WasDeleted::Yes | WasDeleted::Perhaps => Freshness::Newest,
+        };
+        self.read_value(name, freshness).await
+    }
+
+    async fn newest_value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        self.read_value(name, Freshness::Newest).await
+    }
+
+    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        self.delete_entry(name).await
+    }
+
+    async fn log_out(&self) {
+        self.api.session.close().await;
+    }
+}

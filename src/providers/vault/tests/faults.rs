@@ -1,0 +1,223 @@
+//! Tests of the keystore under network and Vault failures.
+
+use std::time::Duration;
+
+use keswick_base::polling;
+use keswick_keystore::{KeyStore, StoreError};
+use keswick_test_services::server::{FakeRequest, FakeResponse, Fault};
+use serde_json::json;
+
+use super::{create, failure, get};
+use crate::vault::VaultStore;
+use crate::vault::fake::{FakeVault, error};
+
+/// If a create takes effect but its response is lost, it succeeds instead of reporting that the key exists.
+#[tokio::test]
+async fn a_retried_create_does_not_conflict_with_its_first_attempt() {
+    let vault = FakeVault::start();
+    let lost = [
+        Fault::ResetAfter,
+        Fault::Truncate,
+        Fault::Reset,
+        Fault::Answer(FakeResponse::empty(500)),
+    ];
+    for (round, version) in ["v1", "v2", "v2"].into_iter().enumerate() {
+        // In the last round, forbid updates, as policies written for MinIO KES do.
+        vault.state().may_update = round < 2;
+        let store = vault.open(version).await;
+        for (index, fault) in lost.iter().enumerate() {
+            let key = format!("key-{round}-{index}");
+            let is_put = |request: &FakeRequest| request.method == "PUT";
+            vault.server.inject_for(is_put, fault, 1);
+            create(&store, &key, "mine")
+                .await
+                .unwrap_or_else(|error| panic!("{fault:?}: {error}"));
+            assert_eq!(get(&store, &key).await.expect("a value"), "mine");
+            vault.server.clear_faults();
+            let again = create(&store, &key, "mine").await;
+            assert!(
+                matches!(again, Err(StoreError::Exists)),
+                "{version} {fault:?}"
+            );
+        }
+    }
+}
+
+/// If no attempt gets a response, the stored value decides the result.
+#[tokio::test]
+async fn a_create_without_a_response_is_resolved_by_reading_the_key() {
+    let vault = FakeVault::start();
+    let store = vault.open("v2").await;
+    let is_put = |request: &FakeRequest| request.method == "PUT";
+    vault.server.inject_for(is_put, &Fault::ResetAfter, 3);
+    create(&store, "mine", "value").await.expect("it is there");
+
+    create(&store, "other", "value").await.expect("created");
+    // The key already exists, but the read before the write misses it.
+    let nothing = FakeResponse::json(404, &json!({ "errors": [] }));
+    let is_look =
+        |request: &FakeRequest| request.method == "GET" && request.path.contains("/data/");
+    vault.server.inject_for(is_look, &Fault::Answer(nothing), 1);
+    vault.server.inject_for(is_put, &Fault::ResetAfter, 3);
+    let other = create(&store, "other", "another value").await;
+    assert!(matches!(other, Err(StoreError::Exists)));
+
+    vault.server.inject_for(is_put, &Fault::Reset, 3);
+    let unknown = create(&store, "nobody", "value").await;
+    assert!(matches!(unknown, Err(StoreError::Unreachable { .. })));
+}
+
+/// When two servers create a key concurrently, both initially find that it doesn't exist.
+#[tokio::test]
+async fn a_create_that_loses_a_race_reports_that_the_key_exists() {
+    let vault = FakeVault::start();
+    for (round, may_update) in [true, false].into_iter().enumerate() {
+        vault.state().may_update = may_update;
+        let store = vault.open("v2").await;
+        let key = format!("key-{round}");
+        create(&store, &key, "others").await.expect("created");
+        let nothing = FakeResponse::json(404, &json!({ "errors": [] }));
+        let is_look = |request: &FakeRequest| request.query == "version=1";
+        vault.server.inject_for(is_look, &Fault::Answer(nothing), 1);
+        let beaten = create(&store, &key, "mine").await;
+        assert!(matches!(beaten, Err(StoreError::Exists)), "{may_update}");
+        assert_eq!(get(&store, &key).await.expect("a value"), "others");
+    }
+}
+
+#[tokio::test]
+async fn no_fault_is_reported_as_a_missing_key() {
+    let vault = FakeVault::start();
+    let faults = [
+        Fault::Answer(FakeResponse::empty(404)),
+        Fault::Answer(FakeResponse::json(404, &json!("not found"))),
+        Fault::Answer(FakeResponse::json(
+            404,
+            &json!({ "errors": ["no handler for route"] }),
+        )),
+        Fault::Answer(FakeResponse::json(200, &json!({ "data": null }))),
+        Fault::Answer(FakeResponse::json(200, &json!({}))),
+        Fault::Answer(FakeResponse::json(302, &json!({}))),
+        Fault::Answer(FakeResponse::empty(410)),
+        Fault::Answer(FakeResponse::empty(429)),
+        Fault::Answer(FakeResponse::empty(500)),
+        Fault::Answer(FakeResponse::empty(503)),
+        Fault::Reset,
+        Fault::Truncate,
+    ];
+    for version in ["v1", "v2"] {
+        for fault in &faults {
+            let store = vault.open(version).await;
+            vault.server.inject(fault, 3);
+            failure(get(&store, "key").await);
+            vault.server.clear_faults();
+            vault.server.inject(fault, 3);
+            failure(store.list("", None, 10).await);
+            vault.server.clear_faults();
+            // Without the fault, the key is reported as not found.
+            let absent = get(&store, "key").await;
+            assert!(matches!(absent, Err(StoreError::NotFound)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_sealed_server_is_unavailable_until_it_is_unsealed() {
+    let vault = FakeVault::start();
+    let store = vault.open("v2").await;
+    create(&store, "key", "value").await.expect("created");
+    vault.state().sealed = true;
+    for _ in 0..8 {
+        let sealed = get(&store, "key").await;
+        assert!(matches!(sealed, Err(StoreError::Unavailable { .. })));
+    }
+    let status = store.status().await;
+    assert!(matches!(&status, Err(StoreError::Unreachable { .. })));
+    assert!(failure(status).contains("sealed"));
+    vault.state().sealed = false;
+    store.status().await.expect("the circuit does not stop it");
+    let back = tokio::time::Instant::now();
+    while get(&store, "key").await.is_err() {
+        assert!(back.elapsed() < Duration::from_secs(5), "not noticed");
+        polling::pause().await;
+    }
+}
+
+#[tokio::test]
+async fn the_status_check_reports_the_server_state() {
+    let vault = FakeVault::start();
+    let store = vault.open("v2").await;
+    vault.state().standby = true;
+    store.status().await.expect("a standby works");
+    vault.state().initialized = false;
+    assert!(failure(store.status().await).contains("not initialized"));
+    vault.state().initialized = true;
+    vault
+        .server
+        .inject(&Fault::Answer(FakeResponse::empty(500)), 1);
+    failure(store.status().await);
+    store.status().await.expect("works");
+    drop(vault);
+    assert!(matches!(
+        store.status().await,
+        Err(StoreError::Unreachable { .. })
+    ));
+}
+
+#[tokio::test]
+async fn requests_fail_over_from_a_sealed_or_stopped_server() {
+    let (first, second) = (FakeVault::start(), FakeVault::start());
+    let mut config = first.config("v2");
+    config.endpoints.push(second.server.url());
+    let store = VaultStore::open(config).await.expect("open");
+    create(&store, "key", "first").await.expect("created");
+    let entries = first.state().entries.clone();
+    second.state().entries = entries;
+    first.state().sealed = true;
+    // The second fake doesn't know the token, so the keystore logs in there.
+    assert_eq!(get(&store, "key").await.expect("a value"), "first");
+    store.status().await.expect("one works");
+    drop(first);
+    assert_eq!(get(&store, "key").await.expect("a value"), "first");
+    store.status().await.expect("one works");
+}
+
+/// A node may briefly lag behind the active node.
+#[tokio::test]
+async fn a_request_is_retried_if_the_node_lacks_a_new_token() {
+    let vault = FakeVault::start();
+    let store = vault.open("v2").await;
+    create(&store, "key", "value").await.expect("created");
+    let behind = error(412, "required index state not present");
+    vault.server.inject(&Fault::Answer(behind), 2);
+    assert_eq!(get(&store, "key").await.expect("a value"), "value");
+    assert_eq!(vault.state().log_ins, 1);
+}
+
+#[tokio::test]
+async fn requests_fail_over_from_a_server_without_a_leader() {
+    let vault = FakeVault::start();
+    let standby = vault.standby(true);
+    let said = "local node not active but active cluster node not found";
+    standby.inject(&Fault::Answer(error(500, said)), 1000);
+    let mut config = vault.config("v2");
+    config.endpoints = vec![standby.url(), vault.server.url()];
+    let store = VaultStore::open(config).await.expect("open");
+    create(&store, "key", "value").await.expect("created");
+    assert_eq!(get(&store, "key").await.expect("a value"), "value");
+}
+
+#[tokio::test]
+async fn a_standby_may_redirect_to_the_active_server() {
+    let active = FakeVault::start();
+    let location = active.server.url();
+    let standby = keswick_test_services::server::FakeServer::start(move |request| {
+        let to = format!("{location}{}?{}", request.path, request.query);
+        FakeResponse::empty(307).header("Location", to.trim_end_matches('?'))
+    });
+    let mut config = active.config("v2");
+    config.endpoints = vec![standby.url()];
+    let store = VaultStore::open(config).await.expect("open");
+    create(&store, "key", "value").await.expect("created");
+    assert_eq!(get(&store, "key").await.expect("a value"), "value");
+}

@@ -1,0 +1,147 @@
+//! Wraps values with a key of Vault's transit engine.
+
+use http::Method;
+use keswick_base::base64;
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_keystore::StoreError;
+use keswick_keystore::remote::{RemoteError, RemoteResponse, Request, RetryPolicy};
+use keswick_keystore::wrapping::RequiredRootKeys;
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use super::api::{Api, STORE, failed, refused};
+use super::config::VaultTransit;
+use super::path::engine_path;
+use super::wire::{DecryptResponse, EncryptResponse, ExposedSecret, Reply};
+
+/// API paths for encrypting and decrypting with one transit key.
+pub(super) struct TransitKeyPaths {
+    encrypt: String,
+    decrypt: String,
+}
+
+#[derive(Serialize)]
+struct EncryptBody<'a> {
+    plaintext: ExposedSecret<'a>,
+}
+
+#[derive(Serialize)]
+struct DecryptBody<'a> {
+    ciphertext: ExposedSecret<'a>,
+}
+
+impl TransitKeyPaths {
+    /// Builds the API paths. Returns `None` if the engine's mount path contains `..`.
+    pub(super) fn new(config: &VaultTransit) -> Option<Self> {
+        Some(Self {
+            encrypt: engine_path(&[], &config.engine, &["encrypt", &config.key])?,
+            decrypt: engine_path(&[], &config.engine, &["decrypt", &config.key])?,
+        })
+    }
+
+    /// Encrypts `value` with the newest version of the transit key, and returns the text to store. MinIO KES can only
+    /// read ciphertexts of key version 1.
+    pub(super) async fn wrap(&self, api: &Api, value: &[u8]) -> Result<SecretString, StoreError> {
+        let plaintext = Zeroizing::new(base64::encode(value));
+        let body = EncryptBody {
+            plaintext: ExposedSecret(&plaintext),
+        };
+        let answer = send(
+            api,
+            transit_request(&self.encrypt, &body),
+            "wrap a key with transit",
+        )
+        .await?;
+        let reply: Reply<EncryptResponse> =
+            answer.json().map_err(|error| error.into_store(STORE))?;
+        match reply.data {
+            Some(data) if is_wrapped(data.ciphertext.0.expose()) => Ok(data.ciphertext.0),
+            _ => Err(failed(
+                "the response of the transit engine contains no ciphertext",
+            )),
+        }
+    }
+
+    /// Decrypts a ciphertext from [`Self::wrap`]. Works for any version of the transit key. With `required`, also records
+    /// which root keys the server needs in order to start.
+    pub(super) async fn unwrap(
+        &self,
+        api: &Api,
+        text: &str,
+        required: Option<&RequiredRootKeys>,
+    ) -> Result<SecretBytes, StoreError> {
+        let body = DecryptBody {
+            ciphertext: ExposedSecret(text),
+        };
+        let mut request = transit_request(&self.decrypt, &body);
+        if required.is_some() {
+            request = request.and_then(RequiredRootKeys::ask);
+        }
+        let answer = send(api, request, "unwrap a key with transit").await?;
+        if let Some(required) = required {
+            required.record(&answer);
+        }
+        let reply: Reply<DecryptResponse> =
+            answer.json().map_err(|error| error.into_store(STORE))?;
+        let plaintext = reply.data.map(|data| data.plaintext.0);
+        let plaintext = plaintext.and_then(|text| base64::decode(text.expose().as_bytes()).ok());
+        plaintext
+            .map(SecretBytes::new)
+            .ok_or_else(|| failed("the response of the transit engine contains no plaintext"))
+    }
+}
+
+fn transit_request(path: &str, body: &impl Serialize) -> Result<Request, RemoteError> {
+    // Encrypting and decrypting have no side effects, so the request is safe to retry.
+    Request::new(Method::POST, path)
+        .retry_policy(RetryPolicy::Always)
+        .json(body)
+}
+
+async fn send(
+    api: &Api,
+    request: Result<Request, RemoteError>,
+    what: &str,
+) -> Result<RemoteResponse, StoreError> {
+    let request = request.map_err(|error| error.into_store(STORE))?;
+    let answer = api
+        .call(request)
+        .await
+        .map_err(|error| error.into_store(STORE))?;
+    match answer.status {
+        200 => Ok(answer),
+        _ => Err(refused(&answer, what)),
+    }
+}
+
+/// Returns whether `text` is a transit ciphertext, which starts with `vault:v<version>:`.
+pub(super) fn is_wrapped(text: &str) -> bool {
+    let version = text
+        .strip_prefix("vault:v")
+        .and_then(|rest| rest.split_once(':'));
+    version.is_some_and(|(version, _)| {
+        !version.is_empty() && version.bytes().all(|byte| byte.is_ascii_digit())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ciphertexts_of_every_transit_key_version_are_recognized() {
+        for text in ["vault:v1:abc", "vault:v2:", "vault:v123:x:y"] {
+            assert!(is_wrapped(text), "{text}");
+        }
+        for text in [
+            "",
+            "vault:v1",
+            "vault:v:abc",
+            "vault:vx:abc",
+            "CiQKIA==",
+            "Vault:v1:a",
+        ] {
+            assert!(!is_wrapped(text), "{text}");
+        }
+    }
+}

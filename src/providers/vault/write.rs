@@ -1,0 +1,246 @@
+//! Creates and deletes keys in Vault.
+//!
+//! A created key must be permanent. If Vault would delete the new entry automatically, the create removes it and fails.
+
+use http::Method;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::StoreError;
+use keswick_keystore::remote::{RemoteError, RemoteResponse, Request, resolve_uncertain_create};
+
+use super::api::{STORE, failed, refusal, refused};
+use super::path::KvVersion;
+use super::read::{EntryState, StoredText, pruned_error, soft_deleted_error};
+use super::wire::{Entry, FirstVersion, Reply, Version, extract_error_message};
+use super::{VaultStore, text_of};
+
+impl VaultStore {
+    pub(super) async fn create_entry(
+        &self,
+        name: KeyName<'_>,
+        value: SecretBytes,
+    ) -> Result<(), StoreError> {
+        let text = match &self.transit {
+            Some(transit) => transit.wrap(&self.api, value.expose()).await?,
+            None => text_of(&value)?,
+        };
+        match self.layout.version {
+            KvVersion::V2 => self.store_first_version(name, text.expose()).await,
+            KvVersion::V1 => self.store_if_absent(name, text.expose()).await,
+        }
+    }
+
+    /// Creates a key in K/V version 2, using check-and-set to avoid overwriting an existing entry.
+    ///
+    /// Still reads the entry first, because writing to an existing path needs the `update` capability. Policies written
+    /// for MinIO KES don't grant it.
+    async fn store_first_version(&self, name: KeyName<'_>, text: &str) -> Result<(), StoreError> {
+        self.check_absent(name).await?;
+        let entry = Entry {
+            name: name.as_str(),
+            value: text,
+        };
+        let request = Request::new(Method::PUT, self.layout.item(name));
+        let request = request.json(&FirstVersion::new(entry));
+        let request = request.map_err(|error| error.into_store(STORE))?;
+        let end = match self.api.call_newest(request).await {
+            Ok(answer) if matches!(answer.status, 200 | 204) => {
+                first_version(&answer)?.scheduled_deletion()
+            }
+            Ok(answer) if is_conflict(&answer) => {
+                self.resolve_conflict(&answer, name, text).await?;
+                self.scheduled_deletion_of(name).await?
+            }
+            Ok(answer) => {
+                let error = refusal(&answer, "create a key");
+                self.resolve_failed_create(error, answer.may_have_been_done, name, text)
+                    .await?;
+                self.scheduled_deletion_of(name).await?
+            }
+            Err(error) => {
+                self.resolve_failed_create(error, false, name, text).await?;
+                self.scheduled_deletion_of(name).await?
+            }
+        };
+        match end {
+            None => Ok(()),
+            Some(end) => Err(self.roll_back_create(name, &end).await),
+        }
+    }
+
+    /// Returns when Vault will automatically delete the new key, or `None` if no deletion is scheduled.
+    async fn scheduled_deletion_of(&self, name: KeyName<'_>) -> Result<Option<String>, StoreError> {
+        match self.read_authoritative(name).await? {
+            EntryState::Key(StoredText { end, .. }) => Ok(end),
+            EntryState::Absent | EntryState::Deleted | EntryState::Pruned { .. } => Ok(None),
+        }
+    }
+
+    /// Deletes a newly created key that Vault would expire at `end`, and returns the error for the client. This is safe
+    /// because the create has not been acknowledged yet.
+    async fn roll_back_create(&self, name: KeyName<'_>, end: &str) -> StoreError {
+        let problem = format!(
+            "Vault would delete the new key '{name}' at {end}; set delete_version_after of the \
+             engine to 0s"
+        );
+        match self.remove_entry(name).await {
+            Ok(()) => failed(format!("{problem}, and create the key again")),
+            Err(error) => failed(format!(
+                "{problem}, and delete the metadata of the entry, which this server failed to \
+                 remove: {error}"
+            )),
+        }
+    }
+
+    /// Resolves a write conflict: the entry was created either by another client or by an earlier attempt of this
+    /// request.
+    async fn resolve_conflict(
+        &self,
+        answer: &RemoteResponse,
+        name: KeyName<'_>,
+        text: &str,
+    ) -> Result<(), StoreError> {
+        match self.read_authoritative(name).await {
+            Ok(EntryState::Key(stored))
+                if answer.may_have_been_done && stored.text.expose() == text =>
+            {
+                Ok(())
+            }
+            Ok(EntryState::Key(_)) => Err(StoreError::Exists),
+            Ok(EntryState::Deleted) => Err(soft_deleted_error(name)),
+            Ok(EntryState::Pruned { latest }) => Err(pruned_error(name, latest)),
+            // The failed check-and-set proves that an entry exists, even though it can't be read.
+            Err(_) if answer.status == 400 => Err(StoreError::Exists),
+            // The entry existed a moment ago, or a stale standby still has it.
+            Ok(EntryState::Absent) if answer.status == 400 => Err(StoreError::Unavailable {
+                store: STORE,
+                source: format!("the key '{name}' was deleted while being created").into(),
+            }),
+            // If Vault is unavailable, for example without an active node, report that instead of the conflict.
+            Err(error @ StoreError::Unavailable { .. }) => Err(error),
+            Ok(EntryState::Absent) | Err(_) => Err(refused(answer, "create a key")),
+        }
+    }
+
+    async fn check_absent(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        match self.read_authoritative(name).await? {
+            EntryState::Absent => Ok(()),
+            EntryState::Key(_) => Err(StoreError::Exists),
+            EntryState::Deleted => Err(soft_deleted_error(name)),
+            EntryState::Pruned { latest } => Err(pruned_error(name, latest)),
+        }
+    }
+
+    /// Determines whether a failed create took effect anyway. Reads the key back if this attempt or an earlier one may
+    /// have been applied.
+    async fn resolve_failed_create(
+        &self,
+        error: RemoteError,
+        earlier: bool,
+        name: KeyName<'_>,
+        text: &str,
+    ) -> Result<(), StoreError> {
+        let looks = earlier || error.may_have_been_done();
+        let outcome = error.into_store(STORE);
+        match looks {
+            false => Err(outcome),
+            true => {
+                resolve_uncertain_create(text.as_bytes(), outcome, self.stored_text(name)).await
+            }
+        }
+    }
+
+    /// Creates a key in K/V version 1. Reads the entry first, because the write would overwrite it.
+    async fn store_if_absent(&self, name: KeyName<'_>, text: &str) -> Result<(), StoreError> {
+        let _lock = self.locks.lock(name).await;
+        self.check_absent(name).await?;
+        let entry = Entry {
+            name: name.as_str(),
+            value: text,
+        };
+        let request = Request::new(Method::PUT, self.layout.item(name)).json(&entry);
+        let request = request.map_err(|error| error.into_store(STORE))?;
+        match self.api.call_newest(request).await {
+            Ok(answer) if matches!(answer.status, 200 | 204) => {
+                // Read the entry back: another process may have written concurrently, and the last write wins.
+                match self.read_authoritative(name).await {
+                    Ok(EntryState::Key(stored)) if stored.text.expose() != text => {
+                        Err(StoreError::Exists)
+                    }
+                    _ => Ok(()),
+                }
+            }
+            // Without the `update` capability, Vault responds with 403 if another process has created the entry in the
+            // meantime.
+            Ok(answer) if answer.status == 403 => self.resolve_conflict(&answer, name, text).await,
+            Ok(answer) => {
+                let error = refusal(&answer, "create a key");
+                self.resolve_failed_create(error, answer.may_have_been_done, name, text)
+                    .await
+            }
+            Err(error) => self.resolve_failed_create(error, false, name, text).await,
+        }
+    }
+
+    async fn stored_text(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+        match self.read_authoritative(name).await? {
+            EntryState::Key(StoredText { text, .. }) => {
+                Ok(SecretBytes::new(text.expose().as_bytes().to_vec()))
+            }
+            EntryState::Absent | EntryState::Deleted | EntryState::Pruned { .. } => {
+                Err(StoreError::NotFound)
+            }
+        }
+    }
+
+    /// Deletes the entry with its whole history. Refuses if the first version was pruned, because a later version may
+    /// be the only way to recover the key.
+    pub(super) async fn delete_entry(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        match self.read_authoritative(name).await? {
+            EntryState::Pruned { latest } => Err(pruned_error(name, latest)),
+            EntryState::Key(_) | EntryState::Absent | EntryState::Deleted => {
+                self.remove_entry(name).await
+            }
+        }
+    }
+
+    async fn remove_entry(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        let request = Request::new(Method::DELETE, self.layout.history(name));
+        let answer = self.api.call_newest(request).await;
+        let answer = answer.map_err(|error| error.into_store(STORE))?;
+        match answer.status {
+            200 | 204 => {
+                self.deleted.add(name.as_str());
+                Ok(())
+            }
+            _ => Err(refused(&answer, "delete a key")),
+        }
+    }
+}
+
+/// Returns the metadata from a write response, and checks that the write created version 1. Only K/V version 2 engines
+/// return this metadata.
+fn first_version(answer: &RemoteResponse) -> Result<Version, StoreError> {
+    let reply = answer.json::<Reply<Version>>().ok();
+    let written = reply.and_then(|reply| reply.data);
+    written
+        .filter(|written| written.version == Some(1))
+        .ok_or_else(|| {
+            failed(
+                "the response to the creation of a key names no version 1: the engine is not \
+                 version 2, although keystore.vault.version is v2",
+            )
+        })
+}
+
+/// Returns whether `answer` may mean that the entry already exists: the check-and-set failed, or the token may not
+/// update existing entries.
+fn is_conflict(answer: &RemoteResponse) -> bool {
+    match answer.status {
+        400 => {
+            extract_error_message(answer).is_some_and(|message| message.contains("check-and-set"))
+        }
+        403 => true,
+        _ => false,
+    }
+}

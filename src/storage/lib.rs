@@ -1,0 +1,467 @@
+//! Persistent storage of a cluster node: the Raft log, the vote, the applied state and Raft snapshots.
+//!
+//! A write is acknowledged only after an explicit fsync, so it survives a killed process and a power loss. If the disk
+//! fails, the node stops. It rebuilds a corrupted database at its next start if nothing is lost. Otherwise it refuses
+//! to start and tells the operator what to do: it never continues without data that it has acknowledged.
+//!
+//! [`Storage::open`] returns the log store and the state store, which Raft owns, and a [`StorageHandle`] for the rest
+//! of the server.
+//!
+//! Start with `disk.rs`, which decides when a write is acknowledged.
+
+mod applied;
+mod change_recorder;
+mod checksum;
+mod clean_mark;
+mod db;
+mod dir;
+mod disk;
+mod engine;
+mod error;
+mod executor;
+#[cfg(any(test, feature = "test-util"))]
+pub mod fake_voter;
+mod history;
+mod hooks;
+mod image_store;
+mod leaders;
+mod log_mirror;
+mod log_store;
+mod log_table;
+mod packed_records;
+mod raft_runtime;
+mod rebuild;
+mod recent_entries;
+mod renewal;
+mod snapshot_builder;
+mod snapshot_file;
+mod space;
+mod startup;
+mod state_store;
+mod state_table;
+mod state_writer;
+mod stats;
+mod table;
+mod traced;
+mod types;
+mod witness;
+mod working_copy;
+mod write_delay;
+
+#[cfg(test)]
+mod suite;
+#[cfg(test)]
+mod tests;
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+
+use keswick_base::free_space::free_bytes;
+use keswick_base::published::Published;
+use keswick_machine::{MinimumRelease, State};
+use keswick_telemetry::metrics::StorageStats;
+use tokio::sync::watch;
+
+pub use applied::AppliedState;
+use clean_mark::DiskCleanupTracker;
+pub use clean_mark::OldRecordLocation;
+use db::SledEngine;
+pub use dir::{DataDir, DirError, replace_file};
+use disk::Disk;
+pub use engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
+pub use error::{DbError, OpenError};
+pub use executor::{BlockingJobs, DiskExecutor, DiskOperation, JobKind};
+pub use history::{Contradiction, EntryFingerprint, LogHistory};
+pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks, Step};
+use image_store::RaftSnapshotStore;
+pub use leaders::LeaderHistory;
+pub use log_store::LogStore;
+pub use renewal::RenewalError;
+pub use snapshot_file::SnapshotFile;
+use startup::{OnDataLoss, OpenedDb};
+use state_store::AppliedWatch;
+pub use state_store::StateStore;
+use state_writer::StateWriter;
+pub use stats::DiskStats;
+pub use traced::TracedProposals;
+pub use types::{
+    Entry, LogId, Member, NodeId, Snapshot, SnapshotMeta, StorageError, StoredMembership,
+    TypeConfig, Vote,
+};
+pub use working_copy::DataDirCopy;
+pub use write_delay::WriteDelay;
+
+/// The components through which the storage reaches the disk.
+pub struct DiskEnvironment {
+    /// Hooks that can inject disk faults.
+    pub hooks: Arc<dyn DiskHooks>,
+    /// The database engine.
+    pub engine: Arc<dyn Engine>,
+    /// Runs the work that blocks.
+    pub executor: Arc<dyn DiskExecutor>,
+}
+
+impl DiskEnvironment {
+    /// Returns the environment of a server: sled and threads.
+    fn of_server(hooks: Arc<dyn DiskHooks>) -> Self {
+        Self {
+            hooks,
+            engine: Arc::new(SledEngine),
+            executor: BlockingJobs::default().0,
+        }
+    }
+}
+
+/// An open data directory, split into the parts that Raft and the server use.
+pub struct Storage {
+    /// Log and vote, for Raft.
+    pub log: LogStore,
+    /// State machine, for Raft.
+    pub state: StateStore,
+    /// Handle for the rest of the server.
+    pub handle: StorageHandle,
+}
+
+impl Storage {
+    /// Opens or creates the data directory at `path` and verifies its content. Blocks until everything has been read.
+    /// Needs no Tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError`] if the directory can't be used. The message tells the operator what to do.
+    pub fn open(path: &Path, hooks: Arc<dyn DiskHooks>) -> Result<Self, OpenError> {
+        Self::open_in(path, DiskEnvironment::of_server(hooks))
+    }
+
+    /// Opens the data directory like [`Self::open`], but continues with the readable data of a corrupted database.
+    /// Also returns a description of the corruption and of what is missing, or `None` if the database is intact.
+    ///
+    /// Only for a recovery: the node may have lost votes and log entries, so it must never rejoin its former cluster.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError`] if the directory can't be used, or nothing in it is readable.
+    pub fn open_for_recovery(path: &Path) -> Result<(Self, Option<String>), OpenError> {
+        let environment = DiskEnvironment::of_server(Arc::new(NoopDiskHooks));
+        Self::open_with(path, environment, OnDataLoss::Continue)
+    }
+
+    /// Opens the data directory like [`Self::open`], but with the given engine and executor instead of sled and
+    /// threads.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError`] if the directory can't be used.
+    pub fn open_in(path: &Path, environment: DiskEnvironment) -> Result<Self, OpenError> {
+        Ok(Self::open_with(path, environment, OnDataLoss::Refuse)?.0)
+    }
+
+    fn open_with(
+        path: &Path,
+        environment: DiskEnvironment,
+        on_loss: OnDataLoss,
+    ) -> Result<(Self, Option<String>), OpenError> {
+        let DiskEnvironment {
+            hooks,
+            engine,
+            executor,
+        } = environment;
+        let dir = DataDir::open(path)?;
+        let node_id = dir.node_id();
+        let OpenedDb {
+            db,
+            witness,
+            mirror,
+            heads,
+            history,
+            loaded,
+            damage,
+            was_used_by_older_release,
+        } = startup::open(engine, dir, hooks.boot_id().as_deref(), on_loss)?;
+        let applied = loaded.applied.last_applied;
+        let images = RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
+        let images = Arc::new(images);
+        let clean = DiskCleanupTracker::read(db.tables(), path);
+        let clean = clean.map_err(|error| OpenError::from_read_error(path, &error))?;
+        let disk = Disk::start(db, mirror, hooks, BlockingJobs(executor));
+        let disk = disk.map_err(|error| OpenError::io(path, &error))?;
+        let traced = TracedProposals::default();
+        let state = StateStore::new(disk.clone(), Arc::clone(&images), loaded, traced.clone());
+        let watch = state.watch();
+        let handle = StorageHandle {
+            node_id,
+            applied: state.published(),
+            policies: state.watch_policies(),
+            watch: watch.clone(),
+            disk: disk.clone(),
+            images,
+            traced: traced.clone(),
+            history: history.clone(),
+            clean: clean.clone(),
+            writer: state.writer(),
+            write_delay: WriteDelay::default(),
+            was_used_by_older_release,
+        };
+        // Measure the free space before the first write needs the value. Ignore the error: the measurement is repeated
+        // later.
+        let _ = handle.measure_free_space();
+        let log = LogStore::new(
+            (node_id, handle.write_delay.clone()),
+            disk,
+            witness,
+            (heads, history),
+            (watch, state.writer()),
+            traced,
+            clean,
+        );
+        Ok((Self { log, state, handle }, damage))
+    }
+}
+
+/// Access to a node's storage from outside Raft. Clones share the storage.
+#[derive(Clone)]
+pub struct StorageHandle {
+    node_id: NodeId,
+    applied: Published<AppliedState>,
+    policies: watch::Receiver<u64>,
+    watch: AppliedWatch,
+    disk: Disk,
+    images: Arc<RaftSnapshotStore>,
+    traced: TracedProposals,
+    history: LogHistory,
+    clean: DiskCleanupTracker,
+    writer: StateWriter,
+    write_delay: WriteDelay,
+    was_used_by_older_release: bool,
+}
+
+impl StorageHandle {
+    /// Returns the summary of the log, for comparison with the leader's log.
+    pub fn history(&self) -> &LogHistory {
+        &self.history
+    }
+
+    /// Returns the handle for running work that blocks on this node's disk.
+    pub fn blocking(&self) -> &BlockingJobs {
+        self.disk.blocking()
+    }
+
+    /// Returns the measured duration of durable writes.
+    pub fn write_delay(&self) -> &WriteDelay {
+        &self.write_delay
+    }
+
+    /// Returns the trace contexts of the proposals that are being traced.
+    pub fn traced_proposals(&self) -> &TracedProposals {
+        &self.traced
+    }
+
+    /// Returns whether a release without a log mirror has written to the data directory since this release last did.
+    /// Also true for a new or a rebuilt database.
+    pub fn was_used_by_older_release(&self) -> bool {
+        self.was_used_by_older_release
+    }
+
+    /// Returns whether this node belongs to the membership of the first log entry, and no later entry that it has
+    /// applied has changed the members.
+    pub fn is_initial_member(&self) -> bool {
+        let applied = self.applied().load();
+        let members = &applied.membership;
+        members.log_id().is_some_and(|log_id| log_id.index == 0)
+            && members.membership().get_node(&self.node_id()).is_some()
+    }
+
+    /// Waits until the state that [`Self::applied`] has now would survive a power cut.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError`] if the storage has failed or is closed.
+    pub async fn make_state_durable(&self) -> Result<(), DbError> {
+        self.writer.store().await?;
+        self.disk.barrier().await
+    }
+
+    /// Returns the ID of this node.
+    pub fn node_id(&self) -> NodeId {
+        self.node_id
+    }
+
+    /// Returns the applied state. Updates are visible before Raft responds, but are written to disk later. Until then,
+    /// the changes are persisted in the log.
+    pub fn applied(&self) -> &Published<AppliedState> {
+        &self.applied
+    }
+
+    /// Returns a receiver for the revision of [`AppliedState::policies`]. It is notified once the new state is visible,
+    /// and is closed when Raft stops.
+    pub fn watch_policies(&self) -> watch::Receiver<u64> {
+        self.policies.clone()
+    }
+
+    /// Waits until [`Self::applied`] includes the entry at `index`. The caller must set a deadline.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError::Failed`] if the storage failed, [`DbError::Closed`] if Raft was stopped. No further entry will be
+    /// applied in either case.
+    pub async fn wait_applied(&self, index: u64) -> Result<(), DbError> {
+        self.watch.wait(index).await
+    }
+
+    /// Returns the release that this node needs to apply the next committed entry, or `None` if it needs no update.
+    pub fn required_update(&self) -> Option<MinimumRelease> {
+        self.watch.required_update()
+    }
+
+    /// Returns whether this node must be updated before it can apply further entries. Takes one briefly held lock.
+    pub fn is_outdated(&self) -> bool {
+        self.watch.is_halted()
+    }
+
+    /// Waits until [`Self::required_update`] reports that this node must be updated.
+    pub async fn until_outdated(&self) {
+        self.watch.until_halted().await;
+    }
+
+    /// Waits until the storage fails, and returns the reason. The node must then stop.
+    pub async fn wait_for_failure(&self) -> Arc<str> {
+        let mut failed = self.disk.watch_failure();
+        let reason = failed.wait_for(Option::is_some).await;
+        let reason = reason.ok().and_then(|reason| reason.clone());
+        match reason {
+            Some(reason) => reason,
+            // Unreachable: the sender lives as long as this handle.
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Returns why the storage failed, or `None` if it is healthy.
+    pub fn failure(&self) -> Option<Arc<str>> {
+        self.disk.failure()
+    }
+
+    /// Returns whether the disk is so full that optional writes must be rejected. The threshold is
+    /// [`DISK_FREE_BYTES_MIN`] plus space for a second copy of the database. Uses the last result of
+    /// [`Self::measure_free_space`]. A [lost data directory](Self::is_directory_lost) counts as a full disk.
+    ///
+    /// [`DISK_FREE_BYTES_MIN`]: keswick_base::limits::DISK_FREE_BYTES_MIN
+    pub fn is_nearly_full(&self) -> bool {
+        self.disk.space().is_nearly_full()
+    }
+
+    /// Returns whether the data directory was missing at the last fsync or the last [`Self::measure_free_space`].
+    pub fn is_directory_lost(&self) -> bool {
+        self.disk.space().is_directory_lost()
+    }
+
+    /// Measures the free disk space. Queries the file system, so it may block briefly.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError`] if [`Self::read_disk_stats`] fails.
+    pub fn measure_free_space(&self) -> Result<(), DbError> {
+        self.disk.with_db("look up the database", |db| {
+            self.disk.space().check_directory(db)
+        })?;
+        if self.is_directory_lost() {
+            return Ok(());
+        }
+        let figures = self.read_disk_stats()?;
+        self.disk
+            .space()
+            .record_measurement(self.directory(), figures);
+        Ok(())
+    }
+
+    /// Returns the storage metrics. File sizes are from the last [`Self::measure_free_space`], so this never waits for the
+    /// disk.
+    pub fn metrics(&self) -> StorageStats {
+        let (seen, counted) = (self.disk.space().last_measurement(), self.disk.figures());
+        StorageStats {
+            fsyncs: counted.sync_times().view(),
+            snapshots: counted.snapshot_times().view(),
+            snapshot_written: seen.snapshot_written,
+            snapshot_bytes: seen.snapshot_bytes,
+            database_bytes: seen.database_bytes,
+            free_bytes: seen.free_bytes,
+            needed_bytes: seen.needed_bytes(),
+            slow_fsyncs: counted.slow_syncs(),
+            is_nearly_full: self.is_nearly_full(),
+        }
+    }
+
+    /// Returns the path of the data directory.
+    pub fn directory(&self) -> &Path {
+        self.clean.directory()
+    }
+
+    /// Returns where the disk may still hold purged keys, or records encrypted with an old root key.
+    pub fn old_records(&self, state: &State) -> OldRecordLocation {
+        match state.roots() {
+            [root] => self.clean.old_records(root, state.purge_count()),
+            // There is no root key yet, or a rotation is in progress.
+            _ => OldRecordLocation::InDatabase,
+        }
+    }
+
+    /// Removes deleted files from the list of leftovers that [`Self::old_records`] reports. Blocks.
+    pub fn prune_leftover_paths(&self) {
+        self.clean.prune_leftover_paths();
+    }
+
+    /// Creates a file for receiving a Raft snapshot with [`SnapshotFile::append`] and [`SnapshotFile::verify`]. The
+    /// file is removed on drop, unless Raft has installed it. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError::Io`] if the file cannot be created.
+    pub fn receive_snapshot(&self) -> Result<SnapshotFile, DbError> {
+        self.images.receive()
+    }
+
+    /// Creates a temporary file in the data directory that only its owner can read. The file disappears when its last
+    /// handle is closed, even after a crash. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError::Closed`] after [`Self::close`], [`DbError::Io`] if the file cannot be created.
+    pub fn scratch_file(&self) -> Result<File, DbError> {
+        let action = "create a temporary file";
+        self.disk.with_db(action, |db| {
+            db.dir().scratch_file().map_err(DbError::io(action))
+        })
+    }
+
+    /// Returns the current storage statistics. Queries the file system, so it may block briefly.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError::Closed`] after [`Self::close`], [`DbError::Io`] if a file system query fails.
+    pub(crate) fn read_disk_stats(&self) -> Result<DiskStats, DbError> {
+        self.disk.with_db("read the size of the database", |db| {
+            let action = "read the size of the database";
+            let free = rustix::fs::statvfs(db.dir().path());
+            let free = free.map_err(|error| DbError::io(action)(error.into()))?;
+            Ok(DiskStats {
+                database_bytes: db.bytes().map_err(DbError::io(action))?,
+                snapshot_bytes: self.images.bytes(),
+                snapshot_written: self.images.newest_write_time(),
+                free_bytes: self.disk.free_bytes(free_bytes(&free)),
+                ..self.disk.figures().load()
+            })
+        })
+    }
+
+    /// Makes all writes durable, closes the database and unlocks the directory, even if the log store and the state
+    /// store still exist. Raft should be stopped first.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError`] if some writes could not be made durable. None of those were acknowledged.
+    pub async fn close(&self) -> Result<(), DbError> {
+        // Ignore the error: a failed write also makes `close` fail.
+        let _ = self.writer.store().await;
+        self.disk.close().await
+    }
+}

@@ -1,0 +1,344 @@
+//! Fake Azure Key Vault for tests, with the login and metadata services on the same server. It imitates the known
+//! behavior of the real services, which can't be run locally.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::server::{FakeRequest, FakeResponse};
+use crate::{Service, WrappedSecrets};
+
+/// Version of every wrapping key.
+pub const KEY_VERSION: &str = "0123456789abcdef0123456789abcdef";
+
+pub const CLIENT_SECRET: &str = "geheim&+";
+/// Maximum size of a value in bytes.
+pub const VALUE_BYTES_MAX: usize = 25 << 10;
+
+/// One version of a secret.
+#[derive(Clone)]
+pub struct Version {
+    pub value: String,
+    pub attributes: Value,
+}
+
+/// Versions of a secret, keyed by their random IDs. Listings return them in ID order.
+pub type Versions = BTreeMap<String, Version>;
+
+pub struct State {
+    pub secrets: BTreeMap<String, Versions>,
+    pub deleted: BTreeSet<String>,
+    /// Number of purges or writes that fail with `ObjectIsBeingDeleted` after a deletion.
+    pub deletion_timeout: usize,
+    pub may_purge: bool,
+    pub tokens: BTreeMap<String, Instant>,
+    pub token_life: Duration,
+    pub log_ins: Vec<FakeRequest>,
+    /// Overrides the host in the `nextLink` of listings.
+    pub link_host: Option<String>,
+    busy: BTreeMap<String, usize>,
+    wrapped: WrappedSecrets,
+}
+
+pub fn error_response(status: u16, code: &str, inner: Option<&str>) -> FakeResponse {
+    let mut error = json!({ "code": code, "message": "a message" });
+    if let Some(inner) = inner {
+        error["innererror"] = json!({ "code": inner });
+    }
+    FakeResponse::json(status, &json!({ "error": error }))
+}
+
+/// Returns the string field `name` of the request body, or an empty string if it is missing.
+fn text(request: &FakeRequest, name: &str) -> String {
+    request.json()[name].as_str().unwrap_or_default().to_owned()
+}
+
+fn not_found_response() -> FakeResponse {
+    error_response(404, "SecretNotFound", None)
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self {
+            secrets: BTreeMap::new(),
+            deleted: BTreeSet::new(),
+            deletion_timeout: 0,
+            may_purge: true,
+            tokens: BTreeMap::new(),
+            token_life: Duration::from_secs(3600),
+            log_ins: Vec::new(),
+            link_host: None,
+            busy: BTreeMap::new(),
+            wrapped: WrappedSecrets::default(),
+        }
+    }
+}
+
+impl Service for State {
+    fn respond(&mut self, request: &FakeRequest) -> FakeResponse {
+        let now = Timestamp::now();
+        let date = now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
+        self.respond_at(request, now).header("Date", &date)
+    }
+}
+
+impl State {
+    fn respond_at(&mut self, request: &FakeRequest, now: Timestamp) -> FakeResponse {
+        let host = request.header("host").unwrap_or_default();
+        let base = format!("http://{host}");
+        let parts: Vec<&str> = request.path.trim_matches('/').split('/').collect();
+        match (request.method.as_str(), &parts[..]) {
+            ("POST", ["tenant", "oauth2", "v2.0", "token"]) => return self.log_in(request, &base),
+            ("GET", ["metadata" | "msi", ..]) => return self.managed_identity_login(request),
+            ("GET", [""]) => return FakeResponse::empty(403),
+            _ => {}
+        }
+        if !self.is_authorized(request) {
+            let challenge = format!(r#"Bearer authorization="{base}/tenant", resource="{base}""#);
+            return error_response(401, "Unauthorized", None)
+                .header("WWW-Authenticate", &challenge);
+        }
+        if request.parameter("api-version") != Some("7.5") {
+            return error_response(400, "BadParameter", None);
+        }
+        // A trailing slash, which selects the latest version, was trimmed above.
+        match (request.method.as_str(), &parts[..]) {
+            ("GET", ["secrets"]) => self.list(request, &base),
+            ("GET", ["secrets", name, "versions"]) => self.versions(request, name, &base),
+            ("GET", ["secrets", name]) => self.read(name, None, &base),
+            ("GET", ["secrets", name, version]) => self.read(name, Some(version), &base),
+            ("PUT", ["secrets", name]) => self.write(request, name, now, &base),
+            ("DELETE", ["secrets", name]) => self.delete(name),
+            ("DELETE", ["deletedsecrets", name]) => self.purge(name),
+            ("GET", ["keys", name]) => {
+                let kid = format!("{base}/keys/{name}/{KEY_VERSION}");
+                FakeResponse::json(200, &json!({ "key": { "kid": kid, "kty": "RSA" } }))
+            }
+            ("POST", ["keys", name, version, "wrapkey"]) => {
+                let key = format!("{name}/{version}");
+                let wrapped = self.wrapped.wrap(&key, text(request, "value"));
+                FakeResponse::json(200, &json!({ "value": URL_SAFE_NO_PAD.encode(wrapped) }))
+            }
+            ("POST", ["keys", name, version, "unwrapkey"]) => {
+                let wrapped = URL_SAFE_NO_PAD.decode(text(request, "value"));
+                let key = format!("{name}/{version}");
+                match self.wrapped.unwrap(&key, &wrapped.unwrap_or_default()) {
+                    Some(value) => FakeResponse::json(200, &json!({ "value": value })),
+                    None => error_response(400, "BadParameter", None),
+                }
+            }
+            _ => error_response(405, "MethodNotAllowed", None),
+        }
+    }
+
+    fn log_in(&mut self, request: &FakeRequest, base: &str) -> FakeResponse {
+        self.log_ins.push(request.clone());
+        let body = String::from_utf8_lossy(&request.body).into_owned();
+        let scope = format!("{base}/.default")
+            .replace(':', "%3A")
+            .replace('/', "%2F");
+        let is_good = body.contains("client_secret=geheim%26%2B&")
+            || body.ends_with("client_secret=geheim%26%2B")
+            || body.ends_with("client_assertion=assertion");
+        match is_good && body.contains(&format!("scope={scope}")) {
+            true => self.token("expires_in", &json!(self.token_life.as_secs())),
+            false => FakeResponse::json(
+                401,
+                &json!({ "error": "invalid_client", "error_description": "AADSTS7000215: Invalid client secret provided." }),
+            ),
+        }
+    }
+
+    fn managed_identity_login(&mut self, request: &FakeRequest) -> FakeResponse {
+        self.log_ins.push(request.clone());
+        let life = self.token_life.as_secs();
+        let is_good = match request.path.starts_with("/msi") {
+            true => request.header("x-identity-header") == Some("header"),
+            false => request.header("metadata") == Some("true"),
+        };
+        match is_good && request.parameter("client_id") != Some("unknown") {
+            // This endpoint reports only `expires_on`, in seconds since the Unix epoch.
+            true if request.path.starts_with("/msi") => {
+                let end = Timestamp::now().as_second().cast_unsigned() + life;
+                self.token("expires_on", &json!(end.to_string()))
+            }
+            true => self.token("expires_in", &json!(life.to_string())),
+            false => FakeResponse::json(
+                400,
+                &json!({ "error": "invalid_request", "error_description": "Identity not found" }),
+            ),
+        }
+    }
+
+    /// Issues a token. The response has the expiry `end` in the field `name`.
+    fn token(&mut self, name: &str, end: &Value) -> FakeResponse {
+        let token = format!("token-{}", self.log_ins.len());
+        let good_until = Instant::now() + self.token_life;
+        self.tokens.insert(token.clone(), good_until);
+        FakeResponse::json(
+            200,
+            &json!({ "token_type": "Bearer", "access_token": token, name: end }),
+        )
+    }
+
+    fn is_authorized(&self, request: &FakeRequest) -> bool {
+        let token = request
+            .header("authorization")
+            .and_then(|value| value.strip_prefix("Bearer "));
+        token
+            .and_then(|token| self.tokens.get(token))
+            .is_some_and(|until| Instant::now() < *until)
+    }
+
+    /// Responds with one page of at most 25 `items`.
+    fn page(
+        &self,
+        request: &FakeRequest,
+        items: impl Iterator<Item = Value> + Clone,
+        base: &str,
+    ) -> FakeResponse {
+        let skip: usize = request
+            .parameter("skiptoken")
+            .map_or(0, |skip| skip.parse().expect("a number"));
+        let page: Vec<Value> = items.clone().skip(skip).take(25).collect();
+        let more = items.count() > skip + 25;
+        let host = self.link_host.as_deref().unwrap_or(base);
+        let next = more.then(|| {
+            format!(
+                "{host}{}?api-version=7.5&skiptoken={}",
+                request.path,
+                skip + 25
+            )
+        });
+        FakeResponse::json(200, &json!({ "value": page, "nextLink": next }))
+    }
+
+    /// Lists secrets. The first page is always empty, because the real service may return an empty page before further
+    /// pages.
+    fn list(&self, request: &FakeRequest, base: &str) -> FakeResponse {
+        if request.parameter("skiptoken").is_none() {
+            let host = self.link_host.as_deref().unwrap_or(base);
+            let next = format!("{host}/secrets?api-version=7.5&skiptoken=0");
+            return FakeResponse::json(200, &json!({ "value": [], "nextLink": next }));
+        }
+        let live = self
+            .secrets
+            .keys()
+            .filter(|name| !self.deleted.contains(*name));
+        let items = live.map(|name| {
+            json!({ "id": format!("{base}/secrets/{name}"), "attributes": { "enabled": true } })
+        });
+        self.page(request, items, base)
+    }
+
+    fn live(&self, name: &str) -> Option<&Versions> {
+        self.secrets
+            .get(name)
+            .filter(|_| !self.deleted.contains(name))
+    }
+
+    fn versions(&self, request: &FakeRequest, name: &str, base: &str) -> FakeResponse {
+        let versions = self.live(name).into_iter().flatten();
+        let items = versions.map(|(id, version)| {
+            json!({ "id": format!("{base}/secrets/{name}/{id}"), "attributes": version.attributes })
+        });
+        self.page(request, items, base)
+    }
+
+    fn read(&self, name: &str, version: Option<&str>, base: &str) -> FakeResponse {
+        let versions = self.live(name);
+        let found = versions.and_then(|versions| match version {
+            Some(version) => versions.get_key_value(version),
+            None => versions
+                .iter()
+                .max_by_key(|(_, v)| v.attributes["created"].as_i64()),
+        });
+        let Some((id, stored)) = found else {
+            return not_found_response();
+        };
+        FakeResponse::json(
+            200,
+            &json!({
+                "value": stored.value,
+                "id": format!("{base}/secrets/{name}/{id}"),
+                "attributes": stored.attributes,
+            }),
+        )
+    }
+
+    fn write(
+        &mut self,
+        request: &FakeRequest,
+        name: &str,
+        now: Timestamp,
+        base: &str,
+    ) -> FakeResponse {
+        if self.deleted.contains(name) {
+            return error_response(409, "Conflict", Some("ObjectIsDeletedButRecoverable"));
+        }
+        if self.is_busy(name) {
+            return error_response(409, "Conflict", Some("ObjectIsBeingDeleted"));
+        }
+        let body = request.json();
+        let value = body["value"].as_str().unwrap_or_default();
+        let is_name = name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        if value.is_empty() || value.len() > VALUE_BYTES_MAX || !is_name {
+            return error_response(400, "BadParameter", None);
+        }
+        let id = format!("{:032x}", fastrand::u128(..));
+        let attributes =
+            json!({ "enabled": true, "created": now.as_second(), "updated": now.as_second() });
+        let version = Version {
+            value: value.to_owned(),
+            attributes: attributes.clone(),
+        };
+        let versions = self.secrets.entry(name.to_owned()).or_default();
+        versions.insert(id.clone(), version);
+        let id = format!("{base}/secrets/{name}/{id}");
+        FakeResponse::json(
+            200,
+            &json!({ "value": value, "id": id, "attributes": attributes }),
+        )
+    }
+
+    fn delete(&mut self, name: &str) -> FakeResponse {
+        if self.live(name).is_none() {
+            return not_found_response();
+        }
+        self.deleted.insert(name.to_owned());
+        self.busy.insert(name.to_owned(), self.deletion_timeout);
+        FakeResponse::json(200, &json!({ "recoveryId": "x" }))
+    }
+
+    fn is_busy(&mut self, name: &str) -> bool {
+        match self.busy.get_mut(name) {
+            Some(left) if *left > 0 => {
+                *left -= 1;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    fn purge(&mut self, name: &str) -> FakeResponse {
+        if !self.deleted.contains(name) {
+            return not_found_response();
+        }
+        if !self.may_purge {
+            return error_response(403, "Forbidden", Some("ForbiddenByPolicy"));
+        }
+        if self.is_busy(name) {
+            return error_response(409, "Conflict", Some("ObjectIsBeingDeleted"));
+        }
+        self.deleted.remove(name);
+        self.secrets.remove(name);
+        self.busy.insert(name.to_owned(), self.deletion_timeout);
+        FakeResponse::empty(204)
+    }
+}
