@@ -89,7 +89,7 @@ const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
     "raft/transport/tls/",
     "raft/transport/tls.rs",
     // The wall clock is safe here: the first term after a start only has to be greater than earlier terms.
-    "raft/elections.rs",
+    "raft/election/campaign/mod.rs",
 ];
 
 /// The only places that may read environment variables.

@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 use crate::error::{ClusterError, ProposeError};
 use crate::handle::RaftHandle;
-use crate::membership::MembershipError;
+use crate::membership::changes::MembershipError;
 use crate::peers::NodeDescription;
-use crate::retry::until_view_changes;
+use crate::requests::retry::until_view_changes;
 use crate::view::MemberView;
 
 /// How often a leader checks whether the feature level can be raised.

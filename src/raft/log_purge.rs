@@ -1,7 +1,7 @@
 //! Purges the log after each Raft snapshot.
 //!
 //! openraft can do this itself, but then fails an assertion if a longer purge is still pending. That happens when
-//! `raft::old_records` has requested a purge on a leader, which postpones it while a member is unreachable. Purges that
+//! `raft::root_keys::old_records` has requested a purge on a leader, which postpones it while a member is unreachable. Purges that
 //! are requested like the one here never shorten a pending one.
 
 use keswick_base::limits::SNAPSHOT_LOG_KEPT;

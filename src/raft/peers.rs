@@ -12,12 +12,12 @@ use keswick_machine::level::Level;
 use keswick_storage::{LogId, Member, NodeId};
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 
-use crate::backup_status::BackupStatus;
+use crate::election::pre_vote::PreVoteReply;
 use crate::error::{ClusterError, ProposeError};
 use crate::levels::LevelSupport;
-use crate::member_settings::MemberSettings;
-use crate::messages::CommittedBatch;
-use crate::pre_vote::PreVoteReply;
+use crate::members::settings::MemberSettings;
+use crate::members::snapshot_status::BackupStatus;
+use crate::requests::messages::CommittedBatch;
 
 /// Future returned by a call to another node.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

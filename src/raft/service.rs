@@ -12,11 +12,11 @@ use keswick_wire::diagnosis::{NodeReport, ReportScope};
 
 use crate::error::{ClusterError, ProposeError};
 use crate::handle::RaftHandle;
-use crate::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use crate::membership::{MembershipError, RemovalRequest};
-use crate::messages::CommittedBatch;
+use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+use crate::membership::changes::{MembershipError, RemovalRequest};
 use crate::peers::NodeDescription;
-use crate::root_key_request::RootKeyRequest;
+use crate::requests::messages::CommittedBatch;
+use crate::root_keys::request::RootKeyRequest;
 use crate::transport::serve::{ControlRpc, RpcFuture};
 
 impl ControlRpc for RaftHandle {

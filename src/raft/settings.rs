@@ -8,8 +8,8 @@ use keswick_crypto::at_rest::ClusterId;
 use keswick_storage::Member;
 use openraft::SnapshotPolicy;
 
-use crate::elections::Timing;
-use crate::member_settings::MemberSettings;
+use crate::election::campaign::Timing;
+use crate::members::settings::MemberSettings;
 
 /// Maximum number of log entries per message. A follower catches up by at most this many entries per round trip.
 const APPEND_ENTRIES_MAX: u64 = 512;

@@ -17,25 +17,29 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::actor::{ForwardFn, RaftStoreActor};
-use crate::barrier::{BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds};
-use crate::bootstrap::{self, BootstrapWaitReason};
-use crate::detect_own_removal::watch_removal;
-use crate::disk_space::monitor_disk_space;
-use crate::duplicate::{DuplicateClusters, watch_for_duplicates};
-use crate::elections::CampaignController;
+use crate::election::campaign::CampaignController;
+use crate::election::disk_space::monitor_disk_space;
+use crate::election::leadership_transfer::transfer_leadership;
+use crate::election::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
 use crate::error::ProposeError;
 use crate::handle::{NodeCallbacks, Raft, RaftHandle, RaftShared};
-use crate::joint_consensus::finish_membership_changes;
-use crate::leadership_transfer::transfer_leadership;
 use crate::levels::{FeatureLevelTracker, manage_feature_level};
-use crate::log_divergence::LeaderRejectionTracker;
-use crate::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
-use crate::member_probes::{ReportedPauses, RoundTrips};
-use crate::member_settings::LastReports;
-use crate::old_records::remove_old_records;
+use crate::members::probes::{ReportedPauses, RoundTrips};
+use crate::members::settings::LastReports;
+use crate::members::withdrawals::Checkpoints;
+use crate::membership::bootstrap::{self, BootstrapWaitReason};
+use crate::membership::joint_consensus::finish_membership_changes;
 use crate::peers::PeerClient;
-use crate::retry::{LeaderRetryPolicy, until_view_changes};
+use crate::recovery::detect_own_removal::watch_removal;
+use crate::recovery::duplicate::{DuplicateClusters, watch_for_duplicates};
+use crate::recovery::log_divergence::LeaderRejectionTracker;
+use crate::requests::actor::{ForwardFn, RaftStoreActor};
+use crate::requests::barrier::{
+    BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds,
+};
+use crate::requests::retry::{LeaderRetryPolicy, until_view_changes};
+use crate::root_keys::old_records::remove_old_records;
+use crate::root_keys::used::{UsedRootKeys, run_root_key_recorder};
 use crate::settings::{Settings, TimingError};
 use crate::stats::RaftStats;
 use crate::transport::channel::{Connector, Listener};
@@ -43,10 +47,8 @@ use crate::transport::dial::{DialAddressOverrides, Dialer, TcpConnector};
 use crate::transport::network::Network;
 use crate::transport::serve::NodeServer;
 use crate::transport::tls::{Authority, ClusterTls, TlsError};
-use crate::used_root_keys::{UsedRootKeys, run_root_key_recorder};
 use crate::view::{ClusterView, QuorumContactTracker};
 use crate::view_updates::follow_metrics;
-use crate::withdrawals::Checkpoints;
 
 /// Reason why a node's Raft instance can't start.
 #[derive(Debug, thiserror::Error)]

@@ -10,10 +10,10 @@ use openraft::RaftMetrics;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::elections::CampaignController;
+use crate::election::campaign::CampaignController;
 use crate::handle::Raft;
 use crate::log_purge::LogPurger;
-use crate::query_batcher::QueryBatcher;
+use crate::requests::query_batcher::QueryBatcher;
 use crate::stats::RaftStats;
 use crate::view::{ClusterView, QuorumContactTracker, Role};
 

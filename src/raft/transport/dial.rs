@@ -37,7 +37,7 @@ use super::refusal::membership_error;
 use super::tls::ClusterTls;
 use super::{convert, proto};
 use crate::error::ClusterError;
-use crate::membership::{MembershipError, RemovalRequest};
+use crate::membership::changes::{MembershipError, RemovalRequest};
 use destination::Route;
 use link::{CallError, Link, request_with_timeout};
 pub(crate) use routes::DialAddressOverrides;

@@ -23,7 +23,7 @@ use super::serve::tcp::builder;
 use super::serve::{NodeServer, caller};
 use super::tls::ClusterTls;
 use crate::error::ClusterError;
-use crate::root_key_request::KeyShareRequestHandler;
+use crate::root_keys::request::KeyShareRequestHandler;
 
 impl Dialer {
     /// Requests the shares of `root_key` that were entered on `node`. Returns `None` if it has none or the call fails.

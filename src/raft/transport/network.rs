@@ -40,7 +40,7 @@ use super::refusal::{divergence_reason, is_refusal};
 use super::startup_vote::VoteResponseTracker;
 use super::traced::ReplicationSpans;
 use super::{convert, snapshot};
-use crate::log_loss::LogLossTracker;
+use crate::election::log_loss::LogLossTracker;
 use crate::view::QuorumContactTracker;
 use committed_entries::without_committed_entries;
 use responses::{is_higher_vote_too_early, validate_append_response};

@@ -9,7 +9,7 @@ use super::dial::link::CallError;
 use super::proto::Refusal;
 use super::proto::refusal::Kind;
 use crate::error::{ClusterError, ProposeError};
-use crate::membership::MembershipError;
+use crate::membership::changes::MembershipError;
 
 fn refusal_status(code: Code, kind: Kind, text: String) -> Status {
     let refusal = Refusal {

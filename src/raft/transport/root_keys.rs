@@ -9,7 +9,7 @@ use keswick_storage::{Member, NodeId};
 use super::dial::Dialer;
 use super::dial::link::request_with_timeout;
 use super::proto;
-use crate::root_key_request::RootKeyRequest;
+use crate::root_keys::request::RootKeyRequest;
 
 impl Dialer {
     /// Requests a root key from `node`. Returns `None` on any failure, because the caller also asks other nodes and

@@ -31,15 +31,15 @@ use super::proto::raft_service_server::RaftServiceServer;
 use super::refusal::{no_common_root_key, wrong_sender};
 use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
-use crate::elections::CampaignController;
+use crate::election::campaign::CampaignController;
 use crate::error::{ClusterError, ProposeError};
 use crate::handle::Raft;
-use crate::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-use crate::log_divergence::LeaderRejectionTracker;
-use crate::membership::{MembershipError, RemovalRequest};
-use crate::messages::CommittedBatch;
+use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+use crate::membership::changes::{MembershipError, RemovalRequest};
 use crate::peers::NodeDescription;
-use crate::root_key_request::RootKeyRequest;
+use crate::recovery::log_divergence::LeaderRejectionTracker;
+use crate::requests::messages::CommittedBatch;
+use crate::root_keys::request::RootKeyRequest;
 use crate::view::QuorumContactTracker;
 
 /// Future returned by an RPC handler.

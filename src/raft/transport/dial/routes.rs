@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use keswick_storage::Member;
 
 use super::DialAddressMapper;
-use crate::wildcard_addresses::is_wildcard;
+use crate::membership::wildcard_addresses::is_wildcard;
 
 /// Maps configured addresses to the addresses to dial instead, and leaves all others unchanged. The peer must still
 /// prove that it is the intended node.

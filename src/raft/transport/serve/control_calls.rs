@@ -13,7 +13,7 @@ use tracing::Instrument as _;
 
 use super::{NodeServer, with_time_limit};
 use crate::error::ClusterError;
-use crate::membership::RemovalRequest;
+use crate::membership::changes::RemovalRequest;
 use crate::transport::proto::control_service_server::ControlService;
 use crate::transport::proto::report_request::Scope;
 use crate::transport::refusal::excludes_caller;

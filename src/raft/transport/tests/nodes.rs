@@ -14,7 +14,7 @@ use tokio::runtime::{Builder, Handle};
 
 use super::harness::{Node, authorities, option, within_test_timeout};
 use crate::error::{ClusterError, ProposeError};
-use crate::membership::{MembershipError, RemovalRequest};
+use crate::membership::changes::{MembershipError, RemovalRequest};
 use crate::peers::PeerClient as _;
 use crate::transport::dial::{DialAddressOverrides, Dialer};
 use crate::transport::tls::{ClusterTls, placeholder_server_name};

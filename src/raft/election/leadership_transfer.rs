@@ -10,7 +10,7 @@ use keswick_storage::NodeId;
 use tokio::time::Instant;
 
 use crate::handle::RaftHandle;
-use crate::retry::until_view_changes;
+use crate::requests::retry::until_view_changes;
 use crate::settings::LEASE_MARGIN;
 use crate::view::MemberView;
 

@@ -10,10 +10,10 @@ use keswick_telemetry::traces::{child_span, current_trace_context};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use crate::barrier::{check_leader_not_behind, until_applied};
 use crate::error::{ClusterError, ProposeError};
 use crate::handle::RaftHandle;
-use crate::messages::CommittedBatch;
+use crate::requests::barrier::{check_leader_not_behind, until_applied};
+use crate::requests::messages::CommittedBatch;
 
 impl RaftHandle {
     /// Proposes a change through the leader, and waits until this node has applied it. If a response is lost, the

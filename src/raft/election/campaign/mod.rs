@@ -3,7 +3,7 @@
 //! openraft 0.9 starts elections on its own timer and without a pre-vote. A node that was partitioned would return with
 //! a later term and force the leader to step down, and a node that the other nodes can't reach could become leader. The
 //! election timer of openraft is therefore disabled. This node campaigns when it has not heard from a leader for long
-//! enough and a majority would vote for it ([`crate::pre_vote`]).
+//! enough and a majority would vote for it ([`crate::election::pre_vote`]).
 //!
 //! A leader without a majority steps down. Otherwise the nodes that still hear from it would block an election, and
 //! would serve keys that were deleted elsewhere.
@@ -26,10 +26,10 @@ use openraft::{CommittedLeaderId, RaftMetrics, ServerState};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
+use crate::election::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
 use crate::error::{ClusterError, RespondingVoterCount};
 use crate::handle::Raft;
 use crate::peers::PeerClient;
-use crate::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
 use crate::view::QuorumContactTracker;
 
 /// Placeholder node ID, lower than the ID of every real node.

@@ -13,10 +13,10 @@ use keswick_storage::fake_voter::FakeVoter;
 use keswick_storage::{DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storage, Vote};
 
 use super::{ForwardFn, Proposer, RaftStoreActor};
-use crate::actor::GATHER_AFTER;
 use crate::error::{ClusterError, ProposeError};
 use crate::handle::Raft;
-use crate::messages::CommittedBatch;
+use crate::requests::actor::GATHER_AFTER;
+use crate::requests::messages::CommittedBatch;
 use crate::stats::RaftStats;
 use crate::transport::tests::harness::{config, open, within_test_timeout};
 

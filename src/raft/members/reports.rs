@@ -12,7 +12,7 @@ use keswick_machine::level::{MinimumRelease, supported};
 use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
 
 use crate::handle::RaftHandle;
-use crate::member_survey::MemberResponse;
+use crate::members::survey::MemberResponse;
 use crate::peers::NodeDescription;
 use crate::view::MemberView;
 

@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use crate::error::ClusterError;
 use crate::handle::Raft;
-use crate::log_divergence::LeaderRejectionTracker;
 use crate::peers::PeerClient;
-use crate::query_batcher::QueryBatcher;
-use crate::retry::LeaderRetryPolicy;
+use crate::recovery::log_divergence::LeaderRejectionTracker;
+use crate::requests::query_batcher::QueryBatcher;
+use crate::requests::retry::LeaderRetryPolicy;
 use crate::view::{ClusterView, QuorumContactTracker};
 
 /// Starts the task that confirms that this node is still the leader. Each round sends one heartbeat to a quorum.

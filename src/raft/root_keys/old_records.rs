@@ -16,8 +16,8 @@ use keswick_machine::State;
 use keswick_storage::{DbError, LogId, OldRecordLocation, RenewalError};
 use tokio::time::Instant;
 
+use crate::election::leadership_transfer::transfer_leadership;
 use crate::handle::RaftHandle;
-use crate::leadership_transfer::transfer_leadership;
 use crate::peers::NodeDescription;
 use crate::view::MemberView;
 

@@ -7,7 +7,7 @@ use keswick_base::limits::{FORWARD_RETRY_PAUSE, MEMBER_SILENCE_MAX, PROPOSE_TIME
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::elections::CampaignController;
+use crate::election::campaign::CampaignController;
 use crate::error::ClusterError;
 use crate::view::ClusterView;
 

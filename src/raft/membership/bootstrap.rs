@@ -25,11 +25,11 @@ use openraft::error::{InitializeError, RaftError};
 use crate::error::ClusterError;
 use crate::handle::{Raft, RaftHandle};
 use crate::levels::LevelSupport;
-use crate::membership::MembershipError;
+use crate::membership::changes::MembershipError;
+use crate::membership::wildcard_addresses::{WildcardAddress, check_address};
 use crate::peers::{NodeDescription, PeerClient};
-use crate::retry::until_view_changes;
+use crate::requests::retry::until_view_changes;
 use crate::settings::Settings;
-use crate::wildcard_addresses::{WildcardAddress, check_address};
 
 /// Pause between two attempts to query the initial members.
 const BOOTSTRAP_PAUSE: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use keswick_storage::{Contradiction, Vote};
 use tokio::time::Instant;
 
-use crate::elections::CampaignController;
+use crate::election::campaign::CampaignController;
 use crate::error::ClusterError;
 
 /// How often the rejection of a leader is logged again.

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use crate::error::ClusterError;
 use crate::handle::RaftHandle;
-use crate::membership::MembershipError;
+use crate::membership::changes::MembershipError;
 use crate::peers::NodeDescription;
-use crate::retry;
+use crate::requests::retry;
 use crate::view::MemberView;
 
 /// The membership change that is being checked.

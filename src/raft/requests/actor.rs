@@ -26,10 +26,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
+use crate::election::leadership_loss::until_leadership_lost;
 use crate::error::{ClusterError, ProposeError};
-use crate::leadership_loss::until_leadership_lost;
-use crate::messages::{CommittedBatch, Propose, Stop};
 use crate::peers::PeerFuture;
+use crate::requests::messages::{CommittedBatch, Propose, Stop};
 use crate::stats::RaftStats;
 
 /// Maximum number of log entries in flight. With one, all proposals that arrive in the meantime form the next entry.

@@ -18,8 +18,8 @@ use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader as _};
 use tokio::runtime::Handle;
 
 use crate::handle::Raft;
-use crate::member_survey::{MemberObjection, MemberSurvey};
-use crate::propose::request_id;
+use crate::members::survey::{MemberObjection, MemberSurvey};
+use crate::requests::propose::request_id;
 use crate::start::authorities;
 use crate::transport::dial::{DialAddressOverrides, Dialer};
 use crate::transport::network::Network;

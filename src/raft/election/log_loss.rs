@@ -12,8 +12,8 @@ use keswick_base::limits::VIEW_INTERVAL;
 use keswick_storage::NodeId;
 use tokio::sync::Notify;
 
+use crate::election::leadership_transfer::{choose_transferee, transfer_leadership_to};
 use crate::handle::RaftHandle;
-use crate::leadership_transfer::{choose_transferee, transfer_leadership_to};
 use crate::view::{ClusterView, MemberView};
 
 /// Pause between leadership transfers that are triggered by a member's lost log entries.

@@ -8,8 +8,8 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::RwLockReadGuard;
 
 use super::CampaignController;
+use crate::election::pre_vote::{PreVoteReply, REACH_CANDIDATE_TIMEOUT};
 use crate::error::ClusterError;
-use crate::pre_vote::{PreVoteReply, REACH_CANDIDATE_TIMEOUT};
 
 impl CampaignController {
     /// Marks a call of a leader or a candidate as in progress until the guard is dropped. The caller sends nothing

@@ -18,16 +18,16 @@ use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use crate::barrier::until_applied;
+use crate::election::leadership_loss::until_leadership_lost;
 use crate::error::ClusterError;
 use crate::handle::RaftHandle;
-use crate::leadership_loss::until_leadership_lost;
-use crate::majority::VoterChange;
-use crate::member_survey::MemberObjection;
+use crate::members::survey::MemberObjection;
+use crate::membership::majority::VoterChange;
+use crate::membership::wildcard_addresses::check_address;
 use crate::peers::NodeDescription;
-use crate::retry;
+use crate::requests::barrier::until_applied;
+use crate::requests::retry;
 use crate::view::MemberView;
-use crate::wildcard_addresses::check_address;
 
 /// Lock that the leader holds while it changes the membership.
 type MembershipGuard = OwnedMutexGuard<()>;

@@ -13,7 +13,7 @@ use keswick_machine::{State, VersionChanges};
 use tokio::time::Instant;
 
 use crate::handle::RaftHandle;
-use crate::member_settings::LastReport;
+use crate::members::settings::LastReport;
 
 /// Time that is added to a member's `cluster.stale_reads`, for messages in flight and clocks that run at different speeds.
 const STALE_READS_MARGIN: Duration = Duration::from_secs(10);

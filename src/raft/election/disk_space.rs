@@ -5,8 +5,8 @@ use std::time::Duration;
 use keswick_storage::DbError;
 use tokio::time::Instant;
 
+use crate::election::leadership_transfer::{choose_transferee, transfer_leadership_to};
 use crate::handle::RaftHandle;
-use crate::leadership_transfer::{choose_transferee, transfer_leadership_to};
 
 /// How often a node checks its free disk space.
 const DISK_SPACE_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,8 @@
+//! The two kinds of requests to the cluster: proposals and read barriers.
+
+pub(crate) mod actor;
+pub(crate) mod barrier;
+pub(crate) mod messages;
+pub(crate) mod propose;
+pub(crate) mod query_batcher;
+pub(crate) mod retry;
