@@ -66,7 +66,7 @@ const MAY_SLEEP: &[(&str, &str)] = &[
         "time is paused: a sleep only moves the clock",
     ),
     (
-        "src/cluster/coordinated_keystore/tests.rs",
+        "src/cluster/external/coordinated_keystore/tests.rs",
         "time is paused: a sleep only moves the clock",
     ),
     (
@@ -74,7 +74,7 @@ const MAY_SLEEP: &[(&str, &str)] = &[
         "time is paused: a sleep only moves the clock",
     ),
     (
-        "src/cluster/coordinated_keystore/tests/migration.rs",
+        "src/cluster/external/coordinated_keystore/tests/migration.rs",
         "time is paused: a sleep only moves the clock",
     ),
 ];
@@ -115,9 +115,9 @@ const SIMULATED: &[&str] = &["machine/", "storage/", "raft/", "cluster/"];
 const THREAD_EXCEPTIONS: &[&str] = &[
     "storage/executor.rs",
     // The simulation has no snapshot files and no migrations.
-    "cluster/backup.rs",
-    "cluster/scheduled_backups.rs",
-    "cluster/restore.rs",
+    "cluster/snapshot/save.rs",
+    "cluster/snapshot/schedule.rs",
+    "cluster/snapshot/restore.rs",
     "cluster/migration/",
 ];
 

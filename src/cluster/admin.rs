@@ -22,14 +22,14 @@ use keswick_wire::scheduled_snapshots::ScheduledSnapshots;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::backup::Backups;
-use crate::key_limit::key_limit_warning;
+use crate::external::shared_keystore::SharedKeyStore;
+use crate::keys::limit::key_limit_warning;
 use crate::migration::MigrationProgress;
-use crate::restore::RestoreCoordinator;
-use crate::root_key_availability::RootKeyAvailability;
-use crate::root_rotation::{RootRotationResult, RotationError, rotate};
-use crate::seals::RecordSealer;
-use crate::shared_keystore::SharedKeyStore;
+use crate::root_key::availability::RootKeyAvailability;
+use crate::root_key::rotation::{RootRotationResult, RotationError, rotate};
+use crate::root_key::seals::RecordSealer;
+use crate::snapshot::restore::RestoreCoordinator;
+use crate::snapshot::save::Backups;
 
 /// Handle for administering the cluster. Clones share their state.
 #[derive(Clone)]

@@ -7,7 +7,7 @@ use keswick_machine::VersionStage;
 use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
 
 use crate::admin::ClusterAdmin;
-use crate::deleted_keys::deleted_keys_newest_first;
+use crate::keys::removed_keys::deleted_keys_newest_first;
 
 impl ClusterAdmin {
     /// Returns the facts about this node as a member of its cluster.

@@ -21,10 +21,10 @@ use keswick_machine::level::supported;
 use keswick_machine::{AliasTarget, Command, Op, Outcome, Proposal, RequestId, State};
 use keswick_raft::{ClusterError, ProposeError, request_id};
 
-use crate::key_maintenance::{ClusterHourDuration, run_key_maintenance};
-use crate::keystore::{KeyLifecycleSettings, RaftKeyStore};
+use crate::keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
+use crate::keys::maintenance::{ClusterHourDuration, run_key_maintenance};
 use crate::replica::Replica;
-use crate::seals::RecordSealer;
+use crate::root_key::seals::RecordSealer;
 
 /// Fixed latency that this keystore reports in its status.
 const LATENCY: Duration = Duration::from_millis(1);

@@ -25,10 +25,10 @@ use proptest::prelude::*;
 use self::model::{Model, Origin, Step, StepResult, VersionChange};
 use self::model_changes::change_of;
 use super::*;
-use crate::opened_backup::OpenedBackup;
-use crate::restore::merge_plan;
-use crate::root_rotation;
-use crate::samples::{self, backup};
+use crate::root_key::rotation;
+use crate::snapshot::open::OpenedBackup;
+use crate::snapshot::restore::merge_plan;
+use crate::test_samples::{self, backup};
 
 /// Number of hours for which removed keys are kept.
 const RETENTION_HOURS: u32 = 3;
@@ -95,7 +95,7 @@ fn a_key_that_could_not_be_restored_is_not_deleted() {
         (supported(), 0, Err("cluster.keep_deleted")),
         (supported(), RETENTION_HOURS, Ok(RETENTION_HOURS)),
     ] {
-        let seals = samples::seals(&[1]);
+        let seals = test_samples::seals(&[1]);
         let replica = SingleReplica::default();
         let found = seals.founding_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");
@@ -162,7 +162,7 @@ struct ModelHarness {
 
 impl ModelHarness {
     fn new() -> Self {
-        let seals = samples::seals(&[1]);
+        let seals = test_samples::seals(&[1]);
         let replica = SingleReplica::default();
         let found = seals.founding_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");
@@ -327,11 +327,11 @@ impl ModelHarness {
         self.root += 1;
         // The former root key is given up, so nothing can open the saved snapshot file.
         self.saved = None;
-        seals.replace(&samples::seals(&[self.root, self.root - 1]));
-        let new = samples::root_key(self.root).id();
+        seals.replace(&test_samples::seals(&[self.root, self.root - 1]));
+        let new = test_samples::root_key(self.root).id();
         let begin = raft.with_state(|state| seals.next_root_key_op(state, new));
         self.propose(begin.expect("a root key")).expect("begun");
-        for batch in root_rotation::RESEAL_BATCH_FNS {
+        for batch in rotation::RESEAL_BATCH_FNS {
             let mut start = String::new();
             loop {
                 let (ops, next) = raft
@@ -349,7 +349,7 @@ impl ModelHarness {
         let epoch = raft.with_state(|state| state.current_root().expect("a root key").epoch);
         self.propose(Op::EndRootRotation { epoch })
             .expect("nothing is left");
-        seals.replace(&samples::seals(&[self.root]));
+        seals.replace(&test_samples::seals(&[self.root]));
     }
 
     /// Checks that exactly the expected ciphertexts can be decrypted, and that HMACs don't change.

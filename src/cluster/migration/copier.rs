@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use super::cut_over::{MigrationProgress, cut_over_if_requested};
 use super::pair::MigrationPair;
-use crate::coordinated_keystore::CoordinatedKeyStore;
 use crate::error::{cluster_unavailable, propose_error};
+use crate::external::coordinated_keystore::CoordinatedKeyStore;
 use crate::replica::Replica;
 
 /// Copies keys and handles cut-over requests until `store` is closed or dropped.

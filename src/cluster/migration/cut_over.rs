@@ -14,8 +14,8 @@ use tokio::sync::watch;
 
 use super::copier::ClusterKeyCopier;
 use super::pair::MigrationPair;
-use crate::coordinated_keystore::CoordinatedKeyStore;
 use crate::error::{cluster_unavailable, propose_error};
+use crate::external::coordinated_keystore::CoordinatedKeyStore;
 use crate::replica::Replica;
 
 /// Maximum number of key names in an error message.
@@ -281,20 +281,20 @@ fn changed_keys(before: &State, after: &State) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::samples;
+    use crate::test_samples;
 
     #[test]
     fn created_deleted_and_replaced_keys_have_changed() {
-        let seals = samples::seals(&[1]);
-        let before = samples::cluster(&seals, 3, 1);
-        let mut after = samples::cluster(&seals, 4, 1);
+        let seals = test_samples::seals(&[1]);
+        let before = test_samples::cluster(&seals, 3, 1);
+        let mut after = test_samples::cluster(&seals, 4, 1);
         for (at, number) in [(900, 0), (901, 1)] {
             let name = format!("key-{number}");
-            samples::apply(&mut after, at, Op::DeleteKey { name });
+            test_samples::apply(&mut after, at, Op::DeleteKey { name });
         }
         let record = before.key("key-1").expect("a key").clone();
         let name = "key-1".to_owned();
-        samples::apply(&mut after, 902, Op::CreateKey { name, record });
+        test_samples::apply(&mut after, 902, Op::CreateKey { name, record });
         let expected = ["key-0", "key-1", "key-3"];
         assert_eq!(changed_keys(&before, &after), expected);
         assert_eq!(changed_keys(&after, &before), expected);

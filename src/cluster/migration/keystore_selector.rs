@@ -15,7 +15,7 @@ use keswick_machine::{KeyLocation, MigrationStep, State};
 
 use super::pair::{MigrationPair, MigrationSide};
 use crate::error::{KeyLocationMismatch, cluster_unavailable};
-use crate::keystore::RaftKeyStore;
+use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
 /// Chooses between the external keystore and the cluster's own keystore, in a cluster that supports key migration.

@@ -17,11 +17,11 @@ use keswick_keystore::{
 use keswick_machine::{AliasTarget, KeyLocation, State};
 use keswick_raft::RaftHandle;
 
-use crate::coordinated_keystore::CoordinatedKeyStore;
 use crate::error::{
     CLUSTER_STORE, KeyLocationMismatch, cluster_unavailable, is_wrong_key_location, unavailable,
 };
-use crate::keystore::RaftKeyStore;
+use crate::external::coordinated_keystore::CoordinatedKeyStore;
+use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
 /// Maximum number of attempts of a request. An attempt is repeated if the keys moved while it ran.

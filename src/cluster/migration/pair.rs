@@ -16,9 +16,9 @@ use keswick_keystore::migration::conflict::{
 };
 use keswick_keystore::{KeyStore, StoreError};
 
-use crate::claims::KeyNameLock;
 use crate::error::cluster_unavailable;
-use crate::keystore::RaftKeyStore;
+use crate::external::claims::KeyNameLock;
+use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
 /// The source or target keystore of a migration. Changing a key requires a lock on its name.

@@ -4,7 +4,7 @@ use keswick_keystore::command::AliasChange;
 use keswick_machine::{KeyAttributes, KeyEdit};
 
 use super::*;
-use crate::restore::MergeConflict;
+use crate::snapshot::restore::MergeConflict;
 
 const ALIAS: &str = "team/backups";
 

@@ -53,7 +53,7 @@ impl Replica for ReplicaWithLaggingMember {
 }
 
 fn store() -> RaftKeyStore<ReplicaWithLaggingMember> {
-    let seals = samples::seals(&[1]);
+    let seals = test_samples::seals(&[1]);
     let replica = ReplicaWithLaggingMember::default();
     let found = seals.founding_op(false).expect("random bytes");
     let level = supported();

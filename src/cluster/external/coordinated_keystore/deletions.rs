@@ -1,0 +1,174 @@
+//! Tracks which keys have been deleted from the external keystore by any node.
+//!
+//! The replicated state counts deletions, but doesn't store the key names. The names are taken from the claims
+//! (replicated locks) that nodes hold while deleting a key.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use keswick_base::limits::CLAIMS_INTERVAL;
+use keswick_keystore::remote::{RecentlyDeletedNames, WasDeleted};
+use keswick_machine::{PendingKeyChange, RequestId, State};
+use tokio::time::Instant;
+
+use super::CoordinatedKeyStore;
+use crate::external::claims::Claims;
+use crate::replica::Replica;
+
+/// Keys that any node has deleted recently.
+pub(super) struct Deletions {
+    seen: Mutex<ObservedDeletions>,
+    names: RecentlyDeletedNames,
+}
+
+/// The completed and pending deletions as of the last check.
+struct ObservedDeletions {
+    /// Total number of completed deletions.
+    count: u64,
+    /// Request IDs of the pending deletions, by key name.
+    claims: HashMap<String, RequestId>,
+}
+
+impl Deletions {
+    /// Creates a tracker that ignores the deletions already counted in `state`.
+    pub(super) fn starting_after(state: &State) -> Self {
+        Self {
+            seen: Mutex::new(ObservedDeletions::of(state)),
+            names: RecentlyDeletedNames::default(),
+        }
+    }
+
+    fn seen(&self) -> MutexGuard<'_, ObservedDeletions> {
+        // The value is replaced as a whole, so a poisoned lock does no harm.
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the keys that were deleted between the last check and `state`.
+    fn record_up_to(&self, state: &State) {
+        let mut seen = self.seen();
+        // Another thread may already have recorded a later state.
+        let Some(count) = state.delete_epoch().checked_sub(seen.count) else {
+            return;
+        };
+        let now = ObservedDeletions::of(state);
+        let mut named = 0;
+        for (name, id) in &seen.claims {
+            if now.claims.get(name) != Some(id) {
+                self.names.add(name);
+                named += 1;
+            }
+        }
+        if count > named {
+            self.names.add_unnamed();
+        }
+        *seen = now;
+    }
+
+    /// Returns whether the key `name` was deleted recently, as of `state`.
+    pub(super) fn was_deleted(&self, state: &State, name: &str) -> WasDeleted {
+        let count = self.seen().count;
+        if state.delete_epoch() != count {
+            self.record_up_to(state);
+        }
+        self.names.find(name)
+    }
+}
+
+impl ObservedDeletions {
+    fn of(state: &State) -> Self {
+        let claims = state.reservations();
+        let claims = claims.filter(|(_, claim)| claim.change == PendingKeyChange::Delete);
+        Self {
+            count: state.delete_epoch(),
+            claims: claims
+                .map(|(name, claim)| (name.to_owned(), claim.request_id))
+                .collect(),
+        }
+    }
+}
+
+/// Records deletions after every change to the replicated state, until `store` is dropped. Polling would miss some,
+/// because a deletion may hold its lock for only milliseconds.
+pub(super) async fn track_deletions<R: Replica>(
+    claims: Arc<Claims<R>>,
+    deletions: Arc<Deletions>,
+    store: Weak<CoordinatedKeyStore<R>>,
+) {
+    while store.strong_count() > 0 {
+        // Read the applied index before the state, so that no wakeup is missed.
+        let index = claims.replica().applied_index();
+        claims
+            .replica()
+            .with_state(|state| deletions.record_up_to(state));
+        let until = Instant::now() + CLAIMS_INTERVAL;
+        if claims.wait_for_change(index, until).await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keswick_machine::{Command, Op, Proposal, Reservation};
+
+    use super::*;
+    use crate::test_samples;
+
+    /// Test fixture holding the cluster state and the last request ID used.
+    struct Log(State, RequestId);
+
+    impl Log {
+        fn apply(&mut self, op: Op) -> RequestId {
+            self.1 += 1;
+            let request_id = self.1;
+            let proposals = vec![Proposal { request_id, op }];
+            self.0.apply(&Command { proposals });
+            request_id
+        }
+
+        fn claim(&mut self, name: &str, change: PendingKeyChange) -> RequestId {
+            let reservation = Reservation {
+                request_id: 0,
+                holder: 0,
+                change,
+                created_at: keswick_base::clock::Timestamp::ZERO,
+            };
+            let name = name.to_owned();
+            self.apply(Op::Reserve { name, reservation })
+        }
+
+        fn release(&mut self, name: &str, holder: RequestId) {
+            let name = name.to_owned();
+            self.apply(Op::Release { name, holder });
+        }
+    }
+
+    #[tokio::test]
+    async fn observed_deletions_are_tracked_by_key_name() {
+        let founding = test_samples::seals(&[1])
+            .founding_op(true)
+            .expect("a proposal");
+        let mut log = Log(State::default(), 0);
+        log.apply(founding);
+        let deletions = Deletions::starting_after(&log.0);
+        let [copied, seen] = [
+            ("copied", PendingKeyChange::Copy),
+            ("seen", PendingKeyChange::Delete),
+        ]
+        .map(|(name, change)| (name, log.claim(name, change)));
+        deletions.record_up_to(&log.0);
+        let earlier = log.0.clone();
+        for (name, holder) in [copied, seen] {
+            log.release(name, holder);
+        }
+        assert_eq!(deletions.was_deleted(&log.0, "seen"), WasDeleted::Yes);
+        assert_eq!(deletions.was_deleted(&log.0, "copied"), WasDeleted::No);
+        deletions.record_up_to(&earlier);
+        assert_eq!(deletions.was_deleted(&log.0, "copied"), WasDeleted::No);
+        // This node applies both entries at once.
+        let holder = log.claim("missed", PendingKeyChange::Delete);
+        log.release("missed", holder);
+        assert_eq!(deletions.was_deleted(&log.0, "missed"), WasDeleted::Perhaps);
+        assert_eq!(deletions.was_deleted(&log.0, "seen"), WasDeleted::Yes);
+    }
+}

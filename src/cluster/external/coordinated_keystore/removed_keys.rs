@@ -1,0 +1,64 @@
+//! Restores keys into the external keystore that the cluster has kept as removed keys. These are the keys that the cluster
+//! stored before a migration, and those that were removed before it ended.
+
+use keswick_base::name::KeyName;
+use keswick_keystore::StoreError;
+use keswick_keystore::command::{ChangeOutcome, RestoreMode};
+use keswick_keystore::versions::versions_unsupported;
+use keswick_machine::{KeyLocation, RequestId, State};
+
+use super::CoordinatedKeyStore;
+use crate::error::{CLUSTER_STORE, unavailable};
+use crate::keys::keystore::RaftKeyStore;
+use crate::replica::Replica;
+
+impl<R: Replica> CoordinatedKeyStore<R> {
+    /// Returns the keystore with the removed keys. Fails as the external keystore would if there are none.
+    pub(super) async fn removed_keys(&self) -> Result<&RaftKeyStore<R>, StoreError> {
+        let replica = self.claims.replica();
+        // A migration may have begun or ended without this node knowing yet.
+        if self.placed.is_some() {
+            replica.read_barrier().await.map_err(unavailable)?;
+        }
+        let has_none = |state: &State| {
+            state.key_location() == KeyLocation::Elsewhere && state.counts().deleted == 0
+        };
+        match replica.with_state(has_none) {
+            true => Err(versions_unsupported(self.store.describe().kind)),
+            false => Ok(&self.removed),
+        }
+    }
+
+    /// Creates a key with the value of the removed key `id`. The removed key is kept until it expires, in case the external
+    /// keystore loses the key again.
+    pub(super) async fn restore(
+        &self,
+        name: KeyName<'_>,
+        id: RequestId,
+        how: &RestoreMode,
+    ) -> Result<ChangeOutcome, StoreError> {
+        let value = self
+            .removed_keys()
+            .await?
+            .removed_key_value(name.as_str(), id)
+            .await?;
+        let to = match how {
+            RestoreMode::OriginalName | RestoreMode::Disabled => name,
+            RestoreMode::As(other) => KeyName::parse(other).ok_or(StoreError::InvalidName {
+                store: CLUSTER_STORE,
+            })?,
+            RestoreMode::AddToKey { .. } => {
+                return Err(StoreError::Refused(
+                    "a key in an external keystore cannot include another key; restore the removed key under another \
+                     name with --as, or migrate the keys into the cluster first"
+                        .to_owned(),
+                ));
+            }
+        };
+        match self.create_claimed(to, value.clone()).await {
+            Err(StoreError::Exists) if self.read(to, true).await? == value => {}
+            created => created?,
+        }
+        Ok(ChangeOutcome::default())
+    }
+}

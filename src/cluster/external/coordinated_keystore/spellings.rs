@@ -1,0 +1,89 @@
+//! Key name locking for case-insensitive keystores.
+//!
+//! A claim (lock) covers only one spelling of a name, such as `Key` or `key`. Older releases support no other kind of
+//! claim, and a key must be created with the client's spelling. To get exclusive access, a node therefore also checks
+//! for claims on the other spellings. Case-sensitive keystores need no such check.
+
+use keswick_base::name::KeyName;
+use keswick_keystore::StoreError;
+use keswick_keystore::migration::rounds::other_spellings;
+use keswick_machine::{PendingKeyChange, State};
+use tokio::time::Instant;
+
+use super::CoordinatedKeyStore;
+use crate::external::claims::KeyNameLock;
+use crate::replica::Replica;
+
+impl<R: Replica> CoordinatedKeyStore<R> {
+    /// Waits until no other capitalization of `name` is locked. Takes over abandoned locks and finishes their changes.
+    pub(super) async fn wait_until_other_spellings_unclaimed(
+        &self,
+        name: KeyName<'_>,
+        deadline: Instant,
+    ) -> Result<(), StoreError> {
+        while let Some(other) = self.other_claimed_spelling(name) {
+            let Some(other) = KeyName::parse(&other) else {
+                return Ok(());
+            };
+            self.wait_until_unclaimed(other, deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until no other capitalization of `name` is locked, then hands the caller's lock back.
+    ///
+    /// If nodes lock different capitalizations concurrently, the first in byte order wins. Returns `None` if the caller
+    /// must acquire the lock again.
+    pub(super) async fn extend_claim_to_all_spellings(
+        &self,
+        name: KeyName<'_>,
+        claim: Option<KeyNameLock>,
+        deadline: Instant,
+    ) -> Result<Option<KeyNameLock>, StoreError> {
+        let Some(claim) = claim else {
+            return Ok(None);
+        };
+        let settled = match self.other_claimed_spelling(name) {
+            None => return Ok(Some(claim)),
+            Some(other) if other.as_str() < name.as_str() => Ok(None),
+            Some(_) => self
+                .wait_until_other_spellings_unclaimed(name, deadline)
+                .await
+                .map(Some),
+        };
+        if let Ok(Some(())) = settled {
+            return Ok(Some(claim));
+        }
+        self.release_best_effort(&claim).await;
+        settled.map(|_| None)
+    }
+
+    /// Returns another capitalization of `name` that is currently locked. If there are several, returns the first in
+    /// byte order.
+    fn other_claimed_spelling(&self, name: KeyName<'_>) -> Option<String> {
+        if !self.store.properties().ignores_case {
+            return None;
+        }
+        let name = name.as_str();
+        let find = |state: &State| {
+            let claimed = state.reservations().map(|(claimed, _)| claimed);
+            let others = claimed.filter(|other| *other != name && other.eq_ignore_ascii_case(name));
+            others.min().map(str::to_owned)
+        };
+        self.claims.replica().with_state(find)
+    }
+
+    /// Removes copies of a deleted key that a migration made under other capitalizations. If this fails, the next copy
+    /// pass reports them.
+    pub(super) async fn delete_other_copies(&self, name: KeyName<'_>) {
+        let Ok(Some(pair)) = self.migration_pair() else {
+            return;
+        };
+        let others = other_spellings(pair.from.store(), pair.to.store(), name).await;
+        for other in others.unwrap_or_default() {
+            if let Some(other) = KeyName::parse(&other) {
+                drop(self.reconcile(other, PendingKeyChange::Delete).await);
+            }
+        }
+    }
+}

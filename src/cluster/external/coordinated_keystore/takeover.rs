@@ -1,0 +1,125 @@
+//! Finishes the changes of keys that another node has begun and abandoned.
+
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_keystore::StoreError;
+use keswick_keystore::migration::conflict::{Conflict, is_refusal};
+use keswick_machine::{PendingKeyChange, RequestId, State};
+use tokio::time::Instant;
+
+use super::{CLAIM_KIND, CoordinatedKeyStore, with_deadline};
+use crate::error::failed;
+use crate::external::claims::{KeyNameLock, timeout_error};
+use crate::replica::Replica;
+
+impl<R: Replica> CoordinatedKeyStore<R> {
+    /// Waits until a key name is unlocked. If the lock holder takes too long, takes over the lock and finishes the
+    /// pending change.
+    pub(super) async fn wait_until_unclaimed(
+        &self,
+        name: KeyName<'_>,
+        deadline: Instant,
+    ) -> Result<(), StoreError> {
+        loop {
+            // Read the applied index before checking the lock, so that no wakeup is missed.
+            let index = self.claims.replica().applied_index();
+            let Some(found) = self.claims.find(name.as_str()) else {
+                return Ok(());
+            };
+            let overdue_at = self.claims.overdue_at(name.as_str(), found.holder);
+            let now = Instant::now();
+            if now >= overdue_at {
+                with_deadline(deadline, self.take_over_and_finish(name, found.holder)).await?;
+            } else if now >= deadline {
+                return Err(timeout_error());
+            } else {
+                let until = overdue_at.min(deadline);
+                self.claims.wait_for_change(index, until).await?;
+            }
+        }
+    }
+
+    /// Takes over an abandoned key name lock, finishes any pending key creation, and releases the lock. Does nothing if
+    /// `holder` no longer holds the lock.
+    pub(crate) async fn take_over_and_finish(
+        &self,
+        name: KeyName<'_>,
+        holder: RequestId,
+    ) -> Result<(), StoreError> {
+        // A node that can't take part in a migration would write to only one of the two keystores.
+        self.check_key_location()?;
+        let claim = self.claims.find(name.as_str());
+        if claim.is_some_and(|claim| claim.change == PendingKeyChange::Delete) {
+            self.check_reachable(name).await?;
+        }
+        let Some(claim) = self.claims.take_over(name.as_str(), holder).await? else {
+            return Ok(());
+        };
+        // Re-read the lock, because the key value stored with it may have been re-encrypted since.
+        let Some(held) = self.claims.held_reservation(&claim) else {
+            return Ok(());
+        };
+        if let Some(sealed) = held.sealed() {
+            let open = |state: &State| {
+                self.seals
+                    .open(state, CLAIM_KIND, name.as_str(), sealed)
+                    .map_err(failed)
+            };
+            let value = self.claims.replica().with_state(open)?;
+            self.write_or_abandon(&claim, name, &value).await?;
+        } else if let Some(pair) = self.active_keystores_for_holder(&claim)?.pair() {
+            let may_remove = held.change == PendingKeyChange::Delete;
+            pair.reconcile(&claim, name, may_remove)
+                .await
+                .map(drop)
+                .or_else(ignore_conflict)?;
+        }
+        self.claims.release(&claim).await.map(drop)
+    }
+
+    /// Finishes an abandoned key creation by writing the value stored with its lock.
+    ///
+    /// Gives up if the keystore rejects the value and doesn't have the key. This is safe because no client has learned
+    /// that the key exists.
+    async fn write_or_abandon(
+        &self,
+        claim: &KeyNameLock,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+    ) -> Result<(), StoreError> {
+        let Err(error) = self.write(claim, name, value).await else {
+            return Ok(());
+        };
+        let is_answer = is_refusal(&error) || matches!(error, StoreError::Failed { .. });
+        if is_answer && self.try_abandon_creation(claim, name, value).await? {
+            tracing::warn!(key = %name, %error, "key creation abandoned: rejected by the keystore");
+            return Ok(());
+        }
+        Err(error)
+    }
+
+    /// Tries to abandon a failed key creation. Returns `true` if no key is left behind.
+    async fn try_abandon_creation(
+        &self,
+        claim: &KeyNameLock,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+    ) -> Result<bool, StoreError> {
+        if let Some(pair) = self.active_keystores_for_holder(claim)?.pair() {
+            return pair.abandon_creation(claim, name, value).await;
+        }
+        match claim.run_within_lease(self.store.get_newest(name)).await {
+            Err(StoreError::NotFound | StoreError::Deleted { .. }) => Ok(true),
+            _ => Ok(false),
+        }
+    }
+}
+
+/// Ignores the error if the migration target has a different key with the same name. The background copy task reports
+/// such conflicts.
+fn ignore_conflict(error: StoreError) -> Result<(), StoreError> {
+    match Conflict::of(&error) {
+        Some(_) => Ok(()),
+        None => Err(error),
+    }
+}

@@ -1,0 +1,609 @@
+//! Tests of an external keystore behind a cluster. They run the real protocol against models of both, in paused time.
+
+mod migration;
+mod model;
+mod register;
+mod spellings;
+
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+
+use keswick_base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
+use keswick_base::task;
+use keswick_keystore::contract;
+use keswick_machine::{Op, Outcome};
+use proptest::prelude::*;
+use tokio::task::JoinHandle;
+
+use self::model::{Cluster, Node, Random, Store, StoreBehavior};
+use self::register::{Action, Call, ClientResponse, is_linearizable};
+use super::*;
+use crate::root_key::rotation::claims_batch;
+use crate::test_samples;
+
+const QUICK: StoreBehavior = StoreBehavior {
+    is_atomic: true,
+    delay: Duration::ZERO,
+    fails_one_in: 0,
+};
+
+/// A two-node cluster with one external keystore. The first node is the leader.
+struct TwoNodeCluster {
+    cluster: Arc<Cluster>,
+    store: Store,
+    seals: Arc<RecordSealer>,
+    nodes: [Node; 2],
+    fronted: [Arc<CoordinatedKeyStore<Node>>; 2],
+}
+
+impl TwoNodeCluster {
+    fn new(manner: StoreBehavior) -> Self {
+        let random = Random::new(1);
+        let seals = Arc::new(test_samples::seals(&[1]));
+        let founding = seals.founding_op(true).expect("a proposal");
+        let cluster = Cluster::new(founding, random.clone(), Duration::ZERO);
+        let store = Store::new(manner, random);
+        let nodes = [true, false].map(|leads| cluster.node(leads));
+        let fronted = nodes.clone().map(|node| open(node, &seals, &store));
+        Self {
+            cluster,
+            store,
+            seals,
+            nodes,
+            fronted,
+        }
+    }
+
+    /// Makes a claim (lock) that its holder never finishes: a creation of `value`, or a deletion if `value` is `None`.
+    async fn abandon(&self, name: &str, value: Option<&[u8]>) {
+        let change = match value {
+            Some(value) => {
+                let sealed = self.nodes[0]
+                    .with_state(|state| self.seals.seal(state, CLAIM_KIND, name, value));
+                PendingKeyChange::Create(Sealed::from(sealed.expect("sealed")))
+            }
+            None => PendingKeyChange::Delete,
+        };
+        let claims = Claims::new(self.nodes[1].clone());
+        let made = claims.try_claim(name, reservation(change)).await;
+        assert!(made.expect("a claim").is_some());
+    }
+
+    fn claims(&self) -> usize {
+        self.nodes[0].with_state(|state| state.counts().reservations)
+    }
+
+    fn delete_epoch(&self) -> u64 {
+        self.nodes[0].with_state(State::delete_epoch)
+    }
+}
+
+fn open(node: Node, seals: &Arc<RecordSealer>, store: &Store) -> Arc<CoordinatedKeyStore<Node>> {
+    let store = Arc::new(store.clone());
+    CoordinatedKeyStore::open(
+        RaftKeyStore::new(node, Arc::clone(seals)),
+        store,
+        &Handle::current(),
+    )
+}
+
+fn name(name: &str) -> KeyName<'_> {
+    KeyName::parse(name).expect("a valid name")
+}
+
+fn value(bytes: &[u8]) -> SecretBytes {
+    SecretBytes::new(bytes.to_vec())
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    // Allow a long time: attempts fail at random, and the backoff between them grows to a minute.
+    let deadline = Instant::now() + Duration::from_secs(3600);
+    while !condition() {
+        assert!(Instant::now() < deadline, "not in an hour");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keeps_the_contract_whether_or_not_the_store_creates_atomically() {
+    for is_atomic in [true, false] {
+        let manner = StoreBehavior {
+            is_atomic,
+            delay: Duration::from_millis(300),
+            ..QUICK
+        };
+        let values = contract::AcceptedValues {
+            large: 4096,
+            text_only: false,
+        };
+        let make = async || {
+            let pair = TwoNodeCluster::new(manner);
+            test_samples::raise_level(&pair.nodes[0]).await;
+            Arc::clone(&pair.fronted[1])
+        };
+        contract::check_with(values, make).await;
+    }
+}
+
+/// The end of a deletion makes all nodes drop the key from their caches, which have the only copies during an outage.
+#[tokio::test(start_paused = true)]
+async fn no_deletion_ends_while_the_keystore_is_down() {
+    let pair = TwoNodeCluster::new(QUICK);
+    pair.store.set_down(true);
+    assert!(pair.fronted[1].delete(name("absent")).await.is_err());
+    assert_eq!(pair.claims(), 0);
+    pair.abandon("k", None).await;
+    tokio::time::sleep(10 * CLAIM_TAKEOVER_AFTER).await;
+    assert_eq!((pair.claims(), pair.delete_epoch()), (1, 0));
+    pair.store.set_down(false);
+    until(|| pair.delete_epoch() == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_ends_a_deletion_if_the_leader_does_not() {
+    let pair = TwoNodeCluster::new(QUICK);
+    pair.fronted[0].close().await.expect("closed");
+    pair.abandon("k", None).await;
+    until(|| pair.delete_epoch() == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_cannot_take_part_in_a_migration_finishes_no_creation() {
+    let pair = TwoNodeCluster::new(QUICK);
+    pair.nodes[0]
+        .change(Op::BeginMigration { into_cluster: true })
+        .await;
+    pair.abandon("k", Some(b"value")).await;
+    tokio::time::sleep(10 * CLAIM_TAKEOVER_AFTER).await;
+    assert_eq!(pair.claims(), 1);
+    assert!(matches!(
+        pair.store.get(name("k")).await,
+        Err(StoreError::NotFound)
+    ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_nodes_that_race_for_500_names_create_each_once() {
+    let pair = TwoNodeCluster::new(StoreBehavior {
+        is_atomic: false,
+        delay: Duration::from_secs(1),
+        fails_one_in: 0,
+    });
+    let mut races = tokio::task::JoinSet::new();
+    for number in 0..500_u64 {
+        let stores = pair.fronted.clone();
+        races.spawn(async move {
+            let key = format!("key-{number}");
+            let [one, other] = [0, 1].map(|at| value(&(2 * number + at).to_be_bytes()));
+            let one = stores[0].create(name(&key), one);
+            let other = stores[1].create(name(&key), other);
+            let (one, other) = futures_util::future::join(one, other).await;
+            let (won, lost, number) = match one.is_ok() {
+                true => (one, other, 2 * number),
+                false => (other, one, 2 * number + 1),
+            };
+            won.expect("created");
+            assert!(matches!(lost, Err(StoreError::Exists)), "{key}");
+            for store in stores {
+                let found = store.get(name(&key)).await.expect("a key");
+                assert_eq!(found.expose(), number.to_be_bytes());
+            }
+        });
+    }
+    races.join_all().await;
+    assert_eq!(pair.store.violations(), [""; 0]);
+    assert_eq!(pair.claims(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_creation_is_finished_by_the_next_request_for_the_key() {
+    let pair = TwoNodeCluster::new(QUICK);
+    let [leader, follower] = &pair.fronted;
+    let k = name("k");
+    pair.abandon("k", Some(b"first")).await;
+    let began = Instant::now();
+    let created = follower.create(k, value(b"second")).await;
+    assert!(matches!(created, Err(StoreError::Exists)));
+    assert!(began.elapsed() >= CLAIM_TAKEOVER_AFTER - Duration::from_secs(2));
+    for store in [leader, follower] {
+        assert_eq!(store.get(k).await.expect("a key").expose(), b"first");
+    }
+    assert_eq!(pair.claims(), 0);
+    // A read also finishes an abandoned creation before it returns.
+    pair.abandon("r", Some(b"read")).await;
+    let found = follower.get(name("r")).await.expect("a key");
+    assert_eq!(found.expose(), b"read");
+    // A deletion first finishes the abandoned creation, and then deletes the key.
+    pair.abandon("d", Some(b"gone")).await;
+    follower.delete(name("d")).await.expect("deleted");
+    let found = leader.get(name("d")).await;
+    assert!(matches!(found, Err(StoreError::NotFound)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_finishes_abandoned_claims_in_the_background() {
+    let pair = TwoNodeCluster::new(QUICK);
+    pair.abandon("k", Some(b"value")).await;
+    pair.abandon("d", None).await;
+    let d = name("d");
+    pair.store.create(d, value(b"kept")).await.expect("created");
+    pair.store.set_down(true);
+    // While the keystore is down, the outcome of the creation is unknown, so the claim stays.
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert!(pair.claims() > 0);
+    pair.store.set_down(false);
+    until(|| pair.claims() == 0).await;
+    let found = pair.store.get(name("k")).await.expect("a key");
+    assert_eq!(found.expose(), b"value");
+    // Other nodes don't finish an unacknowledged deletion, but the caches are invalidated.
+    assert_eq!(pair.store.get(d).await.expect("a key").expose(), b"kept");
+    assert_eq!(pair.delete_epoch(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_quorum_keys_are_read_and_nothing_is_changed() {
+    let pair = TwoNodeCluster::new(QUICK);
+    let [leader, follower] = &pair.fronted;
+    let k = name("k");
+    leader.create(k, value(b"value")).await.expect("created");
+    pair.cluster.set_quorum(false);
+    for store in [leader, follower] {
+        assert_eq!(store.get(k).await.expect("a key").expose(), b"value");
+        let again = store.create(k, value(b"other")).await;
+        assert!(matches!(again, Err(StoreError::Exists)));
+        let absent = store.get(name("absent")).await;
+        assert!(matches!(absent, Err(StoreError::NotFound)));
+        for refused in [
+            store.create(name("new"), value(b"v")).await,
+            store.delete(k).await,
+        ] {
+            assert!(matches!(refused, Err(StoreError::Unavailable { .. })));
+        }
+    }
+    assert_eq!(follower.get(k).await.expect("a key").expose(), b"value");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_claimed_while_the_store_is_down() {
+    let pair = TwoNodeCluster::new(QUICK);
+    pair.store.set_down(true);
+    let created = pair.fronted[0].create(name("k"), value(b"v")).await;
+    assert!(matches!(created, Err(StoreError::Unreachable { .. })));
+    assert_eq!(pair.claims(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletions_are_counted_when_they_are_done() {
+    let pair = TwoNodeCluster::new(QUICK);
+    let k = name("k");
+    let [leader, follower] = &pair.fronted;
+    leader.create(k, value(b"v")).await.expect("created");
+    assert_eq!(pair.delete_epoch(), 0);
+    leader.delete(k).await.expect("deleted");
+    assert_eq!(pair.delete_epoch(), 1);
+    // Deleting a missing key also counts: the keystore may have lost a key that is still cached.
+    let absent = leader.delete(k).await;
+    assert!(matches!(absent, Err(StoreError::NotFound)));
+    assert_eq!(pair.delete_epoch(), 2);
+    let absent = follower.get(k).await;
+    assert!(matches!(absent, Err(StoreError::NotFound)));
+}
+
+/// An OpenBao standby serves reads itself, from data that may be stale.
+#[tokio::test(start_paused = true)]
+async fn a_lagging_replica_does_not_resurrect_deleted_keys() {
+    let pair = TwoNodeCluster::new(QUICK);
+    let [leader, _] = &pair.fronted;
+    let (k, other) = (name("k"), name("other"));
+    for key in [k, other] {
+        leader.create(key, value(b"first")).await.expect("created");
+    }
+    let replica = pair.store.through_lagging_replica();
+    let follower = open(pair.nodes[1].clone(), &pair.seals, &replica);
+    assert_eq!(follower.get(k).await.expect("a key").expose(), b"first");
+    leader.delete(k).await.expect("deleted");
+    pair.nodes[1].read_barrier().await.expect("a quorum");
+    let gone = follower.get(k).await;
+    assert!(matches!(gone, Err(StoreError::NotFound)));
+    follower.create(k, value(b"second")).await.expect("created");
+    for store in [leader, &follower] {
+        assert_eq!(store.get(k).await.expect("a key").expose(), b"second");
+    }
+    // With the primary down, the replica still serves every key except the one that was deleted.
+    pair.store.set_down(true);
+    assert_eq!(follower.get(other).await.expect("a key").expose(), b"first");
+    assert!(follower.get(k).await.is_err());
+}
+
+/// AWS deletes in the background, which takes longer than the lease of a claim.
+#[tokio::test(start_paused = true)]
+async fn a_creation_waits_for_a_background_deletion_of_the_name() {
+    let pair = TwoNodeCluster::new(QUICK);
+    let [leader, follower] = &pair.fronted;
+    let k = name("k");
+    leader.create(k, value(b"first")).await.expect("created");
+    pair.store.delete_late(Duration::from_secs(5));
+    leader.delete(k).await.expect("deleted");
+    follower.create(k, value(b"second")).await.expect("created");
+    let found = leader.get(k).await.expect("a key");
+    assert_eq!(found.expose(), b"second");
+}
+
+/// After its lease has expired, the holder of a claim (lock) makes no more keystore calls.
+#[tokio::test(start_paused = true)]
+async fn no_keystore_call_is_made_after_the_lease_has_expired() {
+    let pair = TwoNodeCluster::new(QUICK);
+    let claims = Claims::new(pair.nodes[0].clone());
+    let made = claims
+        .try_claim("k", reservation(PendingKeyChange::Delete))
+        .await;
+    let claim = made.expect("a cluster").expect("a claim");
+    claim
+        .run_within_lease(async { Ok(()) })
+        .await
+        .expect("in time");
+    let hangs = claim
+        .run_within_lease(std::future::pending::<Result<(), _>>())
+        .await;
+    assert!(matches!(hangs, Err(StoreError::Unavailable { .. })));
+    let late = claim
+        .run_within_lease(async { panic!("begun after the lease") as Result<(), _> })
+        .await;
+    assert!(matches!(late, Err(StoreError::Unavailable { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_stores_its_own_keys_rejects_an_external_keystore() {
+    let seals = Arc::new(test_samples::seals(&[1]));
+    let founding = seals.founding_op(false).expect("a proposal");
+    let random = Random::new(1);
+    let cluster = Cluster::new(founding, random.clone(), Duration::ZERO);
+    let store = Store::new(QUICK, random);
+    let k = name("k");
+    store.create(k, value(b"v")).await.expect("created");
+    let fronted = open(cluster.node(true), &seals, &store);
+    for refused in [
+        fronted.get(k).await.map(drop),
+        fronted.create(name("n"), value(b"v")).await,
+        fronted.delete(k).await,
+        fronted.list("", None, 1).await.map(drop),
+    ] {
+        let error = refused.expect_err("refused");
+        assert!(matches!(error, StoreError::Unavailable { .. }));
+        assert!(error.to_string().contains("remove `keystore`"), "{error}");
+    }
+}
+
+/// A node that rejects its leader no longer receives changes.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_refuses_its_leader_reads_and_changes_nothing() {
+    let pair = TwoNodeCluster::new(QUICK);
+    let k = name("k");
+    let fronted = &pair.fronted[1];
+    fronted.create(k, value(b"v")).await.expect("created");
+    pair.cluster.refuse_leader(true);
+    for refused in [
+        fronted.get(k).await.map(drop),
+        fronted.get(name("absent")).await.map(drop),
+        fronted.create(name("n"), value(b"v")).await,
+        fronted.create(k, value(b"v")).await,
+        fronted.delete(k).await,
+        fronted.list("", None, 1).await.map(drop),
+        fronted.status().await.map(drop),
+    ] {
+        let error = refused.expect_err("refused");
+        assert!(matches!(error, StoreError::Unavailable { .. }), "{error}");
+    }
+    pair.cluster.refuse_leader(false);
+    assert!(fronted.get(k).await.is_ok());
+    // The node starts to reject its leader while a keystore read is in flight.
+    let slow = TwoNodeCluster::new(StoreBehavior {
+        delay: Duration::from_secs(1),
+        ..QUICK
+    });
+    let loaded = {
+        let fronted = Arc::clone(&slow.fronted[0]);
+        task::spawn(async move { fronted.get(name("absent")).await })
+    };
+    tokio::task::yield_now().await;
+    slow.cluster.refuse_leader(true);
+    let loaded = loaded.await.expect("no panic");
+    assert!(matches!(loaded, Err(StoreError::Unavailable { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_survives_a_rotation_of_the_root_key() {
+    let pair = TwoNodeCluster::new(QUICK);
+    pair.abandon("k", Some(b"value")).await;
+    let node = &pair.nodes[0];
+    let next = test_samples::seals(&[2, 1]);
+    let new = test_samples::root_key(2).id();
+    let begin = node.with_state(|state| next.next_root_key_op(state, new));
+    let ended = Op::EndRootRotation { epoch: 2 };
+    assert_eq!(node.change(begin.expect("a root")).await, Outcome::Done);
+    let older = Outcome::Rejected(Rejection::RecordsOfOlderEpoch);
+    assert_eq!(node.change(ended.clone()).await, older);
+    let (ops, rest) = node
+        .with_state(|state| claims_batch(state, &next, ""))
+        .expect("proposals");
+    assert_eq!((ops.len(), rest), (1, None));
+    for op in ops {
+        assert_eq!(node.change(op).await, Outcome::Done);
+    }
+    assert_eq!(node.change(ended).await, Outcome::Done);
+    pair.seals.replace(&next);
+    let found = pair.fronted[1].get(name("k")).await.expect("a key");
+    assert_eq!(found.expose(), b"value");
+}
+
+/// Number of random schedules to run, fewer than for cheap property tests. `scripts/random-rounds.sh protocol` runs
+/// more.
+fn cases() -> u32 {
+    ProptestConfig::default().cases / 3
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(cases()))]
+
+    /// Nodes crash at any moment or stall for longer than a claim's lease, and the keystore applies calls late. Still,
+    /// no key is ever replaced or resurrected, and the responses to clients are linearizable.
+    #[test]
+    fn every_order_of_calls_crashes_and_delays_is_consistent(seed: u64, is_atomic: bool) {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
+        let history = runtime.block_on(Scenario::new(seed, is_atomic).run());
+        if let Err(problem) = history {
+            return Err(TestCaseError::fail(problem));
+        }
+    }
+}
+
+async fn perform(store: &dyn KeyStore, key: &str, action: Action) -> ClientResponse {
+    let done = |()| ClientResponse::Done;
+    let answer = match action {
+        Action::Create(number) => {
+            let value = value(&number.to_be_bytes());
+            store.create(name(key), value).await.map(done)
+        }
+        Action::Delete => store.delete(name(key)).await.map(done),
+        Action::Get => store.get(name(key)).await.map(|found| {
+            let bytes = found.expose().try_into().expect("a number");
+            ClientResponse::Found(u64::from_be_bytes(bytes))
+        }),
+    };
+    match answer {
+        Ok(answer) => answer,
+        Err(StoreError::Exists) => ClientResponse::Exists,
+        Err(StoreError::NotFound) => ClientResponse::NotFound,
+        Err(StoreError::Unavailable { .. } | StoreError::Unreachable { .. }) => {
+            ClientResponse::Unknown
+        }
+        // A key that a rolled-back migration left in the keystore conflicts with the new one.
+        Err(error) if Conflict::of(&error) == Some(Conflict::Differs) => ClientResponse::Unknown,
+        Err(error) => panic!("{key}: {error}"),
+    }
+}
+
+/// Three nodes whose clients operate on two keys.
+struct Scenario {
+    random: Random,
+    seals: Arc<RecordSealer>,
+    store: Store,
+    cluster: Arc<Cluster>,
+    clock: Arc<AtomicU64>,
+    calls: Arc<Mutex<Vec<(&'static str, Call)>>>,
+}
+
+const NAMES: [&str; 2] = ["a", "b"];
+
+impl Scenario {
+    fn new(seed: u64, is_atomic: bool) -> Self {
+        Self::new_at(seed, is_atomic, true)
+    }
+
+    fn new_at(seed: u64, is_atomic: bool, keys_elsewhere: bool) -> Self {
+        let random = Random::new(seed);
+        let seals = Arc::new(test_samples::seals(&[1]));
+        let founding = seals.founding_op(keys_elsewhere).expect("a proposal");
+        let manner = StoreBehavior {
+            is_atomic,
+            // A call that starts within the lease takes effect before another node can take the claim over.
+            delay: CLAIM_TAKEOVER_AFTER - CLAIM_LEASE - Duration::from_millis(100),
+            fails_one_in: 10,
+        };
+        Self {
+            cluster: Cluster::new(founding, random.clone(), Duration::from_secs(12)),
+            store: Store::new(manner, random.clone()),
+            random,
+            seals,
+            clock: Arc::default(),
+            calls: Arc::default(),
+        }
+    }
+
+    async fn run(self) -> Result<(), String> {
+        let nodes = [true, false, false].map(|leads| self.cluster.node(leads));
+        let open =
+            |node: &Node| -> Arc<dyn KeyStore> { open(node.clone(), &self.seals, &self.store) };
+        let mut fronted = nodes.each_ref().map(open);
+        let mut clients: Vec<Vec<JoinHandle<()>>> = vec![Vec::new(), Vec::new(), Vec::new()];
+        for number in 0..24 {
+            self.random.pause(Duration::from_secs(6)).await;
+            let at = usize::try_from(self.random.below(3)).expect("small");
+            match self.random.below(8) {
+                0 => {
+                    clients[at].drain(..).for_each(|client| client.abort());
+                    fronted[at] = open(&nodes[at]);
+                }
+                _ => clients[at].push(self.client(&fronted[at], number)),
+            }
+        }
+        for client in clients.into_iter().flatten() {
+            let _ = client.await;
+        }
+        // Eventually no claims remain, and all nodes have the same keys.
+        until(|| nodes[0].with_state(|state| state.counts().reservations == 0)).await;
+        for store in &fronted {
+            // Read several times, because some reads fail at random.
+            for name in NAMES.repeat(3) {
+                self.call(store, name, Action::Get).await;
+            }
+        }
+        self.check_history()
+    }
+
+    /// Spawns a client that performs a random action on one of the keys.
+    fn client(&self, store: &Arc<dyn KeyStore>, number: u64) -> JoinHandle<()> {
+        let name = NAMES[usize::try_from(self.random.below(2)).expect("small")];
+        let action = match self.random.below(5) {
+            0 | 1 => Action::Create(number),
+            2 | 3 => Action::Get,
+            _ => Action::Delete,
+        };
+        task::spawn(self.call(store, name, action))
+    }
+
+    /// Performs a client call and records it in the history, even if it is cancelled.
+    fn call(
+        &self,
+        store: &Arc<dyn KeyStore>,
+        name: &'static str,
+        action: Action,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let (store, clock) = (Arc::clone(store), Arc::clone(&self.clock));
+        let calls = Arc::clone(&self.calls);
+        let tick = move || clock.fetch_add(1, Ordering::SeqCst);
+        async move {
+            let at = {
+                let mut calls = calls.lock().expect("a lock");
+                let call = Call {
+                    action,
+                    answer: ClientResponse::Unknown,
+                    began: tick(),
+                    ended: u64::MAX,
+                };
+                calls.push((name, call));
+                calls.len() - 1
+            };
+            let answer = perform(&*store, name, action).await;
+            let call = &mut calls.lock().expect("a lock")[at].1;
+            (call.answer, call.ended) = (answer, tick());
+        }
+    }
+
+    fn check_history(&self) -> Result<(), String> {
+        let violations = self.store.violations();
+        if !violations.is_empty() {
+            return Err(violations.join("; "));
+        }
+        let calls = self.calls.lock().expect("a lock");
+        for name in NAMES {
+            let calls = calls.iter().filter(|(of, _)| *of == name);
+            let calls: Vec<Call> = calls.map(|(_, call)| *call).collect();
+            if !is_linearizable(&calls) {
+                return Err(format!("{name}: {calls:#?}"));
+            }
+        }
+        Ok(())
+    }
+}

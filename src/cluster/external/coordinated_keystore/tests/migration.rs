@@ -1,0 +1,671 @@
+//! Tests of migrations between a simulated cluster and its simulated external keystore. Some tests add clients,
+//! crashes, lost responses and delayed writes.
+
+use keswick_base::task;
+use keswick_keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition, RestoreMode};
+use keswick_keystore::memory::Rotate as _;
+use keswick_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
+use keswick_machine::{KeyLocation, MigrationStep};
+use keswick_raft::request_id;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::*;
+use crate::migration::{CutOverError, MigratableKeyStore, MigrationProgress};
+
+type Migratable = MigratableKeyStore<Node>;
+
+fn open_migratable(node: &Node, seals: &Arc<RecordSealer>, store: &Store) -> Arc<Migratable> {
+    open_with_progress(node, seals, store, &Arc::default())
+}
+
+fn open_with_progress(
+    node: &Node,
+    seals: &Arc<RecordSealer>,
+    store: &Store,
+    progress: &Arc<MigrationProgress>,
+) -> Arc<Migratable> {
+    let records = RaftKeyStore::new(node.clone(), Arc::clone(seals));
+    let store = Arc::new(store.clone());
+    let progress = Arc::clone(progress);
+    let fronted =
+        CoordinatedKeyStore::open_migratable(records.clone(), store, progress, &Handle::current());
+    Arc::new(MigratableKeyStore::new(node.clone(), records, fronted))
+}
+
+async fn propose(node: &Node, op: Op) -> Result<(), ProposeError> {
+    let id = request_id().expect("an id");
+    node.propose(id, op).await.map(drop)
+}
+
+fn place(node: &Node) -> KeyLocation {
+    node.with_state(State::key_location)
+}
+
+fn step(node: &Node) -> Option<MigrationStep> {
+    match place(node) {
+        KeyLocation::Migrating(migration) => Some(migration.step),
+        KeyLocation::InCluster | KeyLocation::Elsewhere => None,
+    }
+}
+
+async fn begin(node: &Node, into_cluster: bool) {
+    let begun = propose(node, Op::BeginMigration { into_cluster }).await;
+    begun.expect("begun");
+}
+
+async fn end(node: &Node, cut_over: bool) {
+    let KeyLocation::Migrating(migration) = place(node) else {
+        panic!("no migration");
+    };
+    let id = migration.id;
+    let ended = propose(node, Op::EndMigration { id, cut_over }).await;
+    ended.expect("ended");
+}
+
+/// A leader and a follower with a shared external keystore.
+struct MigrationFixture {
+    store: Store,
+    nodes: [Node; 2],
+    stores: [Arc<Migratable>; 2],
+    /// Migration progress of the follower.
+    progress: Arc<MigrationProgress>,
+}
+
+impl MigrationFixture {
+    fn new(keys_elsewhere: bool, manner: StoreBehavior) -> Self {
+        let random = Random::new(1);
+        let seals = Arc::new(test_samples::seals(&[1]));
+        let founding = seals.founding_op(keys_elsewhere).expect("a proposal");
+        let cluster = Cluster::new(founding, random.clone(), Duration::ZERO);
+        let store = Store::new(manner, random);
+        let nodes = [true, false].map(|leads| cluster.node(leads));
+        let progress = Arc::default();
+        let stores = [
+            open_migratable(&nodes[0], &seals, &store),
+            open_with_progress(&nodes[1], &seals, &store, &progress),
+        ];
+        Self {
+            store,
+            nodes,
+            stores,
+            progress,
+        }
+    }
+
+    /// Requests a cut-over on the follower, and waits until it completes or is rejected.
+    async fn cut_over(&self, force: bool) -> Result<(), CutOverError> {
+        let KeyLocation::Migrating(migration) = place(&self.nodes[1]) else {
+            panic!("no migration");
+        };
+        self.progress.request_cut_over(migration.id, force);
+        tokio::select! {
+            reason = self.progress.wait_for_rejection(migration.id) => Err(reason),
+            () = until(|| step(&self.nodes[1]).is_none()) => Ok(()),
+        }
+    }
+
+    async fn until_complete(&self) {
+        until(|| step(&self.nodes[0]) == Some(MigrationStep::Complete)).await;
+    }
+}
+
+const SLOW: StoreBehavior = StoreBehavior {
+    is_atomic: false,
+    delay: Duration::from_millis(300),
+    fails_one_in: 0,
+};
+
+#[tokio::test(start_paused = true)]
+async fn keeps_the_contract_in_every_key_location() {
+    let values = contract::AcceptedValues {
+        large: 4096,
+        text_only: false,
+    };
+    for (keys_elsewhere, is_complete) in
+        [(true, false), (true, true), (false, false), (false, true)]
+    {
+        for migrates in [false, true] {
+            let make = async || {
+                let both = MigrationFixture::new(keys_elsewhere, SLOW);
+                test_samples::raise_level(&both.nodes[0]).await;
+                if migrates {
+                    begin(&both.nodes[0], keys_elsewhere).await;
+                }
+                if migrates && is_complete {
+                    both.until_complete().await;
+                }
+                let [_, follower] = both.stores;
+                follower
+            };
+            contract::check_with(values, make).await;
+        }
+    }
+}
+
+/// During and after a migration out of the cluster, a deleted key can't be restored.
+#[tokio::test(start_paused = true)]
+async fn restorable_deletion_is_rejected_once_keys_migrate_out_of_the_cluster() {
+    let both = MigrationFixture::new(false, SLOW);
+    let level = KEY_VERSIONS_LEVEL;
+    let raised = propose(&both.nodes[0], Op::RaiseLevel { level }).await;
+    raised.expect("raised");
+    let (store, name) = (&both.stores[0], KeyName::parse("k").expect("a name"));
+    let value = SecretBytes::new(b"value".to_vec());
+    store.create(name, value).await.expect("created");
+    begin(&both.nodes[0], false).await;
+    let refused = store
+        .change(&KeyCommand::new(name, Change::DeleteRestorably))
+        .await;
+    assert!(
+        matches!(&refused, Err(StoreError::Refused(reason)) if reason.contains("migrated")),
+        "{refused:?}"
+    );
+    both.until_complete().await;
+    end(&both.nodes[0], true).await;
+    let refused = store
+        .change(&KeyCommand::new(name, Change::DeleteRestorably))
+        .await;
+    assert!(
+        matches!(refused, Err(StoreError::Unsupported { .. })),
+        "{refused:?}"
+    );
+    store.get(name).await.expect("the key");
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_the_cluster_had_can_be_restored_into_the_external_keystore() {
+    let both = MigrationFixture::new(false, SLOW);
+    let level = KEPT_AFTER_MIGRATION_LEVEL;
+    propose(&both.nodes[0], Op::RaiseLevel { level })
+        .await
+        .expect("raised");
+    let store = &both.stores[0];
+    let keys = ["before", "during", "lost", "rotated"];
+    for key in keys {
+        store
+            .create(name(key), value(key.as_bytes()))
+            .await
+            .expect("created");
+    }
+    let rotate = KeyCommand::new(name("rotated"), Change::Rotate(value(b"2")));
+    store.change(&rotate).await.expect("rotated");
+    for key in ["before", "rotated"] {
+        store.delete(name(key)).await.expect("removed");
+    }
+    begin(&both.nodes[0], false).await;
+    store.delete(name("during")).await.expect("removed");
+    both.until_complete().await;
+    both.cut_over(false).await.expect("cut over");
+    both.store.delete(name("lost")).await.expect("lost");
+
+    let (removed, _) = store
+        .list_deleted("", None, 10)
+        .await
+        .expect("removed keys");
+    assert_eq!(Vec::from_iter(removed.iter().map(|key| &*key.name)), keys);
+    let change = async |at: usize, change: fn(Deleted) -> Change| {
+        let command = KeyCommand::new(name(keys[at]), change(Deleted::Key(removed[at].id)));
+        store.change(&command).await
+    };
+    let restore = |key| Change::Restore(key, RestoreMode::OriginalName);
+    // Restoring a key again has no effect.
+    for at in [0, 1, 2, 2] {
+        change(at, restore).await.expect("restored");
+        let stored = both.store.get(name(keys[at])).await.expect("a key");
+        assert!(stored == value(keys[at].as_bytes()), "{}", keys[at]);
+    }
+    assert!(matches!(
+        change(3, restore).await,
+        Err(StoreError::Refused(_))
+    ));
+
+    store.delete(name("before")).await.expect("deleted");
+    store
+        .create(name("before"), value(b"other"))
+        .await
+        .expect("created");
+    assert!(matches!(change(0, restore).await, Err(StoreError::Exists)));
+    change(0, |key| Change::Purge(key, PurgePrecondition::Required))
+        .await
+        .expect("purged");
+    assert!(matches!(
+        change(0, restore).await,
+        Err(StoreError::NotFound)
+    ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_migrate_into_the_cluster_and_back() {
+    let both = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &both.stores;
+    let names: Vec<String> = (0..600).map(|at| format!("k{at:03}")).collect();
+    let mut created = JoinSet::new();
+    for key in names.clone() {
+        let store = Arc::clone(follower);
+        created.spawn(async move { store.create(name(&key), value(key.as_bytes())).await });
+    }
+    created.join_all().await;
+    begin(&both.nodes[1], true).await;
+    both.until_complete().await;
+    end(&both.nodes[1], true).await;
+    until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+    // The external keystore is no longer used.
+    both.store.set_down(true);
+    for store in [leader, follower] {
+        let listed = store.list("", None, 1000).await.expect("names").names;
+        assert_eq!(listed, names);
+    }
+    leader.delete(name("k000")).await.expect("deleted");
+    follower
+        .create(name("new"), value(b"new"))
+        .await
+        .expect("created");
+    both.store.set_down(false);
+    both.store.clear();
+    begin(&both.nodes[0], false).await;
+    both.until_complete().await;
+    end(&both.nodes[0], true).await;
+    until(|| place(&both.nodes[1]) == KeyLocation::Elsewhere).await;
+    assert_eq!(both.nodes[1].with_state(|state| state.counts().keys), 0);
+    let gone = follower.get(name("k000")).await;
+    assert!(matches!(gone, Err(StoreError::NotFound)));
+    for key in names.iter().skip(1).map(String::as_str).chain(["new"]) {
+        let found = leader.get(name(key)).await.expect("a key");
+        assert_eq!(found.expose(), key.as_bytes());
+        let stored = both.store.get(name(key)).await.expect("a key");
+        assert_eq!(stored.expose(), key.as_bytes());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_created_during_a_migration_survive_a_rollback() {
+    for keys_elsewhere in [true, false] {
+        let both = MigrationFixture::new(keys_elsewhere, SLOW);
+        let [leader, follower] = &both.stores;
+        leader
+            .create(name("old"), value(b"old"))
+            .await
+            .expect("created");
+        begin(&both.nodes[0], keys_elsewhere).await;
+        both.until_complete().await;
+        follower
+            .create(name("new"), value(b"new"))
+            .await
+            .expect("created");
+        leader.delete(name("old")).await.expect("deleted");
+        end(&both.nodes[0], false).await;
+        until(|| both.nodes.iter().all(|node| step(node).is_none())).await;
+        for store in &both.stores {
+            let found = store.get(name("new")).await.expect("a key");
+            assert_eq!(found.expose(), b"new");
+            let gone = store.get(name("old")).await;
+            assert!(matches!(gone, Err(StoreError::NotFound)));
+        }
+        if keys_elsewhere {
+            assert_eq!(both.nodes[0].with_state(|state| state.counts().keys), 0);
+        }
+    }
+}
+
+/// The external keystore may list a new key minutes late, and is no longer queried after the cut-over.
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_listed_late_is_migrated() {
+    let both = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &both.stores;
+    leader
+        .create(name("fresh"), value(b"fresh"))
+        .await
+        .expect("created");
+    both.store.list_late("fresh", Duration::from_secs(60));
+    begin(&both.nodes[0], true).await;
+    both.until_complete().await;
+    end(&both.nodes[0], true).await;
+    until(|| place(&both.nodes[1]) == KeyLocation::InCluster).await;
+    let found = follower.get(name("fresh")).await.expect("a key");
+    assert_eq!(found.expose(), b"fresh");
+}
+
+/// GCP may list a key only hours after it was created.
+#[tokio::test(start_paused = true)]
+async fn an_unlisted_key_is_migrated_when_it_is_read() {
+    let both = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &both.stores;
+    let created = leader.create(name("hidden"), value(b"hidden")).await;
+    created.expect("created");
+    both.store
+        .list_late("hidden", Duration::from_secs(12 * 3600));
+    both.store.set_lag(Duration::from_secs(60));
+    begin(&both.nodes[0], true).await;
+    until(|| step(&both.nodes[1]) == Some(MigrationStep::Copying)).await;
+    follower.get(name("hidden")).await.expect("a key");
+    both.until_complete().await;
+    end(&both.nodes[0], true).await;
+    until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+    let found = leader.get(name("hidden")).await.expect("a key");
+    assert_eq!(found.expose(), b"hidden");
+}
+
+/// The cluster is case-sensitive, and clients keep using their own spelling of a name.
+#[tokio::test(start_paused = true)]
+async fn every_used_spelling_is_migrated_and_a_deletion_removes_all_spellings() {
+    let both = MigrationFixture::new(true, SLOW);
+    both.store.ignore_case();
+    let [leader, follower] = &both.stores;
+    for key in ["kept", "gone"] {
+        let created = leader.create(name(key), value(key.as_bytes())).await;
+        created.expect("created");
+    }
+    begin(&both.nodes[0], true).await;
+    until(|| step(&both.nodes[1]) == Some(MigrationStep::Copying)).await;
+    for key in ["KEPT", "GONE"] {
+        follower.get(name(key)).await.expect("a key");
+    }
+    leader.delete(name("Gone")).await.expect("deleted");
+    both.until_complete().await;
+    end(&both.nodes[0], true).await;
+    until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+    for key in ["kept", "KEPT"] {
+        let found = leader.get(name(key)).await.expect("a key");
+        assert_eq!(found.expose(), b"kept");
+    }
+    for key in ["gone", "GONE", "Gone"] {
+        let found = leader.get(name(key)).await;
+        assert!(matches!(found, Err(StoreError::NotFound)), "{key}");
+    }
+}
+
+/// A conflicting key in the target is neither served nor replaced, and keeps the migration from completing.
+#[tokio::test(start_paused = true)]
+async fn a_conflicting_key_in_the_target_is_not_replaced() {
+    let both = MigrationFixture::new(false, SLOW);
+    let [leader, follower] = &both.stores;
+    leader
+        .create(name("k"), value(b"right"))
+        .await
+        .expect("created");
+    both.store
+        .create(name("k"), value(b"wrong"))
+        .await
+        .expect("created");
+    both.store
+        .create(name("only"), value(b"wrong"))
+        .await
+        .expect("created");
+    begin(&both.nodes[0], false).await;
+    let deadline = Instant::now() + Duration::from_secs(300);
+    while Instant::now() < deadline {
+        let found = follower.get(name("k")).await.expect("a key");
+        assert_eq!(found.expose(), b"right");
+        let only = follower.get(name("only")).await;
+        assert!(matches!(only, Err(StoreError::NotFound)));
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    assert_eq!(step(&both.nodes[0]), Some(MigrationStep::Copying));
+    let refused = follower.create(name("only"), value(b"other")).await;
+    assert!(refused.is_err());
+    assert!(follower.get(name("only")).await.is_err(), "nothing is left");
+    for key in ["k", "only"] {
+        let stored = both.store.get(name(key)).await.expect("a key");
+        assert_eq!(stored.expose(), b"wrong");
+        // An operator removes the conflicting key from the external keystore.
+        both.store.delete(name(key)).await.expect("deleted");
+    }
+    both.until_complete().await;
+    let stored = both.store.get(name("k")).await.expect("a key");
+    assert_eq!(stored.expose(), b"right");
+}
+
+/// After the last key was copied, the keystore is restored from an older backup or changed by an operator.
+#[tokio::test(start_paused = true)]
+async fn all_keys_are_compared_before_a_cut_over() {
+    for into_cluster in [true, false] {
+        let both = MigrationFixture::new(into_cluster, SLOW);
+        let [leader, follower] = &both.stores;
+        for key in ["kept", "lost", "replaced"] {
+            let created = leader.create(name(key), value(key.as_bytes())).await;
+            created.expect("created");
+        }
+        begin(&both.nodes[0], into_cluster).await;
+        both.until_complete().await;
+        until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
+        both.store.allow_recreated_values();
+        let replaced = name("replaced");
+        both.store.delete(replaced).await.expect("deleted");
+        let other = both.store.create(replaced, value(b"other")).await;
+        other.expect("created");
+        let refused = both.cut_over(false).await.expect_err("refused");
+        assert!(
+            matches!(&refused, CutOverError::Differs(names) if *names == ["replaced"]),
+            "{refused}"
+        );
+        assert_eq!(step(&both.nodes[0]), Some(MigrationStep::Complete));
+        let told = both.progress.copying.get().expect("a report");
+        assert!(told.problem.contains("replaced"), "{told:?}");
+        both.store.delete(replaced).await.expect("deleted");
+        let right = both.store.create(replaced, value(b"replaced")).await;
+        right.expect("created");
+        // A key that only the source has is copied to the target before the cut-over.
+        match into_cluster {
+            true => {
+                let added = both.store.create(name("added"), value(b"added")).await;
+                added.expect("created");
+            }
+            false => both.store.delete(name("lost")).await.expect("deleted"),
+        }
+        both.cut_over(false).await.expect("cut over");
+        let added = into_cluster.then_some("added");
+        for key in ["kept", "lost", "replaced"].into_iter().chain(added) {
+            for store in [leader, follower] {
+                let found = store.get(name(key)).await.expect("a key");
+                assert_eq!(found.expose(), key.as_bytes());
+            }
+        }
+    }
+}
+
+/// The keys of an unreachable keystore are safe in the cluster, but can't be compared with their source.
+#[tokio::test(start_paused = true)]
+async fn a_cut_over_from_an_unreachable_keystore_requires_force() {
+    let both = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &both.stores;
+    let k = name("k");
+    leader.create(k, value(b"v")).await.expect("created");
+    begin(&both.nodes[0], true).await;
+    both.until_complete().await;
+    until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
+    both.store.set_down(true);
+    let refused = both.cut_over(false).await.expect_err("refused");
+    assert!(refused.to_string().contains("--force"), "{refused}");
+    both.cut_over(true).await.expect("cut over");
+    assert_eq!(follower.get(k).await.expect("a key").expose(), b"v");
+}
+
+/// A node may be killed between the deletions from the two keystores. That must not leave a conflicting key behind.
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
+    for keys_elsewhere in [true, false] {
+        let both = MigrationFixture::new(keys_elsewhere, SLOW);
+        let [leader, follower] = &both.stores;
+        let names: Vec<String> = (0..60).map(|at| format!("k{at:02}")).collect();
+        for key in &names {
+            let created = leader.create(name(key), value(b"v")).await;
+            created.expect("created");
+        }
+        // A conflicting key keeps the migration from completing.
+        let obstacle = name("z");
+        if !keys_elsewhere {
+            let created = both.store.create(obstacle, value(b"wrong")).await;
+            created.expect("created");
+        }
+        begin(&both.nodes[0], keys_elsewhere).await;
+        until(|| step(&both.nodes[0]) == Some(MigrationStep::Copying)).await;
+        for (at, key) in (1..).zip(&names) {
+            let deleted = follower.delete(name(key));
+            let _ = timeout(at * Duration::from_millis(4), deleted).await;
+        }
+        until(|| both.nodes[0].with_state(|state| state.counts().reservations == 0)).await;
+        if !keys_elsewhere {
+            both.store.delete(obstacle).await.expect("deleted");
+        }
+        both.until_complete().await;
+        let [mut kept, mut gone] = [0, 0];
+        for key in &names {
+            match leader.get(name(key)).await {
+                Ok(_) => kept += 1,
+                Err(StoreError::NotFound) => gone += 1,
+                Err(error) => panic!("{key}: {error}"),
+            }
+        }
+        assert!(kept > 0 && gone > 0, "{kept} kept, {gone} gone");
+    }
+}
+
+/// While the source keystore is down, keys that were copied are served from the target.
+#[tokio::test(start_paused = true)]
+async fn copied_keys_are_served_while_the_source_keystore_is_down() {
+    let both = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &both.stores;
+    leader
+        .create(name("k"), value(b"v"))
+        .await
+        .expect("created");
+    begin(&both.nodes[0], true).await;
+    both.until_complete().await;
+    both.store.set_down(true);
+    let found = follower.get(name("k")).await.expect("a key");
+    assert_eq!(found.expose(), b"v");
+    // Without the source, the node can't be sure that a key doesn't exist.
+    let absent = follower.get(name("absent")).await;
+    assert!(matches!(absent, Err(StoreError::Unreachable { .. })));
+}
+
+/// The former keystore still has version 1 of the key, and a lagging node finds that version first.
+#[tokio::test(start_paused = true)]
+async fn a_missing_version_is_read_from_the_current_key_location() {
+    let both = MigrationFixture::new(true, SLOW);
+    let [leader, follower] = &both.stores;
+    let created = leader.create(name("k"), value(b"1")).await;
+    created.expect("created");
+    begin(&both.nodes[0], true).await;
+    both.until_complete().await;
+    until(|| step(&both.nodes[1]) == Some(MigrationStep::Complete)).await;
+    both.nodes[1].set_lag(true);
+    end(&both.nodes[0], true).await;
+    until(|| place(&both.nodes[0]) == KeyLocation::InCluster).await;
+    let level = KEY_VERSIONS_LEVEL;
+    let raised = propose(&both.nodes[0], Op::RaiseLevel { level }).await;
+    raised.expect("raised");
+    let rotated = leader.rotate(name("k"), value(b"2")).await;
+    assert_eq!(rotated.expect("rotated"), 2);
+    let lagging = both.nodes[1].clone();
+    let caught_up = task::spawn(async move {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        lagging.set_lag(false);
+    });
+    let found = follower.get_all(name("k"), 2).await.expect("a key");
+    assert!(found.has_version(2));
+    caught_up.await.expect("no panic");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(cases()))]
+
+    /// The responses to clients stay linearizable while migrations in both directions start, complete or are rolled
+    /// back.
+    #[test]
+    fn every_order_of_calls_crashes_and_migrations_is_consistent(
+        seed: u64,
+        is_atomic: bool,
+        keys_elsewhere: bool,
+    ) {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
+        let scenario = Scenario::new_at(seed, is_atomic, keys_elsewhere);
+        let history = runtime.block_on(run_migrating(scenario));
+        if let Err(problem) = history {
+            return Err(TestCaseError::fail(problem));
+        }
+    }
+}
+
+/// Performs an operator's next step: starts, completes or rolls back a migration.
+async fn operate(scenario: &Scenario, node: &Node) {
+    let random = &scenario.random;
+    // Clear the keys that an earlier migration left behind.
+    if scenario.cluster.state().key_location() == KeyLocation::InCluster {
+        scenario.store.clear();
+    }
+    let op = match place(node) {
+        KeyLocation::InCluster => Op::BeginMigration {
+            into_cluster: false,
+        },
+        KeyLocation::Elsewhere => Op::BeginMigration { into_cluster: true },
+        KeyLocation::Migrating(migration) => Op::EndMigration {
+            id: migration.id,
+            cut_over: migration.step == MigrationStep::Complete && !random.one_in(3),
+        },
+    };
+    let is_early = matches!(
+        op,
+        Op::EndMigration {
+            cut_over: false,
+            ..
+        }
+    ) && !random.one_in(4);
+    if !is_early {
+        // Ignore the error: the proposal may be outdated, or its response may be lost.
+        let _ = propose(node, op).await;
+    }
+}
+
+async fn run_migrating(scenario: Scenario) -> Result<(), String> {
+    // Disable the keystore's check for resurrected keys. The responses to clients reveal those.
+    scenario.store.allow_recreated_values();
+    let nodes = [true, false, false].map(|leads| scenario.cluster.node(leads));
+    let open = |node: &Node| -> Arc<dyn KeyStore> {
+        open_migratable(node, &scenario.seals, &scenario.store)
+    };
+    let mut stores = nodes.each_ref().map(open);
+    let mut clients: Vec<Vec<JoinHandle<()>>> = vec![Vec::new(), Vec::new(), Vec::new()];
+    for number in 0..40 {
+        scenario.random.pause(Duration::from_secs(6)).await;
+        let at = usize::try_from(scenario.random.below(3)).expect("small");
+        match scenario.random.below(10) {
+            0 => {
+                clients[at].drain(..).for_each(|client| client.abort());
+                stores[at] = open(&nodes[at]);
+            }
+            1 | 2 => operate(&scenario, &nodes[at]).await,
+            _ => clients[at].push(scenario.client(&stores[at], number)),
+        }
+    }
+    for client in clients.into_iter().flatten() {
+        let _ = client.await;
+    }
+    // Wait for a quiet period, because earlier proposals may still be committed.
+    let (mut quiet, deadline) = (0, Instant::now() + Duration::from_secs(3600));
+    while quiet < 6 {
+        let is_settled = |node: &Node| {
+            step(node).is_none() && node.with_state(|state| state.counts().reservations == 0)
+        };
+        quiet = match nodes.iter().all(is_settled) {
+            true => quiet + 1,
+            false => 0,
+        };
+        if step(&nodes[0]).is_some() {
+            operate(&scenario, &nodes[0]).await;
+        }
+        if Instant::now() > deadline {
+            let claims = nodes[0].with_state(|state| state.counts().reservations);
+            return Err(format!("no end: {:?}, {claims} claims", place(&nodes[0])));
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    }
+    for store in &stores {
+        for name in NAMES.repeat(3) {
+            scenario.call(store, name, Action::Get).await;
+        }
+    }
+    scenario.check_history()
+}

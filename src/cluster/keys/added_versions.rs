@@ -1,0 +1,74 @@
+//! Finds and restores the disabled and removed versions of added keys. An added key is a removed key that has become part
+//! of the current key with the same name.
+
+use keswick_keystore::StoreError;
+use keswick_machine::level::REMOVED_KEY_RULES_LEVEL;
+use keswick_machine::{Op, RequestId, State, VersionStage};
+
+use crate::keys::keystore::RaftKeyStore;
+use crate::replica::Replica;
+
+impl<R: Replica> RaftKeyStore<R> {
+    /// Returns the ID of the added key that a request to restore or purge version `number` of `name` refers to. Returns
+    /// `None` if it refers to the current key itself, which has priority unless its own version is usable or missing.
+    pub(crate) async fn added_key_with(
+        &self,
+        name: &str,
+        number: u32,
+    ) -> Result<Option<RequestId>, StoreError> {
+        let key = self.current_key_id(name).await?;
+        let candidates = self.raft.with_state(|state| {
+            let is_usable = matches!(
+                state.stage(name, number),
+                None | Some(VersionStage::Added | VersionStage::Used)
+            );
+            let has_version = |id: &RequestId| {
+                let versions = restorable_versions(state, name, *id);
+                is_usable && versions.iter().any(|(known, _)| *known == number)
+            };
+            let added = state.predecessors(name, key).map(|(id, _)| id);
+            Vec::from_iter(added.filter(has_version))
+        });
+        match candidates[..] {
+            [] => Ok(None),
+            [id] => Ok(Some(id)),
+            _ => Err(StoreError::Refused(format!(
+                "several keys that were added to this key have such a version {number}; choose one with --id, see 'kes key \
+                 ls --deleted'"
+            ))),
+        }
+    }
+
+    /// Lets version `number` of the added key `id` decrypt again.
+    pub(crate) async fn restore_added_version(
+        &self,
+        name: &str,
+        id: RequestId,
+        number: u32,
+    ) -> Result<(), StoreError> {
+        self.catch_up_to_level(REMOVED_KEY_RULES_LEVEL).await?;
+        let restore = |name, _| Op::RestoreAddedVersion {
+            name,
+            key: id,
+            number,
+        };
+        self.change_key(name, restore).await
+    }
+}
+
+/// Returns the disabled and removed versions of the removed key `id`, each with the hours until it is erased.
+pub(crate) fn restorable_versions(
+    state: &State,
+    name: &str,
+    id: RequestId,
+) -> Vec<(u32, Option<u64>)> {
+    let versions = state.deleted_versions_of(name, id);
+    let restorable = versions.filter_map(|(number, version)| match version.stage {
+        VersionStage::Disabled => Some((number, None)),
+        VersionStage::Removed { until } => {
+            Some((number, Some(until.saturating_sub(state.hours()))))
+        }
+        VersionStage::Added | VersionStage::Used | VersionStage::Erased => None,
+    });
+    restorable.collect()
+}

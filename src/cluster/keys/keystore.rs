@@ -1,0 +1,577 @@
+//! The keystore that stores keys in the cluster itself.
+//!
+//! It encrypts keys with the root key before they enter the replicated state, and decrypts them on reads. It reports a
+//! key as missing only after a read barrier, which waits until this node has applied everything that the leader has
+//! committed.
+//!
+//! The layers below this file and `cluster::keys::versions` never see a plaintext key: not in the log, in Raft snapshots, on
+//! disk or between nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEEP_DELETED_HOURS;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::aws_secret_record::{Salts, parse_name};
+use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
+use keswick_keystore::versions::{DeletedPage, StoredKey};
+use keswick_keystore::{
+    Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+    listing,
+};
+use keswick_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
+use keswick_machine::{
+    AliasTarget, KeyEdit, KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId,
+    Sealed, SealedVersion, SettingChange, State, VersionChange,
+};
+use keswick_raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
+use tokio::time::Instant;
+
+use crate::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
+use crate::external::claims::timeout_error;
+use crate::keys::limit::key_limit_error;
+use crate::replica::{Replica, check_name_level};
+use crate::root_key::seals::{RecordSealer, SealError};
+
+/// Record type label used when encrypting keys.
+pub(crate) const KEY_KIND: &str = "key";
+
+/// Maximum number of attempts to propose an encrypted record. An attempt fails if the root key is rotated after the
+/// record was encrypted.
+pub(crate) const SEAL_ATTEMPTS_MAX: usize = 3;
+
+/// The replicated keystore. Clones share their state.
+#[derive(Clone)]
+pub struct RaftKeyStore<R: Replica = RaftHandle> {
+    pub(crate) raft: R,
+    pub(crate) seals: Arc<RecordSealer>,
+    role: Role,
+    pub(crate) rules: KeyLifecycleSettings,
+}
+
+/// Settings for the retention and automatic rotation of keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeyLifecycleSettings {
+    /// Number of hours for which a removed key can be restored. With 0, deletion is permanent.
+    pub deleted_for: u32,
+    /// Interval in hours at which new keys are rotated automatically. 0 disables rotation.
+    pub rotate_every: u32,
+}
+
+impl Default for KeyLifecycleSettings {
+    fn default() -> Self {
+        Self {
+            deleted_for: KEEP_DELETED_HOURS,
+            rotate_every: 0,
+        }
+    }
+}
+
+/// What a [`RaftKeyStore`] is used for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// The cluster is the only keystore.
+    Only,
+    /// The cluster is the source or target of a migration. Changing a key requires a lock on its name.
+    Migrating,
+    /// Only the removed keys are used. They stay in the cluster wherever the current keys are.
+    RemovedKeys,
+}
+
+impl<R: Replica> RaftKeyStore<R> {
+    /// Creates a keystore backed by the Raft cluster. `seals` encrypts the keys with the root key.
+    pub fn new(raft: R, seals: Arc<RecordSealer>) -> Self {
+        Self {
+            raft,
+            seals,
+            role: Role::Only,
+            rules: KeyLifecycleSettings::default(),
+        }
+    }
+
+    /// Sets the rules for retention and automatic rotation.
+    pub fn with_rules(self, rules: KeyLifecycleSettings) -> Self {
+        Self { rules, ..self }
+    }
+
+    /// Converts the keystore for use as the source or target of a migration.
+    pub(crate) fn for_migration(self) -> Self {
+        Self {
+            role: Role::Migrating,
+            ..self
+        }
+    }
+
+    /// Converts the keystore for use with removed keys only.
+    pub(crate) fn for_removed_keys(self) -> Self {
+        Self {
+            role: Role::RemovedKeys,
+            ..self
+        }
+    }
+
+    /// Checks that the cluster currently stores its keys where this keystore expects them. Otherwise a key that seems
+    /// to be missing may exist in the external keystore.
+    pub(crate) fn check_key_location(&self, state: &State) -> Result<(), StoreError> {
+        match (state.key_location(), self.role) {
+            (KeyLocation::InCluster, Role::Only)
+            | (KeyLocation::Migrating(_), Role::Migrating)
+            | (_, Role::RemovedKeys) => Ok(()),
+            (KeyLocation::Elsewhere, Role::Only) => {
+                Err(cluster_unavailable(KeyLocationMismatch::Elsewhere))
+            }
+            (KeyLocation::Migrating(_), Role::Only) => {
+                Err(cluster_unavailable(KeyLocationMismatch::Migrating))
+            }
+            (_, Role::Migrating) => Err(cluster_unavailable(KeyLocationMismatch::Moved)),
+        }
+    }
+
+    /// Executes a key command by proposing the corresponding Raft log entries.
+    async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
+        self.raft.until_first_level().await.map_err(unavailable)?;
+        let name = command.name().as_str();
+        let setting = |change| {
+            self.change_key(name, move |name, key| Op::ChangeSetting {
+                name,
+                key,
+                change,
+            })
+        };
+        let version = |number, change| {
+            self.change_key(name, move |name, key| Op::ChangeVersion {
+                name,
+                key,
+                number,
+                change,
+            })
+        };
+        let mut changed = ChangeOutcome::default();
+        match command.change {
+            Change::Create(ref value, _) => {
+                let create = |name, record| Op::CreateKey { name, record };
+                self.create_sealed(name, value, create, None).await?;
+            }
+            Change::CreateWith(ref value, ref edit) => {
+                self.create_edited(name, value, edit).await?;
+            }
+            Change::Edit(ref edit) => self.edit(name, edit).await?,
+            Change::Alias(ref alias, ref change) => self.change_alias(name, alias, change).await?,
+            Change::Rotate(ref value) => {
+                changed.version = self.add_and_activate_version(name, value).await?;
+            }
+            Change::Delete => self.remove(self.deletion_op(name.to_owned())).await?,
+            Change::DeleteRestorably => changed.kept_hours = self.delete_restorably(name).await?,
+            Change::Schedule(every) => setting(SettingChange::RotateEvery(every)).await?,
+            Change::Disable(None) => setting(SettingChange::Disable).await?,
+            Change::Enable(None) => setting(SettingChange::Enable).await?,
+            Change::Disable(Some(number)) => version(number, VersionChange::Disable).await?,
+            Change::Enable(Some(number)) => version(number, VersionChange::Enable).await?,
+            Change::Remove(number) => {
+                version(number, VersionChange::Remove(self.configured_retention())).await?;
+            }
+            Change::Restore(Deleted::Version(number), _) => {
+                match self.added_key_with(name, number).await? {
+                    Some(id) => self.restore_added_version(name, id, number).await?,
+                    None => version(number, VersionChange::Restore).await?,
+                }
+            }
+            Change::Restore(Deleted::AddedVersion(id, number), _) => {
+                self.restore_added_version(name, id, number).await?;
+            }
+            Change::Restore(Deleted::Key(id), ref how) => {
+                self.restore_deleted_key(name, id, how).await?;
+            }
+            Change::Purge(Deleted::Version(number), check) => {
+                let added = self.added_key_with(name, number).await?;
+                changed.unwiped_nodes = self.erase_version(name, added, number, check).await?;
+            }
+            Change::Purge(Deleted::AddedVersion(id, number), check) => {
+                changed.unwiped_nodes = self.erase_version(name, Some(id), number, check).await?;
+            }
+            Change::Purge(Deleted::Key(id), check) => {
+                changed.unwiped_nodes = self.purge_key(name, id, check).await?;
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Creates a key during a migration. `holder` must hold the lock on the key name.
+    pub(crate) async fn create_as_holder(
+        &self,
+        holder: RequestId,
+        name: KeyName<'_>,
+        value: &SecretBytes,
+    ) -> Result<(), StoreError> {
+        let create = |name: String, record| Op::CreateCopy {
+            holder,
+            name,
+            record,
+        };
+        self.create_sealed(name.as_str(), value, create, None).await
+    }
+
+    /// Deletes a key during a migration. `holder` must hold the lock on the key name.
+    pub(crate) async fn delete_as_holder(
+        &self,
+        holder: RequestId,
+        name: KeyName<'_>,
+    ) -> Result<(), StoreError> {
+        let name = name.as_str().to_owned();
+        let op = match self.retention_hours_during_migration() {
+            0 => Op::DeleteCopy { holder, name },
+            hours => Op::RetireCopy {
+                holder,
+                name,
+                deleted_at: Timestamp::now(),
+                hours,
+            },
+        };
+        self.remove(op).await
+    }
+
+    /// Returns for how many hours a key that is removed during a migration out of the cluster can be restored. Returns 0 if
+    /// no such migration is in progress.
+    pub(crate) fn retention_hours_during_migration(&self) -> u32 {
+        let keeps_keys = |state: &State| {
+            matches!(state.key_location(), KeyLocation::Migrating(migration) if !migration.into_cluster)
+                && state.level() >= KEPT_AFTER_MIGRATION_LEVEL
+        };
+        match self.raft.with_state(keeps_keys) {
+            true => self.configured_retention(),
+            false => 0,
+        }
+    }
+
+    /// Encrypts `value` and proposes the operation that `create` builds. The same log entry applies `edit` to the new key.
+    pub(crate) async fn create_sealed(
+        &self,
+        name: &str,
+        value: &SecretBytes,
+        create: impl Fn(String, KeyRecord) -> Op,
+        edit: Option<&KeyEdit>,
+    ) -> Result<(), StoreError> {
+        check_name_level(&self.raft, name)
+            .await
+            .map_err(propose_error)?;
+        let request_id = request_id().map_err(propose_error)?;
+        let rotate_every = match is_aws_secret_record(name, value) {
+            true => 0,
+            false => self.rules.rotate_every,
+        };
+        for _ in 0..SEAL_ATTEMPTS_MAX {
+            self.until_founded().await?;
+            self.raft
+                .with_state(|state| self.check_key_location(state))?;
+            let sealed = self
+                .raft
+                .with_state(|state| self.seals.seal(state, KEY_KIND, name, value.expose()));
+            let record = KeyRecord {
+                request_id,
+                versions: vec![SealedVersion {
+                    version: 1,
+                    sealed: Sealed::from(sealed.map_err(failed)?),
+                }],
+                created_at: Timestamp::now(),
+                created_by: String::new(),
+            };
+            let op = create(name.to_owned(), record);
+            match self
+                .create_with_settings(request_id, op, rotate_every, edit)
+                .await
+            {
+                Ok(Outcome::Created) => return Ok(()),
+                // Retry, because the root key was rotated before the proposal was applied.
+                Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
+                Ok(other) => return Err(propose_error(ProposeError::unexpected(&other))),
+                Err(error) => return Err(self.change_error(error)),
+            }
+        }
+        Err(unavailable(ClusterError::TimedOut))
+    }
+
+    /// Proposes the creation of a key. The same log entry schedules a rotation `every` so many hours, unless that is 0,
+    /// and applies `edit`.
+    async fn create_with_settings(
+        &self,
+        request_id: RequestId,
+        op: Op,
+        every: u32,
+        edit: Option<&KeyEdit>,
+    ) -> Result<Outcome, ProposeError> {
+        let has_schedule = every > 0 && self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL;
+        let (Op::CreateKey { name, .. }, true) = (&op, has_schedule || edit.is_some()) else {
+            return self.raft.propose(request_id, op).await;
+        };
+        let schedule = has_schedule.then(|| Op::ChangeSetting {
+            name: name.clone(),
+            key: request_id,
+            change: SettingChange::RotateEvery(every),
+        });
+        let edit = edit.map(|edit| Op::EditKey {
+            name: name.clone(),
+            key: request_id,
+            edit: edit.clone(),
+        });
+        let mut proposals = vec![Proposal { request_id, op }];
+        proposals.extend(new_proposals(schedule.into_iter().chain(edit))?);
+        let outcomes = self.raft.propose_batch_with_ids(proposals).await?;
+        // Another request has used up the space for attributes since the caller checked it.
+        if outcomes.contains(&Outcome::Rejected(Rejection::TooManyAttributes)) {
+            return Err(ProposeError::Rejected(Rejection::TooManyAttributes));
+        }
+        match outcomes.into_iter().next() {
+            Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(rejection)),
+            Some(outcome) => Ok(outcome),
+            None => Err(ProposeError::InvalidResponse(
+                "an outcome is missing".to_owned(),
+            )),
+        }
+    }
+
+    /// Builds the operation that deletes a key. The key stays restorable if the retention settings and the feature
+    /// level allow it.
+    fn deletion_op(&self, name: String) -> Op {
+        match self.retention_hours() {
+            0 => Op::DeleteKey { name },
+            hours => Op::RetireKey {
+                name,
+                deleted_at: Timestamp::now(),
+                hours,
+            },
+        }
+    }
+
+    /// Returns the longest `cluster.keep_deleted` of all members, in hours. A wrong setting on one member then loses no
+    /// key.
+    pub(crate) fn configured_retention(&self) -> u32 {
+        self.rules
+            .deleted_for
+            .max(self.raft.longest_retention_hours())
+    }
+
+    /// Checks that the cluster has been initialized, catching up with the leader if necessary. Encryption needs the
+    /// cluster ID, which is assigned at initialization.
+    pub(crate) async fn until_founded(&self) -> Result<(), StoreError> {
+        if self.raft.with_state(|state| state.cluster_id().is_some()) {
+            return Ok(());
+        }
+        self.raft.read_barrier().await.map_err(unavailable)?;
+        if self.raft.with_state(|state| state.cluster_id().is_some()) {
+            return Ok(());
+        }
+        Err(unavailable(ClusterError::NotMember))
+    }
+
+    /// Reads a key from this node's local state, decrypting it with `open`. If the key is missing or `is_enough`
+    /// rejects it, catches up with the leader and reads again.
+    pub(crate) async fn load<T>(
+        &self,
+        open: impl Fn(&State) -> Result<Option<T>, SealError>,
+        is_enough: impl Fn(&T) -> bool,
+    ) -> Result<T, StoreError> {
+        // Trust a local hit, unless this node is stale and may have missed the deletion of the key.
+        if !self.raft.is_stale()
+            && let Some(found) = self.read_local(&open)?
+            && is_enough(&found)
+        {
+            return Ok(found);
+        }
+        self.raft.read_barrier().await.map_err(unavailable)?;
+        match (self.read_local(open)?, self.raft.duplicate_cluster_error()) {
+            (Some(found), _) => Ok(found),
+            // A second cluster with the same ID exists, and it may have the key.
+            (None, Some(duplicate)) => Err(unavailable(duplicate)),
+            (None, None) => Err(StoreError::NotFound),
+        }
+    }
+
+    /// Reads from the state. Catches up with the leader first if `freshness` demands it, or if this node is stale.
+    pub(crate) async fn read_state<T>(
+        &self,
+        freshness: Freshness,
+        read: impl FnOnce(&State) -> T,
+    ) -> Result<T, StoreError> {
+        if freshness == Freshness::Confirmed || self.raft.is_stale() {
+            self.raft.read_barrier().await.map_err(unavailable)?;
+        }
+        self.read_local(|state| Ok(read(state)))
+    }
+
+    fn read_local<T>(
+        &self,
+        open: impl FnOnce(&State) -> Result<T, SealError>,
+    ) -> Result<T, StoreError> {
+        self.raft.with_state(|state| {
+            self.check_key_location(state)?;
+            if state.restore_in_progress().is_some() {
+                return Err(unavailable(ClusterError::Restoring));
+            }
+            open(state).map_err(failed)
+        })
+    }
+
+    pub(crate) fn open_first_version(
+        &self,
+        state: &State,
+        name: &str,
+    ) -> Result<Option<SecretBytes>, SealError> {
+        let Some(version) = state.key(name).and_then(KeyRecord::latest) else {
+            return Ok(None);
+        };
+        let opened = self.seals.open(state, KEY_KIND, name, &version.sealed)?;
+        Ok(Some(opened))
+    }
+
+    pub(crate) async fn remove(&self, op: Op) -> Result<(), StoreError> {
+        self.until_founded().await?;
+        self.raft
+            .with_state(|state| self.check_key_location(state))?;
+        let request_id = request_id().map_err(propose_error)?;
+        match self.raft.propose(request_id, op).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(self.change_error(error)),
+        }
+    }
+
+    fn change_error(&self, error: ProposeError) -> StoreError {
+        match (self.role, error) {
+            // Another node has taken over the key name lock and released it.
+            (Role::Migrating, ProposeError::Rejected(Rejection::Changed)) => timeout_error(),
+            (_, ProposeError::Rejected(Rejection::TooMany)) => key_limit_error(),
+            (_, error) => propose_error(error),
+        }
+    }
+
+    async fn page(
+        &self,
+        prefix: &str,
+        start: Option<&str>,
+        limit: usize,
+    ) -> Result<Page, StoreError> {
+        // Catch up with the leader first, because clients assume that unlisted keys don't exist.
+        self.read_state(Freshness::Confirmed, |state| {
+            let from = start.filter(|start| *start > prefix).unwrap_or(prefix);
+            let names: Vec<String> = state
+                .keys_from(from)
+                .map(|(name, _)| name)
+                .take_while(|name| name.starts_with(prefix))
+                .take(limit.saturating_add(1))
+                .map(str::to_owned)
+                .collect();
+            listing::page(names, prefix, start, limit)
+        })
+        .await
+    }
+}
+
+/// Returns whether the key only records a change to the secrets of AWS KMS clients, and encrypts nothing.
+fn is_aws_secret_record(name: &str, value: &SecretBytes) -> bool {
+    parse_name(name).is_some()
+        && KeyVersion::decode(value.expose())
+            .is_ok_and(|key| Salts::parse(&key.created_by).is_some())
+}
+
+impl<R: Replica> KeyStore for RaftKeyStore<R> {
+    fn describe(&self) -> StoreDescription {
+        StoreDescription {
+            kind: "Cluster",
+            location: self.raft.node_name(),
+        }
+    }
+
+    fn properties(&self) -> KeystoreGuarantees {
+        KeystoreGuarantees::STRICT
+    }
+
+    /// Always returns `true`, because a cluster loses no key without a deletion.
+    fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        Box::pin(async { Ok(true) })
+    }
+
+    fn has_versions(&self) -> bool {
+        true
+    }
+
+    fn status(&self) -> StoreFuture<'_, Duration> {
+        Box::pin(async {
+            let asked = Instant::now();
+            self.raft.read_barrier().await.map_err(unavailable)?;
+            Ok(asked.elapsed())
+        })
+    }
+
+    fn change<'a>(&'a self, command: &'a KeyCommand) -> StoreFuture<'a, ChangeOutcome> {
+        Box::pin(self.execute(command))
+    }
+
+    fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        let name = name.as_str();
+        Box::pin(self.load(move |state| self.open_first_version(state, name), |_| true))
+    }
+
+    fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
+        let has_version = move |key: &StoredKey| key.has_version(wanted);
+        Box::pin(self.load(
+            move |state| self.open_all_versions(state, name.as_str()),
+            has_version,
+        ))
+    }
+
+    fn retention_hours(&self) -> u32 {
+        match self.raft.with_state(State::level) >= KEY_VERSIONS_LEVEL {
+            true => self.configured_retention(),
+            false => 0,
+        }
+    }
+
+    fn list_deleted<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, DeletedPage> {
+        Box::pin(self.deleted_page(prefix, start, limit))
+    }
+
+    fn find_alias<'a>(
+        &'a self,
+        alias: &'a str,
+        freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>> {
+        Box::pin(self.read_state(freshness, |state| state.alias_target(alias)))
+    }
+
+    fn list_aliases<'a>(
+        &'a self,
+        start: &'a str,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
+        Box::pin(self.read_state(Freshness::Confirmed, move |state| {
+            let aliases = state.aliases_from(start).take(limit);
+            aliases
+                .map(|(alias, target)| (alias.to_owned(), target))
+                .collect()
+        }))
+    }
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        Box::pin(self.page(prefix, start, limit))
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        // Do nothing: the node owns the Raft instance, and a configuration reload must not stop it.
+        Box::pin(async { Ok(()) })
+    }
+}
+
+#[cfg(test)]
+mod tests;

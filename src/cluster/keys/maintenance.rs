@@ -1,0 +1,322 @@
+//! Background key maintenance. It advances the cluster clock, rotates keys that are due, purges expired removed keys,
+//! and records when keys were used.
+//!
+//! The cluster clock counts the hours that the cluster has been running. Each node times the current hour with its
+//! monotonic clock, starting when it saw that hour begin. An incorrect system time or a leader change can therefore
+//! never shorten an hour.
+
+use std::sync::Arc;
+#[cfg(debug_assertions)]
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keswick_access::audit::{OwnChange, OwnChangeRecorder};
+use keswick_base::limits::RESEAL_BATCH;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::StoreError;
+use keswick_keystore::recent_uses::UnreportedKeyUses;
+use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_machine::{DeletedStage, KeyLocation, KeyUse, Op, RequestId, State, VersionStage};
+use tokio::time::Instant;
+
+use crate::error::failed;
+use crate::keys::keystore::RaftKeyStore;
+use crate::replica::Replica;
+
+/// Real-time length of one hour on the cluster clock.
+const CLUSTER_HOUR: Duration = Duration::from_secs(60 * 60);
+
+/// Maximum number of last-use updates in one log entry.
+const USES_BATCH: usize = 256;
+
+/// Shortest time between two reports of keys that had not been used recently.
+const FIRST_USES_PAUSE: Duration = Duration::from_secs(1);
+
+/// Number of hours after its last recorded use from which the next use of a key version is reported immediately.
+const IDLE_HOURS: u32 = 24;
+
+/// Real-time length of one hour on the cluster clock, which counts the cluster's running time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClusterHourDuration(pub Duration);
+
+/// Shorter hour for tests.
+#[cfg(debug_assertions)]
+static HOUR_OVERRIDE: OnceLock<Duration> = OnceLock::new();
+
+impl Default for ClusterHourDuration {
+    fn default() -> Self {
+        #[cfg(debug_assertions)]
+        if let Some(hour) = HOUR_OVERRIDE.get() {
+            return Self(*hour);
+        }
+        Self(CLUSTER_HOUR)
+    }
+}
+
+impl ClusterHourDuration {
+    /// Overrides the length of an hour in this process, for tests. Only the first call has an effect.
+    #[cfg(debug_assertions)]
+    pub fn override_for_tests(length: Duration) {
+        let _ = HOUR_OVERRIDE.set(length);
+    }
+}
+
+/// Rotations and purges that are due.
+#[derive(PartialEq, Eq, Debug, Default)]
+struct DueTasks {
+    rotations: Vec<String>,
+    deleted: Vec<(String, RequestId)>,
+    versions: Vec<(String, RequestId, u32)>,
+}
+
+impl DueTasks {
+    /// Collects the rotations and purges that are due. Purges are postponed by `delay` hours.
+    fn of(state: &State, delay: u64) -> Self {
+        let now = state.hours();
+        let is_over = |until: u64| until.saturating_add(delay) <= now;
+        let is_here = state.key_location() == KeyLocation::InCluster;
+        let settings = state.all_settings().filter(|_| is_here);
+        let rotations = settings.filter(|(_, settings)| settings.is_rotation_due(now));
+        let deleted = state.deleted_keys_from("").filter(
+            |(_, _, deleted)| matches!(deleted.stage, DeletedStage::Kept { until } if is_over(until)),
+        );
+        let versions = state
+            .versions_from("")
+            .filter(|(_, _, version)| {
+                is_here
+                    && matches!(version.stage, VersionStage::Removed { until } if is_over(until))
+            })
+            .filter_map(|(name, number, _)| {
+                Some((name.to_owned(), state.key(name)?.request_id, number))
+            });
+        let of_added_keys =
+            state
+                .deleted_versions_from("")
+                .filter(|(name, key, number, version)| {
+                    matches!(version.stage, VersionStage::Removed { until } if is_over(until))
+                        && is_here
+                        && state.level() >= REMOVED_KEY_RULES_LEVEL
+                        && state.added_version(name, *key, *number).is_some()
+                });
+        let versions = versions
+            .chain(of_added_keys.map(|(name, key, number, _)| (name.to_owned(), key, number)));
+        Self {
+            rotations: rotations.map(|(name, _)| name.to_owned()).collect(),
+            deleted: deleted.map(|(name, id, _)| (name.to_owned(), id)).collect(),
+            versions: versions.collect(),
+        }
+    }
+}
+
+/// Runs key maintenance forever. Every node records when keys were last used. The leader also advances the cluster
+/// clock, and rotates and purges keys when due.
+///
+/// Calls `forget` with the name of each rotated key, so that it can be dropped from the cache. Rotations and
+/// purges wait while `recorder` can't write their required audit records.
+pub async fn run_key_maintenance<R: Replica>(
+    store: RaftKeyStore<R>,
+    hour: ClusterHourDuration,
+    uses: Arc<UnreportedKeyUses>,
+    recorder: OwnChangeRecorder,
+    forget: impl Fn(&str) + Send + Sync,
+) {
+    tokio::join!(
+        store.record_first_uses(&uses),
+        run_clock(&store, hour.0, &uses, &recorder, &forget)
+    );
+}
+
+async fn run_clock<R: Replica>(
+    store: &RaftKeyStore<R>,
+    hour: Duration,
+    uses: &UnreportedKeyUses,
+    recorder: &OwnChangeRecorder,
+    forget: &(impl Fn(&str) + Sync),
+) {
+    let now = || store.raft.with_state(State::hours);
+    let mut began = (now(), Instant::now());
+    let mut done = None;
+    loop {
+        tokio::time::sleep(hour / 60).await;
+        // This is usually a no-op, because each version and operation is recorded only once per hour.
+        store.record_key_uses(uses).await;
+        if now() != began.0 {
+            began = (now(), Instant::now());
+        }
+        if !store.raft.is_leader() || !store.raft.with_state(needs_clock) {
+            continue;
+        }
+        if began.1.elapsed() >= hour {
+            // Ignore the error: the next iteration tries again.
+            let _ = store.propose_change(Op::PassHour { hour: began.0 }).await;
+        }
+        if done != Some(now()) && !recorder.must_wait() {
+            let hours = now();
+            match store.run_due_tasks(recorder, forget).await {
+                Ok(()) => done = Some(hours),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to rotate or to purge keys that are due; will retry");
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether the cluster clock has to run, because a rotation or purge is scheduled.
+fn needs_clock(state: &State) -> bool {
+    state.level() >= KEY_VERSIONS_LEVEL
+        && state.restore_in_progress().is_none()
+        && state.has_deadlines()
+}
+
+impl<R: Replica> RaftKeyStore<R> {
+    /// Commits the last-use times of recently used keys. Updates that can't be committed are kept for the next call.
+    pub async fn record_key_uses(&self, recent: &UnreportedKeyUses) {
+        self.commit_uses(recent.take(), recent).await;
+    }
+
+    /// Commits the uses of key versions that were idle as soon as they occur, so that `kes key rm` doesn't take a key
+    /// for unused. Never returns.
+    async fn record_first_uses(&self, recent: &UnreportedKeyUses) {
+        loop {
+            recent.until_recorded().await;
+            let (first, others): (Vec<_>, _) = self.raft.with_state(|state| {
+                recent.take().into_iter().partition(|used| {
+                    let known = state.last_use(&used.name, used.number);
+                    known
+                        .is_none_or(|known| used.last.hour.saturating_sub(known.hour) >= IDLE_HOURS)
+                })
+            });
+            recent.put_back(others);
+            self.commit_uses(first, recent).await;
+            tokio::time::sleep(FIRST_USES_PAUSE).await;
+        }
+    }
+
+    /// Commits `uses`, and puts those back into `recent` that can't be committed.
+    async fn commit_uses(&self, uses: Vec<KeyUse>, recent: &UnreportedKeyUses) {
+        let is_stored = |state: &State| {
+            state.level() >= KEY_VERSIONS_LEVEL && state.key_location() != KeyLocation::Elsewhere
+        };
+        if !self.raft.with_state(is_stored) {
+            return;
+        }
+        for uses in uses.chunks(USES_BATCH) {
+            let op = Op::NoteUses {
+                uses: uses.to_vec(),
+            };
+            if let Err(_unavailable) = self.propose_change(op).await {
+                recent.put_back(uses.to_vec());
+            }
+        }
+    }
+
+    pub(crate) async fn run_due_tasks(
+        &self,
+        recorder: &OwnChangeRecorder,
+        forget: &(impl Fn(&str) + Sync),
+    ) -> Result<(), StoreError> {
+        let due = self.due_tasks().await;
+        // Purge first, because rotations take longer and may fail.
+        for (name, key) in due.deleted {
+            let purge = Op::PurgeKey {
+                name: name.clone(),
+                key,
+                wipes: false,
+            };
+            if self.propose_unless_obsolete(purge).await? {
+                recorder.record(expiry(&name, None)).await;
+            }
+        }
+        for (name, key, number) in due.versions {
+            let erase = match self.erasure_op(&name, key, number, false) {
+                // The key was removed in the meantime.
+                Err(StoreError::NotFound) => continue,
+                erase => erase?,
+            };
+            if self.propose_unless_obsolete(erase).await? {
+                recorder.record(expiry(&name, Some(number))).await;
+            }
+        }
+        for names in due.rotations.chunks(RESEAL_BATCH) {
+            // Rotate concurrently, so that the waits for lagging members overlap.
+            let rotated = names
+                .iter()
+                .map(|name| self.rotate_if_due(name, recorder, forget));
+            let rotated = join_all(rotated).await;
+            rotated.into_iter().collect::<Result<(), StoreError>>()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the rotations and purges that are due.
+    ///
+    /// A member that hasn't confirmed a key's removal may keep encrypting with it until its cache expires. Purges are
+    /// postponed accordingly.
+    async fn due_tasks(&self) -> DueTasks {
+        let due = self.raft.with_state(|state| DueTasks::of(state, 0));
+        if due.deleted.is_empty() && due.versions.is_empty() {
+            return due;
+        }
+        if self.raft.members_behind().await.is_empty() {
+            return due;
+        }
+        let delay = self.raft.stale_reads_max().as_secs().div_ceil(3600);
+        self.raft.with_state(|state| DueTasks::of(state, delay))
+    }
+
+    /// Rotates a key, unless another leader has already done so or its schedule was cancelled.
+    async fn rotate_if_due(
+        &self,
+        name: &str,
+        recorder: &OwnChangeRecorder,
+        forget: &(impl Fn(&str) + Sync),
+    ) -> Result<(), StoreError> {
+        let is_due = |state: &State| state.settings(name).is_rotation_due(state.hours());
+        if !self.raft.is_leader() || !self.raft.with_state(is_due) {
+            return Ok(());
+        }
+        let value = KeyVersion::generate_encoded("").map_err(failed)?;
+        match self.add_and_activate_version(name, &value).await {
+            Ok(version) => {
+                forget(name);
+                tracing::info!(key = %name, version, "key rotated as scheduled");
+                let change = OwnChange {
+                    route: "/v1/key/rotate/",
+                    key: name,
+                    version: Some(version),
+                    cause: "schedule",
+                };
+                recorder.record(change).await;
+                Ok(())
+            }
+            // The key was deleted in the meantime.
+            Err(StoreError::NotFound) => Ok(()),
+            // The key has the maximum number of versions. That must not block the rotation of other keys.
+            Err(error @ StoreError::Unsupported { .. }) => {
+                tracing::warn!(key = %name, %error, "failed to rotate a key as scheduled");
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Proposes `op`. Returns `false` if it is rejected because the change is obsolete.
+    async fn propose_unless_obsolete(&self, op: Op) -> Result<bool, StoreError> {
+        match self.propose_change(op).await {
+            Err(StoreError::NotFound | StoreError::Refused(_)) => Ok(false),
+            settled => settled.map(|()| true),
+        }
+    }
+}
+
+/// Describes the purge of a removed key or version whose retention period has ended, for the audit log.
+fn expiry(key: &str, version: Option<u32>) -> OwnChange<'_> {
+    OwnChange {
+        route: "/v1/key/purge/",
+        key,
+        version,
+        cause: "expiry",
+    }
+}

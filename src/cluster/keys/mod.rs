@@ -1,0 +1,9 @@
+//! The keys that the cluster stores itself. Start with [`keystore`].
+
+pub(crate) mod added_versions;
+pub(crate) mod attributes;
+pub(crate) mod keystore;
+pub(crate) mod limit;
+pub(crate) mod maintenance;
+pub(crate) mod removed_keys;
+pub(crate) mod versions;

@@ -1,0 +1,315 @@
+//! Lists, restores and purges removed keys. A removed key has been deleted, but can still be restored.
+
+use std::cmp::Reverse;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_DELETED_MAX;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::command::{PurgePrecondition, RestoreMode};
+use keswick_keystore::versions::{DeletedKey, DeletedPage, not_restorable};
+use keswick_keystore::{Freshness, StoreError};
+use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_machine::{
+    DeletedStage, KEY_PREDECESSORS_MAX, Op, Rejection, RequestId, SealedVersion, State,
+};
+use keswick_raft::{ClusterError, ProposeError, request_id};
+
+use crate::error::{failed, propose_error, unavailable};
+use crate::keys::added_versions::restorable_versions;
+use crate::keys::keystore::{RaftKeyStore, SEAL_ATTEMPTS_MAX};
+use crate::keys::versions::{open_version, seal_version};
+use crate::replica::{Replica, check_name_level};
+use crate::root_key::seals::{RecordSealer, SealError};
+
+impl<R: Replica> RaftKeyStore<R> {
+    /// Soft-deletes a key, and fails if it could not be restored afterwards. Returns the retention period in hours.
+    pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
+        self.raft.read_barrier().await.map_err(unavailable)?;
+        let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_deleted(name)));
+        let fits = self.load(fits, |_| true).await?;
+        let (hours, level) = (
+            self.configured_retention(),
+            self.raft.with_state(State::level),
+        );
+        if hours == 0 {
+            return Err(not_restorable(
+                "`cluster.keep_deleted` is 0s, so removed keys are not kept",
+            ));
+        }
+        if level < KEY_VERSIONS_LEVEL {
+            let reason = format!(
+                "the cluster has feature level {level}, and removed keys are kept from level {KEY_VERSIONS_LEVEL} on; update all \
+                 members, then run 'kes cluster upgrade'"
+            );
+            return Err(not_restorable(&reason));
+        }
+        let no_space = || {
+            not_restorable(&format!(
+                "the name has {KEY_DELETED_MAX} removed keys, or the cluster has no space for more; purge some, or shorten \
+                 `cluster.keep_deleted`"
+            ))
+        };
+        let (name, deleted_at) = (name.to_owned(), Timestamp::now());
+        // The state machine rejects both operations while the keys are not in the cluster.
+        let op = match (level >= REMOVED_KEY_RULES_LEVEL, fits) {
+            (true, _) => Op::RetireKeyRestorably {
+                name,
+                deleted_at,
+                hours,
+            },
+            // Older members know no operation with the condition. `fits` leaves a reserve for concurrent removals.
+            (false, true) => Op::RetireKey {
+                name,
+                deleted_at,
+                hours,
+            },
+            (false, false) => return Err(no_space()),
+        };
+        let request_id = request_id().map_err(propose_error)?;
+        match self.raft.propose(request_id, op).await {
+            Ok(_) => Ok(hours),
+            Err(ProposeError::Rejected(Rejection::TooMany)) => Err(no_space()),
+            Err(error) => Err(propose_error(error)),
+        }
+    }
+
+    pub(crate) async fn deleted_page(
+        &self,
+        prefix: &str,
+        start: Option<&str>,
+        limit: usize,
+    ) -> Result<DeletedPage, StoreError> {
+        self.read_state(Freshness::Confirmed, |state| {
+            // Removed keys are sorted by ID, which is the name followed by a dot and a suffix. The listing keeps this
+            // order, so `my-key.…` precedes `my.…`, because a hyphen sorts before a dot. Keys whose name equals the
+            // prefix are listed first, because a continuation token can't point to them.
+            let mut found = match start {
+                Some(_) => Vec::new(),
+                None => deleted_keys_newest_first(state, prefix),
+            };
+            let mut last = prefix;
+            for name in state.deleted_names(prefix, start) {
+                if name == prefix || name == last {
+                    continue;
+                }
+                if found.len() >= limit {
+                    return (found, Some(name.to_owned()));
+                }
+                found.extend(deleted_keys_newest_first(state, name));
+                last = name;
+            }
+            (found, None)
+        })
+        .await
+    }
+
+    pub(crate) async fn restore_deleted_key(
+        &self,
+        name: &str,
+        id: RequestId,
+        how: &RestoreMode,
+    ) -> Result<(), StoreError> {
+        self.check_deleted_key_exists(name, id).await?;
+        let name = name.to_owned();
+        match *how {
+            RestoreMode::Disabled
+                if self.raft.with_state(State::level) >= REMOVED_KEY_RULES_LEVEL =>
+            {
+                self.propose_change(Op::ReviveKeyDisabled { name, key: id })
+                    .await?;
+            }
+            RestoreMode::OriginalName | RestoreMode::Disabled => {
+                self.propose_change(Op::ReviveKey { name, key: id }).await?;
+            }
+            RestoreMode::As(ref to) => self.restore_under_name(&name, id, to).await?,
+            RestoreMode::AddToKey { gives_hmac } => {
+                let to = self.current_key_id(&name).await?;
+                let add = Op::AddDeletedKey {
+                    name,
+                    key: id,
+                    to,
+                    gives_hmac,
+                };
+                let request_id = request_id().map_err(propose_error)?;
+                match self.raft.propose(request_id, add).await {
+                    Err(ProposeError::Rejected(Rejection::TooMany)) => {
+                        return Err(StoreError::Refused(format!(
+                            "a key can include {KEY_PREDECESSORS_MAX} removed keys at most, counting those that they \
+                             include; restore the removed key under another name with --as"
+                        )));
+                    }
+                    added => added.map_err(crate::keys::versions::refusal)?,
+                };
+            }
+        }
+        // Wait for the other members, because a lagging member would reject ciphertexts of the restored key.
+        self.raft.until_applied_by_all().await;
+        Ok(())
+    }
+
+    /// Returns the value of a removed key, to restore it in an external keystore.
+    pub(crate) async fn removed_key_value(
+        &self,
+        name: &str,
+        id: RequestId,
+    ) -> Result<SecretBytes, StoreError> {
+        self.check_deleted_key_exists(name, id).await?;
+        self.raft.with_state(|state| {
+            let all = state.named_keys(name).removed;
+            let found = all.iter().find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
+            let key = &found.ok_or(StoreError::NotFound)?.key;
+            match key.record.latest().filter(|_| key.fits_one_value(&all)) {
+                Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed).map_err(failed),
+                None => Err(StoreError::Refused(
+                    "the removed key is disabled or has versions or aliases, which an external keystore cannot store; \
+                     migrate the keys into the cluster first"
+                        .to_owned(),
+                )),
+            }
+        })
+    }
+
+    pub(crate) async fn purge_key(
+        &self,
+        name: &str,
+        id: RequestId,
+        check: PurgePrecondition,
+    ) -> Result<Vec<String>, StoreError> {
+        self.check_deleted_key_exists(name, id).await?;
+        self.check_members(name, check).await?;
+        let purge = Op::PurgeKey {
+            name: name.to_owned(),
+            key: id,
+            wipes: true,
+        };
+        self.propose_change(purge).await?;
+        Ok(self.raft.until_wiped().await)
+    }
+
+    /// Checks that the removed key exists. Reports `NotFound` only if this node's state is up to date.
+    async fn check_deleted_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
+        self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
+        let known = |state: &State| Ok(state.deleted_key(name, id).map(drop));
+        self.load(known, |()| true).await
+    }
+
+    /// Restores a removed key under a new name. The key is re-encrypted, because its ciphertexts are bound to the old
+    /// name.
+    async fn restore_under_name(
+        &self,
+        name: &str,
+        id: RequestId,
+        to: &str,
+    ) -> Result<(), StoreError> {
+        check_name_level(&self.raft, to)
+            .await
+            .map_err(propose_error)?;
+        for _ in 0..SEAL_ATTEMPTS_MAX {
+            let op = self
+                .raft
+                .with_state(|state| move_op(state, &self.seals, name, id, to));
+            let op = op.map_err(failed)?;
+            let request_id = request_id().map_err(propose_error)?;
+            match self.raft.propose(request_id, op).await {
+                // Retry, because the root key was rotated before the proposal was applied.
+                Err(ProposeError::Rejected(Rejection::WrongEpoch)) => {}
+                Err(error) => return Err(crate::keys::versions::refusal(error)),
+                Ok(_) => return Ok(()),
+            }
+        }
+        Err(unavailable(ClusterError::TimedOut))
+    }
+}
+
+/// Returns metadata for the removed keys with the given name, most recently removed first.
+pub(crate) fn deleted_keys_newest_first(state: &State, name: &str) -> Vec<DeletedKey> {
+    let deleted = state.deleted_keys_of(name);
+    let described =
+        deleted.filter_map(|(id, deleted)| describe_deleted_key(state, name, id, deleted));
+    let mut found: Vec<DeletedKey> = described.collect();
+    found.sort_by_key(|deleted| Reverse(deleted.deleted_at));
+    found
+}
+
+/// Returns a removed key's metadata. Returns `None` if it became part of a newer key that has since been deleted too.
+fn describe_deleted_key(
+    state: &State,
+    name: &str,
+    id: RequestId,
+    deleted: &keswick_machine::DeletedKey,
+) -> Option<DeletedKey> {
+    let hours = match deleted.stage {
+        DeletedStage::Kept { until } => Some(until.saturating_sub(state.hours())),
+        DeletedStage::Added { to, .. } | DeletedStage::AddedWithHmacOf { to, .. } => {
+            match state.key(name) {
+                Some(key) if key.request_id == to => None,
+                _ => return None,
+            }
+        }
+    };
+    Some(DeletedKey {
+        name: name.to_owned(),
+        id,
+        created_at: deleted.key.created_at,
+        attributes: state.attributes(name, id).cloned().unwrap_or_default(),
+        deleted_at: deleted.deleted_at,
+        hours,
+        restorable_versions: match hours {
+            Some(_) => Vec::new(),
+            None => restorable_versions(state, name, id),
+        },
+    })
+}
+
+/// Builds the operation that restores the removed key `key` under the name `to`, with the keys that are part of it.
+fn move_op(
+    state: &State,
+    seals: &RecordSealer,
+    name: &str,
+    key: RequestId,
+    to: &str,
+) -> Result<Op, SealError> {
+    let parts = state.predecessors(name, key).map(|(id, _)| id);
+    let reseal = |id| Ok::<_, SealError>((id, reseal_for_name(state, seals, name, id, to)?));
+    let mut all = parts.map(reseal).collect::<Result<Vec<_>, _>>()?;
+    let (_, sealed) = reseal(key)?;
+    let (name, to) = (name.to_owned(), to.to_owned());
+    if all.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
+        return Ok(Op::MoveDeletedKey {
+            name,
+            key,
+            to,
+            sealed,
+        });
+    }
+    all.push((key, sealed));
+    Ok(Op::MoveDeletedKeys {
+        name,
+        key,
+        to,
+        sealed: all,
+    })
+}
+
+/// Re-encrypts all versions of a removed key, binding them to the new name. The list is empty if the key doesn't exist.
+fn reseal_for_name(
+    state: &State,
+    seals: &RecordSealer,
+    name: &str,
+    id: RequestId,
+    to: &str,
+) -> Result<Vec<SealedVersion>, SealError> {
+    let Some(mut removed) = state.removed_key(name, id) else {
+        return Ok(Vec::new());
+    };
+    let mut sealed = Vec::new();
+    for (number, secret) in removed.key.secrets_mut() {
+        let value = open_version(seals, state, name, number, secret)?;
+        sealed.push(SealedVersion {
+            version: number,
+            sealed: seal_version(seals, state, to, number, &value)?,
+        });
+    }
+    Ok(sealed)
+}

@@ -1,0 +1,425 @@
+//! Rotates keys in the cluster, and encrypts and decrypts their stored versions.
+//!
+//! A rotation has two steps. The new version is first added for decryption only. Once all reachable members have it, it
+//! is used for encryption. Only a node that was unreachable can therefore receive a ciphertext with an unknown version,
+//! and that node catches up before decrypting.
+
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::StoreError;
+use keswick_keystore::command::PurgePrecondition;
+use keswick_keystore::versions as stored;
+use keswick_keystore::versions::{
+    ScheduledRotation, StoredKey, StoredVersion, VersionState, too_many_versions, unsupported,
+};
+use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_machine::{
+    KeyRecord, KeySettings, LastUse, Level, MinimumRelease, Op, Outcome, Rejection, RequestId,
+    Sealed, State, VersionRecord, VersionStage, WholeKey, version_id,
+};
+use keswick_raft::{ClusterError, ProposeError, request_id};
+
+use crate::error::{CLUSTER_STORE, failed, propose_error, unavailable};
+use crate::keys::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
+use crate::replica::Replica;
+use crate::root_key::seals::{RecordSealer, SealError};
+
+/// Record type label used when encrypting key versions other than the first. The version ID serves as the record name.
+const VERSION_KIND: &str = "key version";
+
+/// Returns the record type and name used as associated data when encrypting a key version.
+fn binding(name: &str, number: u32) -> (&'static str, String) {
+    match number {
+        FIRST_VERSION => (KEY_KIND, name.to_owned()),
+        _ => (VERSION_KIND, version_id(name, number)),
+    }
+}
+
+/// Encrypts version `number` of the key `name` with the root key.
+pub(crate) fn seal_version(
+    seals: &RecordSealer,
+    state: &State,
+    name: &str,
+    number: u32,
+    value: &SecretBytes,
+) -> Result<Sealed, SealError> {
+    let (kind, id) = binding(name, number);
+    Ok(Sealed::from(seals.seal(
+        state,
+        kind,
+        &id,
+        value.expose(),
+    )?))
+}
+
+/// Decrypts a key version that [`seal_version`] has encrypted.
+pub(crate) fn open_version(
+    seals: &RecordSealer,
+    state: &State,
+    name: &str,
+    number: u32,
+    sealed: &Sealed,
+) -> Result<SecretBytes, SealError> {
+    let (kind, id) = binding(name, number);
+    seals.open(state, kind, &id, sealed)
+}
+
+/// Key ID and number of a version that is about to be added.
+struct NextVersion {
+    key: RequestId,
+    number: u32,
+}
+
+/// Converts a key's last-use time from hours since the Unix epoch to a timestamp.
+fn last_use(last: LastUse) -> stored::LastUse {
+    stored::LastUse {
+        at: Timestamp {
+            seconds: i64::from(last.hour) * 3600,
+            nanos: 0,
+        },
+        operations: last.operations,
+    }
+}
+
+fn version_state(state: &State, stage: VersionStage) -> VersionState {
+    match stage {
+        VersionStage::Added => VersionState::Added,
+        VersionStage::Used => VersionState::Enabled,
+        VersionStage::Disabled => VersionState::Disabled,
+        VersionStage::Removed { until } => VersionState::Removed {
+            hours: until.saturating_sub(state.hours()),
+        },
+        VersionStage::Erased => VersionState::Erased,
+    }
+}
+
+impl<R: Replica> RaftKeyStore<R> {
+    pub(crate) fn open_all_versions(
+        &self,
+        state: &State,
+        name: &str,
+    ) -> Result<Option<StoredKey>, SealError> {
+        let Some(key) = state.whole_key(name) else {
+            return Ok(None);
+        };
+        let mut added = Vec::new();
+        for (id, deleted) in state.predecessors(name, key.id()) {
+            let Some(mut removed) = state.removed_key(name, id) else {
+                continue;
+            };
+            // Only the settings of the current key apply.
+            removed.key.settings = KeySettings::default();
+            let opened = self.open_key(state, name, removed.key)?;
+            added.push((opened, deleted.provides_hmac_key()));
+        }
+        let opened = self.open_key(state, name, key)?;
+        Ok(Some(StoredKey { added, ..opened }))
+    }
+
+    /// Decrypts a current or removed key.
+    fn open_key(&self, state: &State, name: &str, key: WholeKey) -> Result<StoredKey, SealError> {
+        let WholeKey {
+            record,
+            versions,
+            settings,
+            last_uses,
+            attributes,
+        } = key;
+        let last_use_of = |number: u32| {
+            let found = last_uses.binary_search_by_key(&number, |(used, _)| *used);
+            Some(last_use(last_uses.get(found.ok()?)?.1))
+        };
+        let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
+        let value = self.seals.open(state, KEY_KIND, name, &first.sealed)?;
+        let mut opened = StoredKey {
+            first_use: last_use_of(FIRST_VERSION),
+            is_disabled: settings.is_disabled,
+            attributes: attributes.unwrap_or_default(),
+            schedule: settings.schedule.map(|schedule| ScheduledRotation {
+                every: schedule.every,
+                next: schedule.next.saturating_sub(state.hours()),
+            }),
+            ..StoredKey::from(value)
+        };
+        for (number, version) in versions {
+            let stage = version_state(state, version.stage);
+            if number == FIRST_VERSION {
+                opened.first = stage;
+                continue;
+            }
+            let sealed = Some(&version.sealed).filter(|sealed| !sealed.is_empty());
+            let value = sealed.map(|sealed| open_version(&self.seals, state, name, number, sealed));
+            opened.later.push(StoredVersion {
+                number,
+                value: value.transpose()?,
+                state: stage,
+                created_at: version.created_at,
+                last_use: last_use_of(number),
+            });
+        }
+        Ok(opened)
+    }
+
+    pub(crate) async fn add_and_activate_version(
+        &self,
+        name: &str,
+        value: &SecretBytes,
+    ) -> Result<u32, StoreError> {
+        let NextVersion { key, number } = self.add_decrypt_only_version(name, value).await?;
+        self.raft.until_applied_by_all().await;
+        let request_id = request_id().map_err(propose_error)?;
+        let name = name.to_owned();
+        let op = Op::UseVersion { name, key, number };
+        match self.raft.propose(request_id, op).await {
+            Ok(Outcome::Done) => Ok(number),
+            Ok(other) => Err(propose_error(ProposeError::unexpected(&other))),
+            // The key was deleted, and another key may now have its name.
+            Err(ProposeError::Rejected(Rejection::Changed)) => Err(StoreError::NotFound),
+            Err(error) => Err(propose_error(error)),
+        }
+    }
+
+    /// Adds a key version that is initially used only for decryption.
+    async fn add_decrypt_only_version(
+        &self,
+        name: &str,
+        value: &SecretBytes,
+    ) -> Result<NextVersion, StoreError> {
+        let request_id = request_id().map_err(propose_error)?;
+        for _ in 0..SEAL_ATTEMPTS_MAX {
+            self.until_founded().await?;
+            let next = self.load(|state| Ok(next(state, name)), |_| true).await?;
+            let number = next.number;
+            if number > KEY_VERSIONS_MAX {
+                return Err(too_many_versions(CLUSTER_STORE));
+            }
+            let sealed = self.raft.with_state(|state| {
+                require_level(state, KEY_VERSIONS_LEVEL)?;
+                let sealed = seal_version(&self.seals, state, name, number, value);
+                sealed.map_err(failed)
+            });
+            let op = Op::AddVersion {
+                name: name.to_owned(),
+                key: next.key,
+                number,
+                record: VersionRecord {
+                    request_id,
+                    stage: VersionStage::Added,
+                    sealed: sealed?,
+                    created_at: Timestamp::now(),
+                },
+            };
+            match self.raft.propose(request_id, op).await {
+                Ok(Outcome::Done) => return Ok(next),
+                Ok(other) => return Err(propose_error(ProposeError::unexpected(&other))),
+                // Retry: the root key was rotated after encrypting, or the key was rotated or replaced concurrently.
+                Err(ProposeError::Rejected(Rejection::WrongEpoch | Rejection::Changed)) => {}
+                Err(error) => return Err(propose_error(error)),
+            }
+        }
+        Err(unavailable(ClusterError::TimedOut))
+    }
+}
+
+/// Decrypts the first version of the key `name`. Returns `None` if its value is not a valid key.
+pub(crate) fn decode_first_version(
+    seals: &RecordSealer,
+    state: &State,
+    name: &str,
+    record: &KeyRecord,
+) -> Result<Option<KeyVersion>, SealError> {
+    let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
+    let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
+    Ok(KeyVersion::decode(value.expose()).ok())
+}
+
+fn next(state: &State, name: &str) -> Option<NextVersion> {
+    let key = state.key(name)?.request_id;
+    let number = state.next_version(name)?;
+    Some(NextVersion { key, number })
+}
+
+/// Checks that the cluster has at least the feature level `level`. Some members may be unable to read a change that
+/// needs a higher level than the cluster has.
+fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
+    if state.level() >= level {
+        return Ok(());
+    }
+    let required = MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
+    let reason = format!(
+        "this requires feature level {level}, and the cluster has level {}; update all members to \
+         {required}, then run 'kes cluster upgrade'",
+        state.level()
+    );
+    Err(unsupported(CLUSTER_STORE, reason))
+}
+
+impl<R: Replica> RaftKeyStore<R> {
+    /// Catches up with the leader, and checks that the cluster has at least the feature level `level`.
+    ///
+    /// A change that is built from an older state would be rejected, and the client would take that as final.
+    pub(crate) async fn catch_up_to_level(&self, level: Level) -> Result<(), StoreError> {
+        self.raft.read_barrier().await.map_err(unavailable)?;
+        self.raft.with_state(|state| require_level(state, level))
+    }
+
+    /// Returns the ID of the current key with the given name. Changes refer to this ID, so that they can't affect a
+    /// later key with the same name.
+    pub(crate) async fn current_key_id(&self, name: &str) -> Result<RequestId, StoreError> {
+        self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
+        let id = |state: &State| Ok(state.key(name).map(|key| key.request_id));
+        self.load(id, |_| true).await
+    }
+
+    /// Looks up the current key's ID, builds an operation for it with `op`, and proposes that operation.
+    pub(crate) async fn change_key(
+        &self,
+        name: &str,
+        op: impl FnOnce(String, RequestId) -> Op,
+    ) -> Result<(), StoreError> {
+        let key = self.current_key_id(name).await?;
+        self.propose_change(op(name.to_owned(), key)).await?;
+        // Wait for the other members, because clients don't retry if a lagging member reports the key as disabled.
+        self.raft.until_applied_by_all().await;
+        Ok(())
+    }
+
+    /// Proposes `op` and converts a rejection to a keystore error.
+    pub(crate) async fn propose_change(&self, op: Op) -> Result<(), StoreError> {
+        let request_id = request_id().map_err(propose_error)?;
+        self.raft
+            .propose(request_id, op)
+            .await
+            .map(drop)
+            .map_err(refusal)
+    }
+
+    /// Checks that no member can still encrypt with a removed key or version of `name`, before it is purged. Each member
+    /// must have applied the removal, or must have stopped serving keys.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Refused`] if a member has not confirmed the removal, or objects to the purge.
+    pub(crate) async fn check_members(
+        &self,
+        name: &str,
+        check: PurgePrecondition,
+    ) -> Result<(), StoreError> {
+        if check == PurgePrecondition::Skipped {
+            return Ok(());
+        }
+        // Catch up with the leader first, because this node may not know of a member that has just joined.
+        self.raft.read_barrier().await.map_err(unavailable)?;
+        let (objection, behind) = tokio::join!(
+            self.raft.check_objections(),
+            self.raft.members_that_may_use(name)
+        );
+        objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;
+        if behind.is_empty() {
+            return Ok(());
+        }
+        Err(StoreError::Refused(format!(
+            "no confirmation of the removal from {}. Clients of such a member may still encrypt with the key, and a purge \
+             would lose their data. Start the member, wait for its `stale_reads`, or stop it for good and remove it. To \
+             purge anyway, use --skip-member-check",
+            behind.join(", ")
+        )))
+    }
+
+    /// Erases version `number` of the key `name`, or of the removed key `added` that is part of it. Returns the names of
+    /// the nodes whose disks may still hold the version.
+    pub(crate) async fn erase_version(
+        &self,
+        name: &str,
+        added: Option<RequestId>,
+        number: u32,
+        check: PurgePrecondition,
+    ) -> Result<Vec<String>, StoreError> {
+        let key = match added {
+            Some(id) => self
+                .catch_up_to_level(REMOVED_KEY_RULES_LEVEL)
+                .await
+                .map(|()| id)?,
+            None => self.current_key_id(name).await?,
+        };
+        self.check_members(name, check).await?;
+        self.propose_change(self.erasure_op(name, key, number, true)?)
+            .await?;
+        Ok(self.raft.until_wiped().await)
+    }
+
+    /// Builds the operation that erases a version of `key`, which is the current key named `name` or a part of a key.
+    pub(crate) fn erasure_op(
+        &self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+        wipes: bool,
+    ) -> Result<Op, StoreError> {
+        self.raft.with_state(|state| {
+            let added = state.deleted_key(name, key).map(|deleted| &deleted.key);
+            let current = state.key(name).filter(|current| current.request_id == key);
+            let record = added.or(current).ok_or(StoreError::NotFound)?;
+            let first = (number == FIRST_VERSION)
+                .then(|| erased_first_version(&self.seals, state, name, record));
+            let (name, first) = (name.to_owned(), first.transpose().map_err(failed)?);
+            Ok(match added {
+                Some(_) => Op::EraseAddedVersion {
+                    name,
+                    key,
+                    number,
+                    first,
+                    wipes,
+                },
+                None => Op::EraseVersion {
+                    name,
+                    key,
+                    number,
+                    first,
+                    wipes,
+                },
+            })
+        })
+    }
+}
+
+/// Builds the encrypted placeholder for the erased first version of `record`. The placeholder doesn't contain the
+/// original secret key.
+pub(crate) fn erased_first_version(
+    seals: &RecordSealer,
+    state: &State,
+    name: &str,
+    record: &KeyRecord,
+) -> Result<Sealed, SealError> {
+    let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
+    let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
+    let invalid = |error: &dyn std::error::Error| SealError::InvalidKey(error.to_string());
+    let version = KeyVersion::decode(value.expose()).map_err(|error| invalid(&error))?;
+    let erased = version
+        .encode_without_key()
+        .map_err(|error| invalid(&error))?;
+    seal_version(seals, state, name, FIRST_VERSION, &erased)
+}
+
+/// Converts a proposal error to a keystore error. If the key's current state forbids the change, the result is
+/// `Refused` with a reason for the client.
+pub(crate) fn refusal(error: ProposeError) -> StoreError {
+    match error {
+        ProposeError::Rejected(
+            rejection @ (Rejection::Encrypts
+            | Rejection::NotDisabled
+            | Rejection::NotRemoved
+            | Rejection::HasPredecessors),
+        ) => StoreError::Refused(rejection.to_string()),
+        ProposeError::Rejected(Rejection::TooMany) => StoreError::Refused(
+            "the limit of keys, of their versions, or of keys added to one key is reached"
+                .to_owned(),
+        ),
+        // The key was deleted, and another key may now have its name.
+        ProposeError::Rejected(Rejection::Changed) => StoreError::NotFound,
+        error => propose_error(error),
+    }
+}

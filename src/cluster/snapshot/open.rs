@@ -1,0 +1,343 @@
+//! Decrypts a snapshot file and validates it completely, before a restore changes anything.
+
+use std::io::{self, Read};
+use std::iter::Peekable;
+
+use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX};
+use keswick_crypto::at_rest::{
+    BackupError as SealedBackupError, BackupHeader, ClusterId, Epoch, FIRST_EPOCH, Keyring,
+    RootKeyId, Sealer,
+};
+use keswick_machine::image::{self, ImageError};
+use keswick_machine::level::supported;
+use keswick_machine::{
+    Command, Digest32, KeySettings, NamedKeys, Op, Outcome, Proposal, RecordCounts, Rejection,
+    RemovedKey, RestoreId, RootKeyInfo, State, WholeKey,
+};
+
+use crate::root_key::seals::{RecordSealer, SealError};
+
+/// Reason why this node can't restore a snapshot file.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenBackupError {
+    /// The file is not a snapshot file, or it is corrupted or truncated.
+    #[error(transparent)]
+    Sealed(#[from] SealedBackupError),
+    /// The snapshot is encrypted with a root key that is not configured on this node.
+    #[error(
+        "the snapshot is encrypted with root key {key_id} (epoch {epoch}), which is not configured \
+         on this node; add the key to `cluster.root_key` of every node, and try again"
+    )]
+    UnknownRootKey {
+        /// ID of the missing root key.
+        key_id: RootKeyId,
+        /// The root key's epoch (sequence number) in the original cluster.
+        epoch: Epoch,
+    },
+    /// Records in the snapshot need another root key, which is missing or wrong.
+    #[error("failed to decrypt the records of the snapshot: {0}")]
+    Seal(#[from] SealError),
+    /// The decrypted content is not a valid cluster state.
+    #[error("the content of the snapshot is invalid: {0}")]
+    Image(ImageError),
+    /// The content doesn't match the header, or contains an unfinished restore.
+    #[error("snapshot is inconsistent")]
+    Contradiction,
+    /// A cluster would reject the content during a restore.
+    #[error("the content of the snapshot is invalid: {0}")]
+    Rejected(Rejection),
+    /// The file cannot be read.
+    #[error("failed to read the snapshot: {0}")]
+    Io(io::Error),
+}
+
+/// Metadata and record counts of a snapshot file.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupSummary {
+    /// ID of the cluster that the snapshot was taken from.
+    pub cluster_id: ClusterId,
+    /// ID of the root key that encrypts the snapshot.
+    pub root_key_id: RootKeyId,
+    /// Number of keys, policies and other records in the snapshot.
+    pub counts: RecordCounts,
+}
+
+impl BackupSummary {
+    /// Reads the summary from the start of a snapshot file. `head` must hold at least
+    /// [`BACKUP_HEAD_BYTES`](keswick_crypto::at_rest::BACKUP_HEAD_BYTES) bytes, or the whole file.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenBackupError`] if `head` cannot be decrypted or parsed. Corruption after `head` is not detected.
+    pub(crate) fn read(mut head: &[u8], seals: &RecordSealer) -> Result<Self, OpenBackupError> {
+        let header = BackupHeader::read(&mut head)?;
+        let sealer = sealer_of(&header, seals)?;
+        let mut image = sealer.open_backup(&header, head)?;
+        Ok(Self {
+            cluster_id: header.cluster_id,
+            root_key_id: header.root_key_id,
+            counts: image::read_counts(&mut image).map_err(image_error)?,
+        })
+    }
+}
+
+/// Returns the `Sealer` that decrypts the snapshot file with this `header`.
+fn sealer_of(header: &BackupHeader, seals: &RecordSealer) -> Result<Sealer, OpenBackupError> {
+    let keyring = seals.keyring();
+    let Some(key) = keyring.get(header.root_key_id) else {
+        return Err(OpenBackupError::UnknownRootKey {
+            key_id: header.root_key_id,
+            epoch: header.epoch,
+        });
+    };
+    Ok(Sealer::new(key, header.cluster_id, header.epoch))
+}
+
+/// Restore ID for the dry run that validates a snapshot.
+const DRY_RUN_RESTORE_ID: RestoreId = 0;
+
+/// A decrypted snapshot file that has passed all checks and can be restored.
+pub(crate) struct OpenedBackup {
+    state: State,
+    /// Digest of the content. Cached, because computing it reads every record.
+    digest: Digest32,
+}
+
+impl OpenedBackup {
+    /// Decrypts and validates the whole snapshot file in `input`. Blocks until done.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenBackupError`] if the file cannot be read, decrypted or restored.
+    pub(crate) fn open(
+        mut input: impl Read,
+        seals: &RecordSealer,
+    ) -> Result<Self, OpenBackupError> {
+        let header = BackupHeader::read(&mut input)?;
+        let sealer = sealer_of(&header, seals)?;
+        let mut image = sealer.open_backup(&header, input)?;
+        let state = image::read(&mut image).map_err(image_error)?;
+        let root = state.current_root();
+        let is_consistent = state.cluster_id() == Some(header.cluster_id)
+            && state.restore_in_progress().is_none()
+            && root.is_some_and(|root| {
+                (root.epoch, RootKeyId(root.key_id)) == (header.epoch, header.root_key_id)
+            });
+        if !is_consistent {
+            return Err(OpenBackupError::Contradiction);
+        }
+        seals.check(&state)?;
+        let digest = state.content_digest();
+        let backup = Self { state, digest };
+        backup
+            .dry_run_restore()
+            .map_err(OpenBackupError::Rejected)?;
+        Ok(backup)
+    }
+
+    /// Returns the number of keys, policies and other records in the snapshot.
+    pub(crate) fn counts(&self) -> RecordCounts {
+        self.state.counts()
+    }
+
+    /// Returns the cluster state in the snapshot.
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Returns the ID of the cluster that the snapshot was taken from.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.state.cluster_id()
+    }
+
+    /// Returns the operations that restore the snapshot, in batches of one log entry each.
+    pub(crate) fn batches(&self, restore_id: RestoreId) -> impl Iterator<Item = Vec<Op>> + Send {
+        let mut operations = self.operations(restore_id).peekable();
+        std::iter::from_fn(move || next_batch(&mut operations))
+    }
+
+    /// Returns the operations that restore the snapshot. The first one begins the restore.
+    pub(crate) fn operations(&self, restore_id: RestoreId) -> impl Iterator<Item = Op> + Send {
+        let begin = self.cluster_id().map(|cluster_id| Op::BeginRestore {
+            restore_id,
+            cluster_id,
+            roots: self.state.roots().to_vec(),
+        });
+        let policies = self.state.policies().map(move |(name, policy)| {
+            let (name, policy) = (name.to_owned(), policy.clone());
+            Op::RestorePolicy {
+                restore_id,
+                name,
+                policy,
+            }
+        });
+        let identities = self.state.identities().map(move |(identity, assignment)| {
+            let (identity, assignment) = (identity.to_owned(), assignment.clone());
+            Op::RestoreIdentity {
+                restore_id,
+                identity,
+                assignment,
+            }
+        });
+        let names = self.state.key_names().into_iter();
+        let keys =
+            names.flat_map(move |name| restore_keys(restore_id, name, self.state.named_keys(name)));
+        let hours = self.state.needs_versions().then(|| Op::RestoreHours {
+            restore_id,
+            hours: self.state.hours(),
+        });
+        let end = Op::EndRestore {
+            restore_id,
+            digest: self.digest,
+        };
+        let records = policies.chain(identities).chain(keys).chain(hours);
+        begin.into_iter().chain(records).chain([end])
+    }
+
+    /// Restores the snapshot into a scratch state, so that a rejection is found before the real cluster has changed.
+    fn dry_run_restore(&self) -> Result<(), Rejection> {
+        let root = RootKeyInfo {
+            epoch: FIRST_EPOCH,
+            key_id: [0; 8],
+            check: [0; 32],
+        };
+        let mut state = State::default();
+        let found = Op::Found {
+            cluster_id: ClusterId([0; 16]),
+            root,
+            keys_elsewhere: false,
+        };
+        let level = supported();
+        apply_ops(&mut state, vec![found, Op::RaiseLevel { level }])?;
+        let mut batches = self.batches(DRY_RUN_RESTORE_ID);
+        batches.try_for_each(|batch| apply_ops(&mut state, batch))
+    }
+}
+
+/// Decrypts and validates a snapshot file without a cluster, and returns its content. Blocks until done.
+///
+/// # Errors
+///
+/// [`OpenBackupError`] if the file cannot be read, decrypted or restored.
+pub fn read_backup(input: impl Read, keyring: Keyring) -> Result<State, OpenBackupError> {
+    Ok(OpenedBackup::open(input, &RecordSealer::new(keyring))?.state)
+}
+
+/// Builds the operations that restore the current key and all removed keys with the given name.
+fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
+    let NamedKeys { current, removed } = keys;
+    let mut ops = Vec::new();
+    let restore_attributes = |key, attributes| Op::RestoreAttributes {
+        restore_id,
+        name: name.to_owned(),
+        key,
+        attributes,
+    };
+    if let Some(key) = current {
+        let id = key.id();
+        // Snapshot files don't record when a key was last used.
+        let WholeKey {
+            record,
+            versions,
+            settings,
+            last_uses: _,
+            attributes,
+        } = key;
+        ops.push(Op::RestoreKey {
+            restore_id,
+            name: name.to_owned(),
+            record,
+        });
+        for (number, record) in versions {
+            ops.push(Op::RestoreVersion {
+                restore_id,
+                name: name.to_owned(),
+                number,
+                record,
+            });
+        }
+        if settings != KeySettings::default() {
+            ops.push(Op::RestoreSettings {
+                restore_id,
+                name: name.to_owned(),
+                settings,
+            });
+        }
+        ops.extend(attributes.map(|attributes| restore_attributes(id, attributes)));
+    }
+    for (deleted, versions, attributes) in removed.into_iter().map(RemovedKey::into_records) {
+        let key = deleted.key.request_id;
+        ops.push(Op::RestoreDeleted {
+            restore_id,
+            name: name.to_owned(),
+            deleted,
+        });
+        for (number, record) in versions {
+            ops.push(Op::RestoreDeletedVersion {
+                restore_id,
+                name: name.to_owned(),
+                key,
+                number,
+                record,
+            });
+        }
+        ops.extend(attributes.map(|attributes| restore_attributes(key, attributes)));
+    }
+    ops
+}
+
+/// Applies `ops` to `state` as separate proposals, and returns the first rejection.
+fn apply_ops(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
+    let numbered = ops.into_iter().map(|op| {
+        // The state machine tracks the start and end of a restore by request ID, so those two need distinct IDs. The
+        // other operations can share one.
+        let request_id = match &op {
+            Op::BeginRestore { .. } => 1,
+            Op::EndRestore { .. } => 2,
+            _ => 0,
+        };
+        Proposal { request_id, op }
+    });
+    let proposals = numbered.collect();
+    let (outcomes, _) = state.apply(&Command { proposals });
+    first_rejection(&outcomes)
+}
+
+/// Returns the first rejection among `outcomes` as an error.
+pub(crate) fn first_rejection(outcomes: &[Outcome]) -> Result<(), Rejection> {
+    let mut rejections = outcomes.iter().filter_map(|outcome| match outcome {
+        Outcome::Rejected(rejection) => Some(*rejection),
+        _ => None,
+    });
+    rejections.next().map_or(Ok(()), Err)
+}
+
+/// Takes as many operations as fit into one log entry. Returns `None` if none are left.
+fn next_batch(operations: &mut Peekable<impl Iterator<Item = Op>>) -> Option<Vec<Op>> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    while let Some(op) = operations.next_if(|op| {
+        // Always take the first operation, even an oversized one, to guarantee progress.
+        batch.is_empty()
+            || (batch.len() < BATCH_PROPOSALS_MAX && bytes + op.size_hint() <= BATCH_BYTES_MAX)
+    }) {
+        bytes += op.size_hint();
+        batch.push(op);
+    }
+    (!batch.is_empty()).then_some(batch)
+}
+
+/// Attributes an error to the layer that caused it: reading the file, decrypting it, or parsing its content.
+fn image_error(error: ImageError) -> OpenBackupError {
+    let ImageError::Io(error) = error else {
+        return OpenBackupError::Image(error);
+    };
+    let is_seal = |inner: &(dyn std::error::Error + 'static)| inner.is::<SealedBackupError>();
+    match error.get_ref() {
+        Some(inner) if is_seal(inner) => OpenBackupError::Sealed(SealedBackupError::NotAuthentic),
+        _ => OpenBackupError::Io(error),
+    }
+}
+
+#[cfg(test)]
+mod tests;

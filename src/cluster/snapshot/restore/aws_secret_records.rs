@@ -1,0 +1,54 @@
+//! Decides whether a merge may add a record of a change to the secrets of AWS KMS clients.
+//!
+//! The record with the highest number decides which secrets are valid. A record from another history would end the
+//! secrets that the clients have, and could make revoked secrets valid again.
+
+use keswick_crypto::aws_secret_record::{Salts, name_of, parse_name};
+use keswick_machine::State;
+
+use crate::keys::versions::decode_first_version;
+use crate::root_key::seals::{RecordSealer, SealError};
+
+/// Returns whether `name` is a record in `snapshot`, and `cluster` has another clients key, or other records up to its
+/// number.
+pub(super) fn is_record_of_other_history(
+    snapshot: &State,
+    cluster: &State,
+    seals: &RecordSealer,
+    name: &str,
+) -> Result<bool, SealError> {
+    let (Some((clients_key, number)), Some(key)) = (parse_name(name), snapshot.key(name)) else {
+        return Ok(false);
+    };
+    let first = decode_first_version(seals, snapshot, name, key)?;
+    let is_record = first.is_some_and(|first| Salts::parse(&first.created_by).is_some());
+    if !is_record || is_same_key(snapshot, cluster, seals, name)? {
+        return Ok(false);
+    }
+    let records = (1..=number).map(|number| name_of(clients_key, number));
+    for name in records.chain([clients_key.to_owned()]) {
+        if cluster.key(&name).is_some() && !is_same_key(snapshot, cluster, seals, &name)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn is_same_key(
+    snapshot: &State,
+    cluster: &State,
+    seals: &RecordSealer,
+    name: &str,
+) -> Result<bool, SealError> {
+    let (Some(key), Some(own)) = (snapshot.key(name), cluster.key(name)) else {
+        return Ok(false);
+    };
+    if key.request_id == own.request_id {
+        return Ok(true);
+    }
+    // A migration changes the ID of a key, but nothing changes its HMAC key.
+    let hmac_key =
+        |state, key| decode_first_version(seals, state, name, key).map(|first| first?.hmac);
+    let keys = hmac_key(snapshot, key)?.zip(hmac_key(cluster, own)?);
+    Ok(keys.is_some_and(|(key, own)| key.bytes() == own.bytes()))
+}

@@ -1,0 +1,49 @@
+//! Decides whether an older snapshot file may hold the only copy of something that the cluster has lost.
+
+use keswick_machine::{DeletedKey, DeletedStage, State};
+
+use super::merge_plan::plan;
+use crate::root_key::seals::{RecordSealer, SealError};
+
+/// What only an older snapshot file has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Loss {
+    /// Keys or versions that the cluster has lost.
+    Keys,
+    /// Settings of a key in use: attributes such as aliases, or an older key that `kes key restore --add` made part of it.
+    Settings,
+    /// Keys that the cluster lacks. It can't tell whether they were lost, or deleted on purpose.
+    Undecided,
+}
+
+/// Compares the state `old` of a snapshot file with the cluster's state `current`. Returns `None` if the cluster lacks only
+/// keys that were deleted in between, or whose time for a restore is over.
+pub(crate) fn loss_since(
+    old: &State,
+    current: &State,
+    seals: &RecordSealer,
+) -> Result<Option<Loss>, SealError> {
+    let new = current.for_backup();
+    let is_restorable = |key: &DeletedKey| matches!(key.stage, DeletedStage::Kept { until } if until > current.hours());
+    let (mut has_lost_settings, mut has_unknown_removed_key) = (false, false);
+    let names = old.key_names().into_iter();
+    for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {
+        let plan = plan(old, &new, seals, name)?;
+        if plan.has_unknown_secret {
+            return Ok(Some(match new.remembers_deletions_since(old) {
+                true => Loss::Keys,
+                false => Loss::Undecided,
+            }));
+        }
+        let is_needed = [old, &new].iter().any(|state| {
+            state
+                .deleted_keys_of(name)
+                .any(|(_, key)| is_restorable(key))
+        });
+        has_unknown_removed_key |= is_needed && plan.has_unknown_removed_secret;
+        has_lost_settings |= plan.has_unknown_settings;
+    }
+    // The cluster doesn't remember which keys it has purged, so it can't tell them from removed keys that it has lost.
+    let undecided = has_unknown_removed_key.then_some(Loss::Undecided);
+    Ok(has_lost_settings.then_some(Loss::Settings).or(undecided))
+}

@@ -1,0 +1,260 @@
+//! Merges a snapshot file into a running cluster by adding the keys that the cluster lacks. The snapshot may come from
+//! a former member, for example.
+//!
+//! [`super::merge_plan`] decides what changes. An interrupted merge can be repeated.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use keswick_access::audit::{OwnChange, OwnChangeRecorder};
+use keswick_base::limits::RESEAL_BATCH;
+use keswick_machine::{Outcome, Proposal, Rejection, RestoreId, State};
+use keswick_raft::{ClusterError, ProposeError, request_id};
+
+use super::loss::loss_since;
+use super::merge_plan::{MergeConflict, Plan, Step, plan};
+use super::{RestoreCoordinator, RestoreError};
+use crate::keys::keystore::SEAL_ATTEMPTS_MAX;
+use crate::root_key::seals::{RecordSealer, SealError};
+use crate::snapshot::open::OpenBackupError;
+
+/// Number of planning rounds needed per key name. The rounds create the key, add its versions, activate them, and
+/// confirm that nothing is left.
+const MERGE_ROUNDS: usize = 4;
+
+/// The result of a merge or a dry run. A name can appear in several lists, because current and removed keys can share a
+/// name.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct MergeReport {
+    /// Names of keys that were fully or partly missing from the cluster. A partly missing key lacked a version, or an
+    /// older key that had become part of it.
+    pub missing: BTreeSet<String>,
+    /// Names of removed keys that were fully or partly missing from the cluster.
+    pub removed: BTreeSet<String>,
+    /// Names of keys that were deleted in the cluster and stay deleted.
+    pub deleted: BTreeSet<String>,
+    /// Names of keys that a conflict prevented from being fully merged.
+    pub conflicts: BTreeSet<String>,
+    /// Reasons for the entries in `conflicts`.
+    pub reasons: BTreeSet<MergeConflict>,
+    /// Number of the snapshot's current keys that needed no changes.
+    pub same: usize,
+    /// Whether the snapshot uses keys or versions that the cluster had lost, as opposed to deleted. False if the cluster
+    /// has forgotten too many deletions to tell.
+    pub has_lost_keys: bool,
+    /// Whether the snapshot may hold the only copy of a key or of its settings. `None` except after a dry run.
+    pub may_be_needed: Option<bool>,
+}
+
+impl MergeReport {
+    fn has_changed(&self, name: &str) -> bool {
+        self.missing.contains(name) || self.removed.contains(name)
+    }
+
+    /// Adds `name` to the report if the plan skips a deleted or conflicting key.
+    fn add_omissions(&mut self, name: &str, plan: &Plan) {
+        if plan.is_deleted {
+            self.deleted.insert(name.to_owned());
+        }
+        if !plan.conflicts.is_empty() {
+            self.conflicts.insert(name.to_owned());
+            self.reasons.extend(&plan.conflicts);
+        }
+    }
+
+    /// Adds `name` to the report's missing or removed keys, depending on which kind of key the step changes.
+    fn add_change(&mut self, name: &str, step: &Step) {
+        match step.is_current {
+            true => self.missing.insert(name.to_owned()),
+            false => self.removed.insert(name.to_owned()),
+        };
+    }
+}
+
+impl RestoreCoordinator {
+    /// Starts the upload of a snapshot file for [`Self::compare`] or [`Self::merge`]. It replaces any upload in
+    /// progress.
+    ///
+    /// # Errors
+    ///
+    /// [`RestoreError`] if the cluster is unavailable or uses an external keystore, or if a restore is in progress.
+    pub async fn begin_merge(&self) -> Result<RestoreId, RestoreError> {
+        self.check_complete().await?;
+        self.begin_upload().await
+    }
+
+    /// Compares the uploaded snapshot's keys with the cluster's keys, without changing anything.
+    ///
+    /// # Errors
+    ///
+    /// [`RestoreError`] if the snapshot is invalid or the cluster is unavailable. The upload is discarded, except after
+    /// `Busy`.
+    pub async fn compare(&self, id: RestoreId) -> Result<MergeReport, RestoreError> {
+        let _turn = self.acquire_permit()?;
+        let (snapshot, report) = self.open_and_compare(id).await?;
+        let (cluster, seals) = (self.raft.state(), Arc::clone(&self.seals));
+        let loss =
+            move || Ok(loss_since(&snapshot, &cluster, &seals).map_err(OpenBackupError::Seal)?);
+        Ok(MergeReport {
+            may_be_needed: Some(self.blocking(loss).await?.is_some()),
+            ..report
+        })
+    }
+
+    /// Adds missing keys to the cluster from the uploaded snapshot. `recorder` writes an audit record for each name.
+    ///
+    /// Dropping the future interrupts the merge, which can then be repeated. To prevent that, run it in its own task.
+    ///
+    /// # Errors
+    ///
+    /// [`RestoreError`] if the snapshot is invalid or the cluster can't accept it. The upload is discarded, except
+    /// after `Busy`.
+    pub async fn merge(
+        &self,
+        id: RestoreId,
+        recorder: &OwnChangeRecorder,
+    ) -> Result<MergeReport, RestoreError> {
+        let _turn = self.acquire_permit()?;
+        let (snapshot, mut merged) = self.open_and_compare(id).await?;
+        self.check_level(&snapshot)?;
+        // Clear these lists, so that the final report shows only the changes that succeeded.
+        let mut names = std::mem::take(&mut merged.missing);
+        names.append(&mut merged.removed);
+        let mut names = Vec::from_iter(names);
+        for _ in 0..MERGE_ROUNDS + SEAL_ATTEMPTS_MAX {
+            if names.is_empty() {
+                return Ok(merged);
+            }
+            // Wait for the other members, because all of them must have a key version before it is used for encryption.
+            self.raft.until_applied_by_all().await;
+            let mut unfinished = Vec::new();
+            for names in names.chunks(RESEAL_BATCH) {
+                let untouched =
+                    Vec::from_iter(names.iter().filter(|name| !merged.has_changed(name)));
+                let step = self.merge_step(&snapshot, names, &mut merged).await;
+                let changed = untouched
+                    .into_iter()
+                    .filter(|name| merged.has_changed(name));
+                let changes = Vec::from_iter(changed.map(|name| merge_of(name)));
+                recorder.record_all(changes).await;
+                unfinished.extend(step?);
+            }
+            names = unfinished;
+        }
+        Err(ClusterError::TimedOut.into())
+    }
+
+    async fn open_and_compare(&self, id: RestoreId) -> Result<(State, MergeReport), RestoreError> {
+        let upload = self.take_upload(id).await?;
+        self.check_complete().await?;
+        let snapshot = self.open(upload).await?.state().clone();
+        let (cluster, seals) = (self.raft.state(), Arc::clone(&self.seals));
+        let compared = self.blocking(move || {
+            let merged = compare(&snapshot, &cluster, &seals).map_err(OpenBackupError::Seal)?;
+            Ok((snapshot, merged))
+        });
+        compared.await
+    }
+
+    /// Checks that this node has all of the cluster's keys, so that a local miss can be trusted.
+    async fn check_complete(&self) -> Result<(), RestoreError> {
+        self.raft.read_barrier().await?;
+        self.raft.until_first_level().await?;
+        self.raft.with_state(|state| {
+            if state.cluster_id().is_none() {
+                return Err(ClusterError::NotMember.into());
+            }
+            if state.restore_in_progress().is_some() {
+                return Err(ClusterError::Restoring.into());
+            }
+            match state.keys_elsewhere() {
+                true => Err(RestoreError::NoKeysHere),
+                false => Ok(()),
+            }
+        })
+    }
+
+    /// Plans and commits the next changes for `names`. Returns the names that needed changes.
+    async fn merge_step(
+        &self,
+        snapshot: &State,
+        names: &[String],
+        merged: &mut MergeReport,
+    ) -> Result<Vec<String>, RestoreError> {
+        let (snapshot, cluster) = (snapshot.clone(), self.raft.state());
+        let (seals, planned) = (Arc::clone(&self.seals), names.to_vec());
+        let plans = self.blocking(move || {
+            let plans = planned.iter();
+            let plans = plans.map(|name| plan(&snapshot, &cluster, &seals, name));
+            let plans: Result<Vec<Plan>, SealError> = plans.collect();
+            Ok(plans.map_err(OpenBackupError::Seal)?)
+        });
+        let (mut steps, mut unfinished) = (Vec::new(), Vec::new());
+        for (name, plan) in names.iter().zip(plans.await?) {
+            merged.add_omissions(name, &plan);
+            if !plan.steps.is_empty() {
+                unfinished.push(name.clone());
+            }
+            steps.extend(plan.steps.into_iter().map(|step| (name, step)));
+        }
+        for steps in steps.chunks(RESEAL_BATCH) {
+            let proposals = steps.iter().map(|(_, step)| {
+                Ok(Proposal {
+                    request_id: step.request_id.map_or_else(request_id, Ok)?,
+                    op: step.op.clone(),
+                })
+            });
+            let proposals = proposals.collect::<Result<_, ProposeError>>()?;
+            for ((name, step), outcome) in steps
+                .iter()
+                .zip(self.propose_with_retries(proposals).await?)
+            {
+                match outcome {
+                    // A client has changed the key, or the root key was rotated. The next plan takes that into account.
+                    Outcome::Rejected(
+                        Rejection::Exists
+                        | Rejection::Changed
+                        | Rejection::NotFound
+                        | Rejection::TooManyAttributes
+                        | Rejection::WrongEpoch,
+                    ) => {}
+                    Outcome::Rejected(other) => return Err(ProposeError::Rejected(other).into()),
+                    _ => merged.add_change(name, step),
+                }
+            }
+        }
+        Ok(unfinished)
+    }
+}
+
+/// Describes a merge into the keys named `key`, for the audit log.
+fn merge_of(key: &str) -> OwnChange<'_> {
+    OwnChange {
+        route: "/v1/key/import/",
+        key,
+        version: None,
+        cause: "merge",
+    }
+}
+
+/// Builds the report for merging `snapshot` into `cluster`, without changing anything.
+pub(super) fn compare(
+    snapshot: &State,
+    cluster: &State,
+    seals: &RecordSealer,
+) -> Result<MergeReport, SealError> {
+    let mut merged = MergeReport::default();
+    for name in snapshot.key_names() {
+        let plan = plan(snapshot, cluster, seals, name)?;
+        merged.add_omissions(name, &plan);
+        for step in &plan.steps {
+            merged.add_change(name, step);
+        }
+        let differs =
+            plan.is_deleted || !plan.conflicts.is_empty() || merged.missing.contains(name);
+        merged.same += usize::from(snapshot.key(name).is_some() && !differs);
+        merged.has_lost_keys |= plan.has_unknown_secret;
+    }
+    merged.has_lost_keys &= cluster.remembers_deletions_since(snapshot);
+    Ok(merged)
+}

@@ -1,0 +1,696 @@
+//! Tests of merge plans. They apply the plans directly to states, without a running cluster.
+
+use keswick_crypto::aws_secret_record::{Salts, name_of};
+use keswick_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_machine::{
+    Command, KeyRecord, Level, Outcome, Proposal, Rejection, SealedVersion, SettingChange,
+    VersionChange,
+};
+use proptest::prelude::*;
+
+use super::*;
+use crate::snapshot::restore::merge::{MergeReport, compare};
+use crate::test_samples;
+
+/// A cluster state, with helpers that perform client operations on it.
+#[derive(Clone)]
+struct TestCluster {
+    state: State,
+    last_request: RequestId,
+}
+
+fn seals() -> RecordSealer {
+    test_samples::seals(&[2, 1])
+}
+
+impl TestCluster {
+    /// Returns an empty cluster with the root key `root`, which also makes its request IDs unique.
+    fn new(root: u8, level: Level) -> Self {
+        let mut site = Self {
+            state: test_samples::founded(&test_samples::seals(&[root])),
+            last_request: RequestId::from(root) << 32,
+        };
+        site.apply(Op::RaiseLevel { level });
+        site
+    }
+
+    /// Returns a copy that diverges from here on, like a node that continues on its own.
+    fn fork(&self) -> Self {
+        Self {
+            state: self.state.clone(),
+            last_request: self.last_request + (1 << 16),
+        }
+    }
+
+    fn propose(&mut self, request_id: Option<RequestId>, op: Op) -> Outcome {
+        self.last_request += 1;
+        let request_id = request_id.unwrap_or(self.last_request);
+        let proposals = vec![Proposal { request_id, op }];
+        self.state.apply(&Command { proposals }).0.remove(0)
+    }
+
+    /// Applies `op`, which may be rejected.
+    fn apply(&mut self, op: Op) {
+        self.propose(None, op);
+    }
+
+    fn id(&self, name: &str) -> RequestId {
+        self.state.key(name).map_or(0, |key| key.request_id)
+    }
+
+    fn seal(&self, name: &str, number: u32, value: &SecretBytes) -> Sealed {
+        seal_version(&seals(), &self.state, name, number, value).expect("sealed")
+    }
+
+    fn create_with(&mut self, name: &str, value: &SecretBytes) {
+        let (version, sealed) = (FIRST_VERSION, self.seal(name, FIRST_VERSION, value));
+        let record = KeyRecord {
+            request_id: 0,
+            versions: vec![SealedVersion { version, sealed }],
+            created_at: Timestamp::ZERO,
+            created_by: String::new(),
+        };
+        let name = name.to_owned();
+        self.apply(Op::CreateKey { name, record });
+    }
+
+    fn create(&mut self, name: &str) {
+        self.create_with(name, &KeyVersion::generate_encoded("").expect("a key"));
+    }
+
+    fn rotate(&mut self, name: &str) {
+        let (key, number) = (self.id(name), self.state.next_version(name).unwrap_or(2));
+        let value = KeyVersion::generate_encoded("").expect("a key");
+        let record = VersionRecord {
+            request_id: 0,
+            stage: VersionStage::Added,
+            sealed: self.seal(name, number, &value),
+            created_at: Timestamp::ZERO,
+        };
+        self.apply(Op::AddVersion {
+            name: name.to_owned(),
+            key,
+            number,
+            record,
+        });
+        let name = name.to_owned();
+        self.apply(Op::UseVersion { name, key, number });
+    }
+
+    fn set(&mut self, name: &str, change: SettingChange) {
+        let (key, name) = (self.id(name), name.to_owned());
+        self.apply(Op::ChangeSetting { name, key, change });
+    }
+
+    /// Performs the first `steps` of disabling, removing and erasing a version.
+    fn retire_version(&mut self, name: &str, number: u32, steps: usize) {
+        let key = self.id(name);
+        let first = self.secrets(name).first().map(|(_, value)| {
+            let version = KeyVersion::decode(value).expect("a key");
+            let erased = version.encode_without_key().expect("a value");
+            self.seal(name, FIRST_VERSION, &erased)
+        });
+        let change = |change| Op::ChangeVersion {
+            name: name.to_owned(),
+            key,
+            number,
+            change,
+        };
+        let erase = Op::EraseVersion {
+            name: name.to_owned(),
+            key,
+            number,
+            first,
+            wipes: true,
+        };
+        let (disable, remove) = (VersionChange::Disable, VersionChange::Remove(10));
+        for op in [change(disable), change(remove), erase]
+            .into_iter()
+            .take(steps)
+        {
+            self.apply(op);
+        }
+    }
+
+    fn remove(&mut self, name: &str) -> RequestId {
+        let id = self.id(name);
+        self.apply(Op::RetireKey {
+            name: name.to_owned(),
+            deleted_at: Timestamp::ZERO,
+            hours: 10,
+        });
+        id
+    }
+
+    fn add(&mut self, name: &str, key: RequestId) {
+        let (to, name) = (self.id(name), name.to_owned());
+        self.apply(Op::AddDeletedKey {
+            name,
+            key,
+            to,
+            gives_hmac: true,
+        });
+    }
+
+    fn purge(&mut self, name: &str, key: RequestId) {
+        let (name, wipes) = (name.to_owned(), true);
+        self.apply(Op::PurgeKey { name, key, wipes });
+    }
+
+    /// Returns the decrypted versions of the current key.
+    fn secrets(&self, name: &str) -> Vec<(u32, Vec<u8>)> {
+        let mut key = self.state.whole_key(name);
+        let secrets = key.iter_mut().flat_map(WholeKey::secrets_mut);
+        let opened = secrets.map(|(number, sealed)| {
+            let value = open_version(&seals(), &self.state, name, number, sealed);
+            (number, value.expect("a value").expose().to_vec())
+        });
+        opened.collect()
+    }
+
+    /// Returns all keys of `name`, decrypted and with their deadlines zeroed, because cluster clocks differ.
+    fn comparable(&self, name: &str) -> Vec<(WholeKey, Option<DeletedStage>)> {
+        let entries = Entry::all(self.state.named_keys(name)).into_iter();
+        let entries = entries.map(|Entry { mut key, removal }| {
+            for (number, sealed) in key.secrets_mut() {
+                let value = open_version(&seals(), &self.state, name, number, sealed);
+                *sealed = Sealed::from(value.expect("a value").expose().to_vec());
+            }
+            for (_, version) in &mut key.versions {
+                if let VersionStage::Removed { until } = &mut version.stage {
+                    *until = 0;
+                }
+            }
+            key.settings
+                .schedule
+                .iter_mut()
+                .for_each(|one| one.next = 0);
+            let stage = removal.map(|(_, stage)| match stage {
+                DeletedStage::Kept { .. } => DeletedStage::Kept { until: 0 },
+                added @ (DeletedStage::Added { .. } | DeletedStage::AddedWithHmacOf { .. }) => {
+                    added
+                }
+            });
+            (key, stage)
+        });
+        entries.collect()
+    }
+
+    fn plan(&self, snapshot: &Self, name: &str) -> Plan {
+        plan(&snapshot.state.for_backup(), &self.state, &seals(), name).expect("a plan")
+    }
+
+    fn compare(&self, snapshot: &Self) -> MergeReport {
+        compare(&snapshot.state.for_backup(), &self.state, &seals()).expect("a comparison")
+    }
+
+    /// Merges `snapshot`, and calls `check` after each step. Applies each step twice, as after a lost response.
+    fn merge_with(&mut self, snapshot: &Self, check: impl Fn(&Self, &str)) -> MergeReport {
+        let compared = self.compare(snapshot);
+        for name in snapshot.state.key_names() {
+            for _ in 0..3 {
+                for step in self.plan(snapshot, name).steps {
+                    for _ in 0..2 {
+                        let outcome = self.propose(step.request_id, step.op.clone());
+                        assert!(
+                            !matches!(outcome, Outcome::Rejected(_)),
+                            "{outcome:?}: {step:?}"
+                        );
+                        check(self, name);
+                    }
+                }
+            }
+            assert!(self.plan(snapshot, name).steps.is_empty(), "{name}");
+        }
+        compared
+    }
+
+    fn merge(&mut self, snapshot: &Self) -> MergeReport {
+        self.merge_with(snapshot, |_, _| {})
+    }
+}
+
+fn names(names: &[&str]) -> BTreeSet<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+#[test]
+fn only_missing_keys_are_created() {
+    let mut snapshot = TestCluster::new(1, 0);
+    for name in ["same", "other", "deleted"] {
+        snapshot.create(name);
+    }
+    let mut cluster = snapshot.fork();
+    snapshot.create("missing");
+    for name in ["other", "deleted"].map(str::to_owned) {
+        cluster.apply(Op::DeleteKey { name });
+    }
+    cluster.create("other");
+    let other = cluster.secrets("other");
+    let expected = MergeReport {
+        missing: names(&["missing"]),
+        deleted: names(&["deleted"]),
+        conflicts: names(&["other"]),
+        reasons: [MergeConflict::OtherKey].into(),
+        same: 1,
+        has_lost_keys: true,
+        ..MergeReport::default()
+    };
+    assert_eq!(cluster.merge(&snapshot), expected);
+    assert_eq!(cluster.secrets("missing"), snapshot.secrets("missing"));
+    assert_eq!(cluster.secrets("other"), other);
+    assert_eq!(cluster.compare(&snapshot).same, 2);
+}
+
+/// A migration out of the cluster keeps the key as a removed key, and the migration back gives it a new ID.
+#[test]
+fn a_key_that_was_migrated_out_and_back_is_no_conflict() {
+    let mut cluster = TestCluster::new(1, KEY_MERGES_LEVEL);
+    let value = KeyVersion::generate_encoded("").expect("a key");
+    cluster.create_with("k", &value);
+    let snapshot = cluster.fork();
+    cluster.remove("k");
+    cluster.create_with("k", &value);
+    let plan = cluster.plan(&snapshot, "k");
+    assert!(
+        plan.conflicts.is_empty() && plan.steps.is_empty(),
+        "{plan:?}"
+    );
+}
+
+#[test]
+fn a_merged_version_is_activated_only_by_a_later_plan() {
+    let mut snapshot = TestCluster::new(1, KEY_VERSIONS_LEVEL);
+    snapshot.create("behind");
+    snapshot.create("rotated");
+    let mut cluster = snapshot.fork();
+    for name in ["behind", "behind", "rotated"] {
+        snapshot.rotate(name);
+    }
+    cluster.rotate("rotated");
+    for step in cluster.plan(&snapshot, "behind").steps {
+        cluster.propose(step.request_id, step.op);
+    }
+    assert_eq!(cluster.state.encrypting_version("behind"), 1);
+    let merged = cluster.merge(&snapshot);
+    assert_eq!(merged.missing, names(&["behind"]));
+    assert_eq!(merged.conflicts, names(&["rotated"]));
+    assert_eq!(cluster.comparable("behind"), snapshot.comparable("behind"));
+}
+
+#[test]
+fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    for name in ["enabled", "disabled", "removed"] {
+        snapshot.create(name);
+        snapshot.rotate(name);
+    }
+    let mut cluster = snapshot.fork();
+    for (site, name) in [(&mut snapshot, "enabled"), (&mut cluster, "disabled")] {
+        site.set(name, SettingChange::Disable);
+        site.retire_version(name, 1, 1);
+    }
+    let removed = cluster.remove("removed");
+    snapshot.rotate("removed");
+    let before = ["enabled", "disabled"].map(|name| cluster.comparable(name));
+    let merged = cluster.merge(&snapshot);
+    assert_eq!((merged.same, merged.deleted), (2, names(&["removed"])));
+    assert_eq!(
+        ["enabled", "disabled"].map(|name| cluster.comparable(name)),
+        before
+    );
+    let (name, key) = ("removed".to_owned(), removed);
+    cluster.apply(Op::ReviveKey { name, key });
+    assert_eq!(cluster.secrets("removed"), snapshot.secrets("removed"));
+}
+
+#[test]
+fn a_key_is_recognized_after_its_first_version_was_erased() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    // A migration gives the key another ID.
+    let mut migrated = TestCluster::new(2, KEY_MERGES_LEVEL);
+    migrated.create_with(
+        "key",
+        &SecretBytes::new(snapshot.secrets("key").remove(0).1),
+    );
+    let mut other = TestCluster::new(2, KEY_MERGES_LEVEL);
+    other.create("key");
+    let behind = snapshot.fork();
+    snapshot.rotate("key");
+    snapshot.retire_version("key", 1, 3);
+    for mut cluster in [behind, migrated] {
+        let first = cluster.secrets("key").remove(0);
+        assert_eq!(cluster.merge(&snapshot).missing, names(&["key"]));
+        assert_eq!(
+            cluster.secrets("key"),
+            [first, snapshot.secrets("key").remove(1)]
+        );
+        assert_eq!(snapshot.compare(&cluster).same, 1);
+    }
+    assert_eq!(other.compare(&snapshot).conflicts, names(&["key"]));
+}
+
+#[test]
+fn an_added_key_is_merged_or_reported() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let first = snapshot.remove("key");
+    snapshot.create("key");
+    let mut before_add = snapshot.fork();
+    let mut without_first = TestCluster::new(2, KEY_MERGES_LEVEL);
+    without_first.create_with(
+        "key",
+        &SecretBytes::new(snapshot.secrets("key").remove(0).1),
+    );
+    snapshot.add("key", first);
+
+    let merged = before_add.merge(&snapshot);
+    assert_eq!(
+        (merged.same, merged.reasons),
+        (0, [MergeConflict::NotAdded].into())
+    );
+    before_add.add("key", first);
+    assert_eq!(before_add.compare(&snapshot).same, 1);
+
+    assert_eq!(without_first.merge(&snapshot).missing, names(&["key"]));
+    let added = without_first
+        .state
+        .deleted_key("key", first)
+        .expect("a key");
+    assert!(added.is_added_to(without_first.id("key")));
+    assert!(
+        !added.provides_hmac_key(),
+        "the HMAC key of an existing key changed"
+    );
+}
+
+#[test]
+fn a_key_that_was_replaced_in_the_cluster_is_reported_until_all_its_versions_decrypt() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let mut cluster = snapshot.fork();
+    let first = cluster.remove("key");
+    cluster.create("key");
+    let reasons = cluster.compare(&snapshot).reasons;
+    assert_eq!(reasons, [MergeConflict::NotAdded].into());
+    cluster.add("key", first);
+    assert_eq!(cluster.compare(&snapshot).same, 1);
+    snapshot.rotate("key");
+    snapshot.rotate("key");
+    snapshot.retire_version("key", 2, 1);
+    cluster.merge(&snapshot);
+    assert_eq!(cluster.compare(&snapshot).same, 1);
+    let versions = cluster.state.deleted_versions_of("key", first);
+    let stages = Vec::from_iter(versions.map(|(number, version)| (number, version.stage)));
+    assert_eq!(
+        stages,
+        [(2, VersionStage::Disabled), (3, VersionStage::Used)]
+    );
+}
+
+/// A schedule rotates the key between a recovery and the merge, so both sides have another version 2.
+#[test]
+fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let mut cluster = snapshot.fork();
+    snapshot.rotate("key");
+    cluster.rotate("key");
+    let own = cluster.secrets("key");
+    let merged = cluster.merge(&snapshot);
+    assert_eq!(
+        (merged.missing, merged.conflicts),
+        (names(&["key"]), names(&[]))
+    );
+    assert_eq!(cluster.secrets("key"), own);
+    let second = |(key, _): &(WholeKey, _)| key.version(2).cloned();
+    let (added, lost) = (
+        cluster.comparable("key").remove(1),
+        snapshot.comparable("key").remove(0),
+    );
+    assert_eq!(second(&added), second(&lost));
+    assert_eq!(
+        added.1.and_then(DeletedStage::added_to),
+        Some(cluster.id("key"))
+    );
+    assert_eq!(cluster.compare(&snapshot).same, 1);
+}
+
+#[test]
+fn a_comparison_tells_lost_keys_from_deleted_keys() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let mut cluster = snapshot.fork();
+    let mut rotated = snapshot.fork().fork();
+    rotated.rotate("key");
+    assert!(cluster.compare(&rotated).has_lost_keys);
+    let id = cluster.remove("key");
+    cluster.purge("key", id);
+    cluster.create("key");
+    assert!(!cluster.compare(&snapshot).has_lost_keys);
+    snapshot.create("later");
+    assert!(cluster.compare(&snapshot).has_lost_keys);
+}
+
+#[test]
+fn keys_that_need_level_3_are_left_out_below_it() {
+    let mut snapshot = TestCluster::new(1, KEY_VERSIONS_LEVEL);
+    for name in ["rotated", "disabled", "first-disabled", "removed"] {
+        snapshot.create(name);
+        snapshot.rotate(name);
+    }
+    snapshot.set("disabled", SettingChange::Disable);
+    snapshot.retire_version("first-disabled", 1, 1);
+    snapshot.remove("removed");
+    let mut cluster = TestCluster::new(2, KEY_VERSIONS_LEVEL);
+    let expected = MergeReport {
+        missing: names(&["rotated"]),
+        conflicts: names(&["disabled", "first-disabled", "removed"]),
+        reasons: [MergeConflict::LevelTooLow].into(),
+        has_lost_keys: true,
+        ..MergeReport::default()
+    };
+    assert_eq!(cluster.merge(&snapshot), expected);
+    assert_eq!(cluster.state.key_names(), ["rotated"].into());
+    cluster.apply(Op::RaiseLevel {
+        level: KEY_MERGES_LEVEL,
+    });
+    let merged = cluster.merge(&snapshot);
+    assert_eq!(
+        (merged.missing.len(), merged.removed),
+        (2, names(&["removed"]))
+    );
+}
+
+#[test]
+fn a_merged_key_that_was_purged_does_not_return() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let in_use = snapshot.fork();
+    let id = snapshot.remove("key");
+    let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let late = cluster.plan(&snapshot, "key").steps.remove(0).op;
+    cluster.merge(&snapshot);
+    cluster.purge("key", id);
+    assert_eq!(
+        cluster.propose(None, late),
+        Outcome::Rejected(Rejection::Changed)
+    );
+    assert_eq!(cluster.merge(&snapshot), MergeReport::default());
+    assert_eq!(cluster.merge(&in_use).deleted, names(&["key"]));
+    assert!(cluster.state.key_names().is_empty());
+}
+
+#[test]
+fn a_key_whose_merge_lost_a_race_for_its_name_can_be_merged_later() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let step = cluster.plan(&snapshot, "key").steps.remove(0);
+    cluster.create("key");
+    let lost = cluster.propose(step.request_id, step.op);
+    assert_eq!(lost, Outcome::Rejected(Rejection::Exists));
+    let name = "key".to_owned();
+    cluster.apply(Op::DeleteKey { name });
+    let step = cluster.plan(&snapshot, "key").steps.remove(0);
+    cluster.propose(step.request_id, step.op);
+    assert_eq!(cluster.secrets("key"), snapshot.secrets("key"));
+}
+
+#[test]
+fn a_rejected_step_changes_nothing() {
+    let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+    snapshot.create("key");
+    let first = snapshot.remove("key");
+    snapshot.create("key");
+    snapshot.add("key", first);
+    let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
+    let mut op = cluster.plan(&snapshot, "key").steps.remove(0).op;
+    let Op::MergeKeys { keys, .. } = &mut op else {
+        panic!("{op:?}");
+    };
+    let MergedRecord::Removed(added) = &mut keys[1].record else {
+        panic!("{keys:?}");
+    };
+    added.key.versions.clear();
+    let (before, request_id) = (cluster.state.clone(), 7);
+    let proposals = vec![Proposal { request_id, op }];
+    let (outcomes, changes) = cluster.state.apply(&Command { proposals });
+    assert_eq!(outcomes, [Outcome::Rejected(Rejection::InvalidRecord)]);
+    assert!(changes.is_empty() && cluster.state == before);
+}
+
+#[test]
+fn removed_keys_beyond_the_limit_are_reported_and_displace_none() {
+    let (mut snapshot, mut cluster) = (
+        TestCluster::new(1, KEY_MERGES_LEVEL),
+        TestCluster::new(2, KEY_MERGES_LEVEL),
+    );
+    for (site, count) in [(&mut snapshot, 2), (&mut cluster, KEY_DELETED_MAX - 1)] {
+        for _ in 0..count {
+            site.create("key");
+            site.remove("key");
+        }
+    }
+    let before = cluster.comparable("key");
+    assert_eq!(
+        cluster.merge(&snapshot).reasons,
+        [MergeConflict::TooMany].into()
+    );
+    let after = cluster.comparable("key");
+    assert!(after.len() == KEY_DELETED_MAX && before.iter().all(|key| after.contains(key)));
+}
+
+#[test]
+fn deadlines_keep_their_remaining_time_on_another_cluster_clock() {
+    let (mut snapshot, mut cluster) = (
+        TestCluster::new(1, KEY_MERGES_LEVEL),
+        TestCluster::new(2, KEY_MERGES_LEVEL),
+    );
+    (0..100).for_each(|hour| cluster.apply(Op::PassHour { hour }));
+    snapshot.create("key");
+    snapshot.set("key", SettingChange::RotateEvery(20));
+    snapshot.rotate("key");
+    snapshot.retire_version("key", 1, 2);
+    let id = snapshot.remove("key");
+    cluster.merge(&snapshot);
+    let removed = cluster.state.removed_key("key", id).expect("a key");
+    assert_eq!(removed.stage, DeletedStage::Kept { until: 112 });
+    assert_eq!(
+        removed.key.versions[0].1.stage,
+        VersionStage::Removed { until: 112 }
+    );
+    assert_eq!(removed.key.settings.schedule.map(|one| one.next), Some(122));
+}
+
+/// Performs the action with the number `kind` on the name "key".
+fn act(site: &mut TestCluster, (kind, choice): (u8, u8)) {
+    let removed: Vec<_> = site
+        .state
+        .deleted_keys_of("key")
+        .map(|(id, _)| id)
+        .collect();
+    let key = removed.get(usize::from(choice) % removed.len().max(1));
+    let (key, name) = (key.copied().unwrap_or_default(), "key".to_owned());
+    match kind {
+        0..3 => site.create("key"),
+        3..6 => site.rotate("key"),
+        6..9 => site.retire_version("key", u32::from(choice % 3) + 1, usize::from(kind) - 5),
+        9 => site.set("key", SettingChange::Disable),
+        10 => site.set("key", SettingChange::RotateEvery(5)),
+        11..13 => drop(site.remove("key")),
+        13..15 => site.add("key", key),
+        15 => site.apply(Op::ReviveKey { name, key }),
+        _ => site.purge("key", key),
+    }
+}
+
+fn history() -> impl Strategy<Value = Vec<(u8, u8)>> {
+    prop::collection::vec((0..17_u8, any::<u8>()), 0..30)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    #[test]
+    fn a_merge_into_an_empty_cluster_copies_every_key_and_never_enables_anything(history in history()) {
+        let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+        history.into_iter().for_each(|action| act(&mut snapshot, action));
+        let mut cluster = TestCluster::new(2, KEY_MERGES_LEVEL);
+        let usable = |site: &TestCluster| {
+            let is_used = |number: &u32| {
+                let stage = site.state.stage("key", *number);
+                matches!(stage, Some(VersionStage::Added | VersionStage::Used))
+            };
+            let is_enabled = !site.state.settings("key").is_disabled;
+            (1..40).filter(|number| is_enabled && is_used(number)).collect::<BTreeSet<u32>>()
+        };
+        let merged = cluster.merge_with(&snapshot, |cluster, name| {
+            assert!(usable(cluster).is_subset(&usable(&snapshot)));
+            let encrypting = cluster.state.stage(name, cluster.state.encrypting_version(name));
+            assert!(encrypting.is_none_or(|stage| stage == VersionStage::Used));
+        });
+        prop_assert!(merged.conflicts.is_empty() && merged.deleted.is_empty(), "{merged:?}");
+        prop_assert_eq!(cluster.comparable("key"), snapshot.comparable("key"));
+    }
+
+    #[test]
+    fn a_merge_of_diverged_histories_loses_no_secret_without_a_report(
+        shared in history(), lost in history(), later in history(),
+    ) {
+        let mut snapshot = TestCluster::new(1, KEY_MERGES_LEVEL);
+        shared.into_iter().for_each(|action| act(&mut snapshot, action));
+        let mut cluster = snapshot.fork();
+        lost.into_iter().take(10).for_each(|action| act(&mut snapshot, action));
+        later.into_iter().take(4).for_each(|action| act(&mut cluster, action));
+        let before = cluster.comparable("key");
+        let merged = cluster.merge(&snapshot);
+        let after = cluster.comparable("key");
+        let find = |id| after.iter().find(|(key, _)| key.id() == id);
+        for (key, stage) in &before {
+            let (kept, kept_stage) = find(key.id()).expect("a key of the cluster");
+            prop_assert_eq!((&kept.record, kept_stage), (&key.record, stage));
+            prop_assert_eq!(kept.settings, key.settings);
+            prop_assert!(key.versions.iter().all(|version| kept.versions.contains(version)));
+        }
+        let is_reported = !merged.conflicts.is_empty() || !merged.deleted.is_empty();
+        for (key, _) in snapshot.comparable("key").iter().filter(|_| !is_reported) {
+            let Some((own, _)) = find(key.id()) else {
+                // The cluster has purged the key, or the key that it was part of.
+                let owner = snapshot.state.deleted_key("key", key.id()).expect("a removed key").stage.added_to();
+                prop_assert!(owner.into_iter().chain([key.id()]).any(|id| cluster.state.has_deleted(id)));
+                continue;
+            };
+            for (number, version) in later_versions(key) {
+                let own = own.version(number).expect("a version");
+                let mut same_number = after.iter().filter_map(|(key, _)| key.version(number));
+                let is_kept = same_number.any(|known| known.sealed == version.sealed);
+                prop_assert!(is_kept || own.sealed.is_empty() || version.sealed.is_empty());
+            }
+        }
+    }
+}
+
+#[test]
+fn records_of_aws_secrets_are_merged_only_if_they_continue_those_of_the_cluster() {
+    let add_record = |cluster: &mut TestCluster, number| {
+        let value = KeyVersion::generate_encoded(&Salts::INITIAL.to_creator());
+        cluster.create_with(&name_of("clients", number), &value.expect("a key"));
+    };
+    let [mut cluster, mut unrelated] = [1, 2].map(|root| TestCluster::new(root, KEY_MERGES_LEVEL));
+    cluster.create("clients");
+    unrelated.create("clients");
+    let mut snapshot = cluster.fork();
+    add_record(&mut snapshot, 1);
+    add_record(&mut snapshot, 2);
+    let report = |cluster: &TestCluster| {
+        compare(&snapshot.state, &cluster.state, &seals()).expect("a report")
+    };
+    assert_eq!(report(&cluster).missing.len(), 2);
+    add_record(&mut cluster, 1);
+    for report in [report(&cluster), report(&unrelated)] {
+        assert_eq!(report.missing, [].into());
+        assert!(report.reasons.contains(&MergeConflict::OtherAwsSecrets));
+    }
+}

@@ -1,0 +1,55 @@
+//! Lets a restore replace the key `aws_kms.clients_key`, which a new cluster creates by itself.
+//!
+//! That key only derives the secrets of AWS KMS clients. While the cluster has nothing else, no data depends on it.
+
+use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
+use keswick_machine::{KeyRecord, Op, Proposal, RecordCounts, State};
+use keswick_raft::{ProposeError, new_proposals};
+
+use crate::keys::versions::decode_first_version;
+use crate::root_key::seals::RecordSealer;
+
+/// The key for the secrets of AWS KMS clients, in a cluster that stores nothing else.
+pub(super) struct UnusedClientsKey {
+    name: String,
+    record: KeyRecord,
+}
+
+impl UnusedClientsKey {
+    /// Returns `None` if `cluster` stores anything else, or if the key has been used, rotated or edited.
+    pub(super) fn find(cluster: &State, seals: &RecordSealer) -> Option<Self> {
+        let (name, _) = cluster.keys_from("").next()?;
+        let key = cluster.named_keys(name).current?;
+        let one_key = RecordCounts {
+            keys: 1,
+            ..RecordCounts::default()
+        };
+        let is_unused =
+            cluster.counts() == one_key && key.last_uses.is_empty() && key.attributes.is_none();
+        let creator = decode_first_version(seals, cluster, name, &key.record)
+            .ok()??
+            .created_by;
+        (is_unused && creator == CLIENTS_KEY_CREATOR).then(|| Self {
+            name: name.to_owned(),
+            record: key.record,
+        })
+    }
+
+    /// Returns whether `snapshot` has a key with the same name.
+    pub(super) fn is_replaced_by(&self, snapshot: &State) -> bool {
+        snapshot.key(&self.name).is_some()
+    }
+
+    /// Returns the proposals of one log entry that deletes the key and begins the restore. If the cluster rejects
+    /// `begin`, the last proposal puts the key back.
+    pub(super) fn replacement(self, begin: Op) -> Result<Vec<Proposal>, ProposeError> {
+        let Self { name, record } = self;
+        let mut proposals = vec![Proposal {
+            // Derive the request ID from the key, so that a concurrent restore can't delete the restored key.
+            request_id: !record.request_id,
+            op: Op::DeleteKey { name: name.clone() },
+        }];
+        proposals.extend(new_proposals([begin, Op::CreateKey { name, record }])?);
+        Ok(proposals)
+    }
+}

@@ -1,0 +1,312 @@
+//! Creates snapshot files while the cluster keeps serving. A snapshot file holds all cluster data as one encrypted
+//! stream.
+//!
+//! The stream is written from a cheap point-in-time copy of the state, so it is consistent however long it takes. It is
+//! encrypted chunk by chunk, no faster than the client reads it.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use keswick_base::clock::Timestamp;
+use keswick_base::published::Published;
+use keswick_base::task;
+use keswick_crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, Keyring, RootKeyId, Sealer};
+use keswick_crypto::random;
+use keswick_machine::State;
+use keswick_machine::image::{self, ImageError};
+use keswick_raft::{ClusterError, RaftHandle};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use crate::root_key::availability::RootKeyAvailability;
+use crate::root_key::seals::{RecordSealer, SealError};
+use crate::snapshot::open::{BackupSummary, OpenBackupError};
+
+/// Maximum number of concurrent snapshot downloads. Each one holds a point-in-time copy of the cluster state.
+const BACKUPS_MAX: usize = 2;
+
+/// How long a client may stop reading before its download is aborted.
+const BACKUP_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Number of chunks that are buffered for the client. Each is about a megabyte.
+const BACKUP_BUFFERED_CHUNKS: usize = 1;
+
+/// An error while creating a snapshot file.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The current state of the cluster is not available.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    /// The snapshot cannot be encrypted.
+    #[error(transparent)]
+    Seal(#[from] SealError),
+    /// The snapshot cannot be written.
+    #[error(transparent)]
+    Write(#[from] ImageError),
+    /// The maximum number of snapshots is already in progress.
+    #[error("{BACKUPS_MAX} snapshots are already in progress; try again later")]
+    Busy,
+}
+
+/// The snapshot stream ended early. The bytes received so far are not a valid snapshot file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("snapshot download aborted")]
+pub struct BackupTruncated;
+
+/// Stream of a snapshot file that is being created. Dropping it cancels the work.
+pub struct BackupStream {
+    pieces: mpsc::Receiver<BackupMessage>,
+    has_ended: bool,
+    /// Receives the Unix time at which the last chunk was read.
+    completed_at: Published<Option<i64>>,
+}
+
+/// A message from the snapshot writer thread. `End` is sent explicitly, so that a closed channel is never mistaken for
+/// completion.
+enum BackupMessage {
+    Bytes(Bytes),
+    End,
+}
+
+impl BackupStream {
+    /// Returns the next chunk, or `None` after the last one.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupTruncated`], once, if the stream ends early.
+    pub async fn next(&mut self) -> Option<Result<Bytes, BackupTruncated>> {
+        if self.has_ended {
+            return None;
+        }
+        let piece = self.pieces.recv().await;
+        if let Some(BackupMessage::Bytes(bytes)) = piece {
+            return Some(Ok(bytes));
+        }
+        self.has_ended = true;
+        match piece {
+            Some(_) => {
+                self.completed_at.publish(Some(Timestamp::now().seconds));
+                None
+            }
+            None => Some(Err(BackupTruncated)),
+        }
+    }
+}
+
+/// Creates snapshot files.
+#[derive(Clone)]
+pub struct Backups {
+    raft: RaftHandle,
+    seals: Arc<RecordSealer>,
+    runtime: Handle,
+    permits: Arc<Semaphore>,
+    kept: Arc<RootKeyAvailability>,
+    last_download: Published<Option<i64>>,
+}
+
+impl Backups {
+    pub(crate) fn new(
+        raft: RaftHandle,
+        seals: Arc<RecordSealer>,
+        kept: Arc<RootKeyAvailability>,
+        runtime: Handle,
+    ) -> Self {
+        Self {
+            raft,
+            seals,
+            kept,
+            runtime,
+            permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
+            last_download: Published::new(None),
+        }
+    }
+
+    /// Starts a snapshot file that contains every change acknowledged so far by any node.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if there is no quorum, a restore or too many snapshots are in progress, or the root key is
+    /// missing.
+    pub async fn begin(&self) -> Result<BackupStream, BackupError> {
+        let permit = self.permit()?;
+        self.raft.read_barrier().await?;
+        Ok(BackupStream {
+            completed_at: self.last_download.clone(),
+            ..self.begin_from_state(self.raft.state(), permit)?
+        })
+    }
+
+    /// Returns the Unix time at which a client last downloaded a current snapshot, or `None` if none has since this node started.
+    pub(crate) fn last_download(&self) -> Option<i64> {
+        **self.last_download.load()
+    }
+
+    /// Starts a snapshot file from this node's local data, for use when the cluster has no quorum. Also returns the
+    /// time up to which the snapshot is complete, if known.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if a restore or too many snapshots are in progress, or the root key is missing.
+    pub fn begin_from_local_state(&self) -> Result<(BackupStream, Option<Timestamp>), BackupError> {
+        let permit = self.permit()?;
+        // Read the time since this node last heard from a quorum before copying the state. The copy is then at least
+        // that recent.
+        let contact = self.raft.contact_age();
+        let contact = contact.and_then(|age| SystemTime::now().checked_sub(age));
+        let state = self.raft.state();
+        // Fall back to the time of the newest change: a node that has a change also has all earlier ones.
+        let complete_until = contact
+            .map(Timestamp::from)
+            .or_else(|| state.latest_timestamp());
+        Ok((self.begin_from_state(state, permit)?, complete_until))
+    }
+
+    fn permit(&self) -> Result<OwnedSemaphorePermit, BackupError> {
+        let permits = Arc::clone(&self.permits);
+        permits.try_acquire_owned().map_err(|_| BackupError::Busy)
+    }
+
+    fn begin_from_state(
+        &self,
+        state: State,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<BackupStream, BackupError> {
+        let state = state.for_backup();
+        if state.restore_in_progress().is_some() {
+            return Err(ClusterError::Restoring.into());
+        }
+        let sealer = self.seals.current_sealer(&state)?;
+        let random = random::array().map_err(SealError::Random)?;
+        if let Some(problem) = self.kept.problem() {
+            tracing::warn!(
+                "this snapshot cannot be restored without a missing root key: {problem}"
+            );
+        }
+        Ok(stream(&self.runtime, state, sealer, random, permit))
+    }
+}
+
+impl Backups {
+    /// Returns the summary of the snapshot file that starts with `head`. See `BackupSummary::read`.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenBackupError`] if `head` is not the start of a snapshot file that this node can decrypt.
+    pub fn inspect(&self, head: &[u8]) -> Result<BackupSummary, OpenBackupError> {
+        BackupSummary::read(head, &self.seals)
+    }
+
+    /// Returns a warning if the root key `key_id` is known to be missing from storage. A snapshot encrypted with that
+    /// key may be impossible to decrypt later.
+    pub fn root_key_problem(&self, key_id: RootKeyId) -> Option<String> {
+        self.kept.root_key_problem(key_id)
+    }
+
+    /// Returns whether `id` is this cluster's ID and the cluster keeps its keys in an external keystore.
+    pub fn uses_external_keystore(&self, id: ClusterId) -> bool {
+        let is_elsewhere = |state: &State| state.cluster_id() == Some(id) && state.keys_elsewhere();
+        self.raft.with_state(is_elsewhere)
+    }
+}
+
+/// Encrypts `state` on a blocking thread and returns the output as a stream.
+fn stream(
+    runtime: &Handle,
+    state: State,
+    sealer: Arc<Sealer>,
+    random: [u8; BACKUP_RANDOM_BYTES],
+    permit: OwnedSemaphorePermit,
+) -> BackupStream {
+    let (sender, pieces) = mpsc::channel(BACKUP_BUFFERED_CHUNKS);
+    let runtime_there = runtime.clone();
+    drop(task::spawn_blocking_on(runtime, move || {
+        let _permit = permit;
+        let output = ChunkSender {
+            runtime: runtime_there,
+            sender,
+            bytes: 0,
+        };
+        let written = write(&state, &sealer, &random, output);
+        let ended = written.and_then(|output| {
+            output.send(BackupMessage::End)?;
+            Ok(output.bytes)
+        });
+        match ended {
+            Ok(bytes) => {
+                let keys = state.counts().keys;
+                tracing::info!(bytes, keys, "cluster snapshot sent");
+            }
+            Err(error) => tracing::warn!(%error, "snapshot download aborted"),
+        }
+    }));
+    BackupStream {
+        pieces,
+        has_ended: false,
+        completed_at: Published::new(None),
+    }
+}
+
+/// Writes a snapshot file from a stopped node's data, using blocking I/O. The file is encrypted with the current root
+/// key from `keyring`.
+///
+/// # Errors
+///
+/// [`BackupError`] if `keyring` lacks the root key, or `output` cannot be written.
+pub fn write_backup(
+    state: &State,
+    keyring: Keyring,
+    output: impl Write,
+) -> Result<(), BackupError> {
+    let state = state.for_backup();
+    let sealer = RecordSealer::new(keyring).current_sealer(&state)?;
+    let random = random::array().map_err(SealError::Random)?;
+    write(&state, &sealer, &random, output)?;
+    Ok(())
+}
+
+/// Writes the complete snapshot file and returns `output`.
+fn write<W: Write>(
+    state: &State,
+    sealer: &Sealer,
+    random: &[u8; BACKUP_RANDOM_BYTES],
+    output: W,
+) -> Result<W, ImageError> {
+    let mut writer = sealer.seal_backup(output, random)?;
+    image::write(state, &mut writer)?;
+    Ok(writer.finish()?)
+}
+
+/// Writer that sends its data to a `BackupStream` and blocks while the channel is full. Use only on threads that may
+/// block.
+struct ChunkSender {
+    runtime: Handle,
+    sender: mpsc::Sender<BackupMessage>,
+    bytes: u64,
+}
+
+impl ChunkSender {
+    fn send(&self, piece: BackupMessage) -> io::Result<()> {
+        // Time out, so that a stalled or disconnected client can't tie up this thread and the state copy.
+        let sent = self.sender.send_timeout(piece, BACKUP_STALL_TIMEOUT);
+        self.runtime
+            .block_on(sent)
+            .map_err(|error| io::Error::other(error.to_string()))
+    }
+}
+
+impl Write for ChunkSender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.send(BackupMessage::Bytes(Bytes::copy_from_slice(bytes)))?;
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

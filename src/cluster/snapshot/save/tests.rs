@@ -1,0 +1,69 @@
+//! Tests of the snapshot stream: truncation is detected, and the writer doesn't run ahead of the reader.
+
+use super::*;
+use crate::snapshot::open::OpenedBackup;
+use crate::test_samples::{cluster, seals};
+
+fn begin(state: State, seals: &RecordSealer, permits: &Arc<Semaphore>) -> BackupStream {
+    let sealer = seals.current_sealer(&state).expect("a sealer");
+    let permit = Arc::clone(permits).try_acquire_owned().expect("a permit");
+    stream(
+        &Handle::current(),
+        state,
+        sealer,
+        [3; BACKUP_RANDOM_BYTES],
+        permit,
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_concatenated_chunks_form_the_backup() {
+    let seals = seals(&[1]);
+    // Large enough for several chunks.
+    let state = cluster(&seals, 300, 10_000);
+    let permits = Arc::new(Semaphore::new(1));
+    let mut stream = begin(state.clone(), &seals, &permits);
+    let mut content = Vec::new();
+    let mut pieces = 0;
+    while let Some(piece) = stream.next().await {
+        content.extend_from_slice(&piece.expect("a piece"));
+        pieces += 1;
+    }
+    assert!(pieces >= 4, "{pieces}");
+    assert_eq!(stream.next().await, None);
+    let opened = OpenedBackup::open(content.as_slice(), &seals).expect("a backup");
+    assert_eq!(opened.counts(), state.counts());
+    // The writer has finished once its permit is released.
+    let _permit = permits.acquire().await.expect("a permit");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dropping_the_stream_stops_the_writer() {
+    let seals = seals(&[1]);
+    let permits = Arc::new(Semaphore::new(1));
+    let mut stream = begin(cluster(&seals, 1000, 10_000), &seals, &permits);
+    assert!(stream.next().await.is_some_and(|piece| piece.is_ok()));
+    assert_eq!(
+        permits.available_permits(),
+        0,
+        "it runs ahead of the client"
+    );
+    drop(stream);
+    let _permit = permits.acquire().await.expect("a permit");
+}
+
+#[tokio::test]
+async fn a_closed_channel_is_reported_as_truncation() {
+    let (sender, pieces) = mpsc::channel(2);
+    let mut stream = BackupStream {
+        completed_at: Published::new(None),
+        pieces,
+        has_ended: false,
+    };
+    let piece = BackupMessage::Bytes(Bytes::from_static(b"part"));
+    assert!(sender.try_send(piece).is_ok());
+    drop(sender);
+    assert!(stream.next().await.is_some_and(|piece| piece.is_ok()));
+    assert_eq!(stream.next().await, Some(Err(BackupTruncated)));
+    assert_eq!(stream.next().await, None);
+}

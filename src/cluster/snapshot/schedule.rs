@@ -1,0 +1,352 @@
+//! Decides when this node writes a scheduled snapshot file (`cluster.snapshots`).
+//!
+//! A file is due when no responding member has one that is younger than the interval. It is written by the member whose own
+//! latest file is the oldest, so members with separate directories take turns. A member that fails steps back for a while.
+//! Nothing is replicated: after a restart, the names of the files are all that a node needs.
+
+mod directory;
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::published::Published;
+use keswick_crypto::at_rest::ClusterId;
+use keswick_machine::State;
+use keswick_raft::{BackupStatus, RaftHandle};
+use keswick_storage::NodeId;
+use keswick_wire::scheduled_snapshots::ScheduledSnapshots;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use self::directory::{BackupDirectory, BackupFileError, CLOCK_TOLERANCE_SECONDS};
+use crate::root_key::seals::RecordSealer;
+
+/// Longest time between two checks whether a file is due.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// Longest time for which a node doesn't try again after a failure.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// Time after which a file operation counts as failed, so that another member takes over.
+const FILE_OPERATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// The settings in `cluster.snapshots`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupSchedule {
+    /// Existing directory for the files.
+    pub directory: PathBuf,
+    /// Time between two files of the cluster.
+    pub interval: Duration,
+    /// Number of files to keep in the directory, at least 1.
+    pub keep: usize,
+}
+
+/// What the scheduler needs from its node.
+pub trait BackupNode {
+    /// Returns the ID of the node.
+    fn id(&self) -> NodeId;
+
+    /// Returns the Unix time on the node's clock.
+    fn now(&self) -> i64;
+
+    /// Returns the ID of the cluster, or `None` if the node is not part of one.
+    fn cluster_id(&self) -> Option<ClusterId>;
+
+    /// Returns a state with every acknowledged change, or `None` if the node can't get one now.
+    fn confirmed_state(&self) -> impl Future<Output = Option<State>>;
+
+    /// Sets what the node reports to the other members.
+    fn announce(&self, status: Option<BackupStatus>);
+
+    /// Returns the announcements of the other members that respond.
+    fn others(&self) -> impl Future<Output = Vec<(NodeId, BackupStatus)>>;
+}
+
+impl BackupNode for RaftHandle {
+    fn id(&self) -> NodeId {
+        self.view().node_id
+    }
+
+    fn now(&self) -> i64 {
+        Timestamp::now().seconds
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        self.with_state(State::cluster_id)
+            .filter(|_| !self.is_removed())
+    }
+
+    async fn confirmed_state(&self) -> Option<State> {
+        self.read_barrier().await.ok()?;
+        Some(self.state()).filter(|state| state.restore_in_progress().is_none())
+    }
+
+    fn announce(&self, status: Option<BackupStatus>) {
+        self.set_backup_status(status);
+    }
+
+    async fn others(&self) -> Vec<(NodeId, BackupStatus)> {
+        self.backup_status_of_members().await
+    }
+}
+
+/// Writes this node's share of the scheduled snapshot files.
+pub struct BackupScheduler<N = RaftHandle> {
+    node: N,
+    seals: Arc<RecordSealer>,
+    /// The node's data directory, whose disk the files must not fill.
+    data: PathBuf,
+    /// Facts for metrics and `kes diagnose`. `None` without a schedule.
+    overview: Published<Option<ScheduledSnapshots>>,
+    status: BackupStatus,
+    /// Whether the node could not get the latest state at its last attempt.
+    is_cut_off: bool,
+    /// Whether the cluster had never stored anything when a file was last due.
+    is_unused: bool,
+    /// Unix time and message of the last failure, if the directory has no newer file.
+    failure: Option<(i64, String)>,
+    /// Whether the last attempt to list the directory failed.
+    is_unreadable: bool,
+    /// Seconds to add to this node's clock to get the time of most members. Files are named and listed with that time,
+    /// because in a shared directory one wrong clock would otherwise make old files look new.
+    clock_correction: i64,
+}
+
+impl<N: BackupNode> BackupScheduler<N> {
+    /// Creates the scheduler of the node with the data directory `data`. It publishes its results in `overview`.
+    pub fn new(
+        node: N,
+        seals: Arc<RecordSealer>,
+        data: PathBuf,
+        overview: Published<Option<ScheduledSnapshots>>,
+    ) -> Self {
+        Self {
+            node,
+            seals,
+            data,
+            overview,
+            status: BackupStatus::default(),
+            is_cut_off: false,
+            is_unused: false,
+            failure: None,
+            is_unreadable: false,
+            clock_correction: 0,
+        }
+    }
+
+    /// Follows `schedule`, which a reload may change. Never returns.
+    pub async fn run(mut self, schedule: Published<Option<BackupSchedule>>) {
+        loop {
+            let current = schedule.load_full();
+            let (Some(current), Some(cluster)) = (&*current, self.node.cluster_id()) else {
+                self.node.announce(None);
+                self.overview.publish(None);
+                sleep(Duration::from_secs(1)).await;
+                continue;
+            };
+            self.check(current, cluster).await;
+            // The jitter keeps two members from withdrawing at the same time again and again.
+            sleep(
+                (current.interval / 10)
+                    .min(CHECK_INTERVAL_MAX)
+                    .mul_f64(0.5 + fastrand::f64() / 2.0),
+            )
+            .await;
+        }
+    }
+
+    /// Writes a file if one is due and it is this node's turn.
+    async fn check(&mut self, schedule: &BackupSchedule, cluster: ClusterId) {
+        let directory = BackupDirectory {
+            path: schedule.directory.clone(),
+            cluster,
+            keep: schedule.keep,
+            data: self.data.clone(),
+        };
+        let others = self.refresh(schedule, &directory).await;
+        if self.update_clock_correction(&others)
+            || !(self.is_due(&others) || self.is_cut_off)
+            || self.is_pausing(schedule)
+        {
+            return;
+        }
+        let state = self.node.confirmed_state().await;
+        self.is_cut_off = state.is_none();
+        self.announce(state.is_some(), false);
+        // During a restore, a file of the new, empty cluster would look like the latest snapshot of the old one.
+        self.is_unused = state.as_ref().is_some_and(State::is_unused);
+        if self.is_unused {
+            return;
+        }
+        let Some(state) =
+            state.filter(|state| state.cluster_id() == Some(cluster) && self.is_first(&others))
+        else {
+            return;
+        };
+        // Announce first and query afterwards, so that of two members that begin together at least one sees the other.
+        self.announce(true, true);
+        if self.is_due(&self.node.others().await) {
+            let (target, seals, now, node) = (
+                directory.clone(),
+                Arc::clone(&self.seals),
+                self.node.now() + self.clock_correction,
+                self.node.id(),
+            );
+            self.run_file_operation(move || target.add(&state, &seals, now, node))
+                .await;
+        }
+        self.refresh(schedule, &directory).await;
+    }
+
+    /// Reads the directory, queries the other members, and publishes the results. Returns the members' announcements.
+    async fn refresh(
+        &mut self,
+        schedule: &BackupSchedule,
+        directory: &BackupDirectory,
+    ) -> Vec<(NodeId, BackupStatus)> {
+        let (directory, now, correction) =
+            (directory.clone(), self.node.now(), self.clock_correction);
+        let content = self
+            .run_file_operation(move || directory.read(now + correction))
+            .await;
+        let is_readable_again =
+            std::mem::replace(&mut self.is_unreadable, content.is_none()) && content.is_some();
+        let content = content.unwrap_or_default();
+        let latest = content.latest.map(|time| time - correction);
+        // Any newer file ends a failure, because this node may never get another turn in a shared directory.
+        if self
+            .failure
+            .take_if(|(at, _)| is_readable_again || latest > Some(*at))
+            .is_some()
+        {
+            tracing::info!("scheduled snapshots are written again");
+        }
+        self.status = BackupStatus {
+            interval_seconds: schedule.interval.as_secs(),
+            latest,
+            checked_at: now,
+            ..self.status
+        };
+        self.announce(!self.is_pausing(schedule) && !self.is_cut_off, false);
+        let others = self.node.others().await;
+        self.overview.publish(Some(ScheduledSnapshots {
+            interval: self.status.interval_seconds,
+            latest: self
+                .youngest_age(&others)
+                .map(|age| now.saturating_sub_unsigned(age)),
+            since: (**self.overview.load())
+                .as_ref()
+                .filter(|_| !self.is_unused)
+                .map_or(now, |known| known.since),
+            directory: schedule.directory.display().to_string(),
+            error: self.failure.as_ref().map(|(_, message)| message.clone()),
+            files_with_lost_keys: content.with_lost_keys,
+        }));
+        others
+    }
+
+    /// Sets the clock correction from the median of the members' clocks. Returns whether the correction has changed.
+    fn update_clock_correction(&mut self, others: &[(NodeId, BackupStatus)]) -> bool {
+        let now = self.node.now();
+        // A member that is writing may have announced its time minutes ago.
+        let idle = others.iter().filter(|(_, status)| !status.is_writing);
+        let offsets = idle.map(|(_, status)| status.checked_at.saturating_sub(now));
+        let mut offsets = Vec::from_iter(offsets.chain([0]));
+        if offsets.len().is_multiple_of(2) {
+            // The current correction breaks a tie.
+            offsets.push(self.clock_correction);
+        }
+        offsets.sort_unstable();
+        let is_small = |seconds: i64| seconds.abs() <= CLOCK_TOLERANCE_SECONDS / 2;
+        let median = offsets[offsets.len() / 2];
+        let has_changed = !is_small(median - self.clock_correction);
+        if has_changed {
+            self.clock_correction = if is_small(median) { 0 } else { median };
+        }
+        has_changed
+    }
+
+    fn announce(&mut self, is_candidate: bool, is_writing: bool) {
+        (self.status.is_candidate, self.status.is_writing) = (is_candidate, is_writing);
+        self.node.announce(Some(self.status));
+    }
+
+    /// Returns the age of the cluster's latest file in seconds, or `None` if no responding member has a file.
+    fn youngest_age(&self, others: &[(NodeId, BackupStatus)]) -> Option<u64> {
+        others
+            .iter()
+            .filter_map(|(_, status)| status.age())
+            .chain(self.status.age())
+            .min()
+    }
+
+    /// Returns whether the cluster needs a file that no other member is writing. The shortest interval of all members applies.
+    fn is_due(&self, others: &[(NodeId, BackupStatus)]) -> bool {
+        let interval = others
+            .iter()
+            .map(|(_, status)| status.interval_seconds)
+            .fold(self.status.interval_seconds, u64::min);
+        self.youngest_age(others).is_none_or(|age| age >= interval)
+            && !others.iter().any(|(_, status)| status.is_writing)
+    }
+
+    /// Returns whether no other candidate has waited longer for its turn.
+    fn is_first(&self, others: &[(NodeId, BackupStatus)]) -> bool {
+        let mut candidates = others.iter().filter(|(_, status)| status.is_candidate);
+        candidates.all(|(id, status)| (self.status.latest, self.node.id()) < (status.latest, *id))
+    }
+
+    fn is_pausing(&self, schedule: &BackupSchedule) -> bool {
+        let pause = schedule.interval.min(RETRY_PAUSE_MAX).as_secs();
+        self.failure
+            .as_ref()
+            .is_some_and(|(at, _)| self.node.now().abs_diff(*at) < pause)
+    }
+
+    /// Runs `work` on its own thread, which a stopping node doesn't wait for. Returns `None` after a recorded failure.
+    async fn run_file_operation<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> Result<T, BackupFileError> + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        // Ignore the errors: without a thread the receiver fails, and without a receiver the node has stopped.
+        let _ = std::thread::Builder::new()
+            .name("snapshots".to_owned())
+            .spawn(move || drop(sender.send(work())));
+        let mut done = pin!(async { receiver.await.unwrap_or(Err(BackupFileError::NoThread)) });
+        let result = match timeout(FILE_OPERATION_TIMEOUT, &mut done).await {
+            Ok(result) => result,
+            Err(_) => {
+                self.record_failure(&BackupFileError::TimedOut);
+                // Withdraw the announcement, whose age no longer advances. Keep waiting, so that threads don't pile up.
+                self.node.announce(None);
+                done.await
+            }
+        };
+        result.inspect_err(|error| self.record_failure(error)).ok()
+    }
+
+    fn record_failure(&mut self, error: &BackupFileError) {
+        let message = error.to_string();
+        if self
+            .failure
+            .as_ref()
+            .is_none_or(|(_, logged)| *logged != message)
+        {
+            tracing::warn!("this node cannot write scheduled snapshots, and will retry: {message}");
+        }
+        let known = Option::clone(&self.overview.load());
+        self.overview.publish(known.map(|known| ScheduledSnapshots {
+            error: Some(message.clone()),
+            ..known
+        }));
+        self.failure = Some((self.node.now(), message));
+        self.announce(false, false);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,478 @@
+//! Runs the schedulers of three nodes with a simulated clock, on real files.
+
+use std::cell::RefCell;
+use std::fs::{self, File};
+use std::path::Path;
+use std::rc::Rc;
+
+use futures_util::future::join_all;
+use keswick_base::limits::CLUSTER_RESPONSES_MAX;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_machine::level::supported;
+use keswick_machine::{KeyEdit, KeyRecord, Op, SealedVersion};
+use tempfile::TempDir;
+
+use super::*;
+use crate::keys::versions::seal_version;
+use crate::snapshot::open::read_backup;
+use crate::test_samples;
+
+const INTERVAL: i64 = 6 * 3600;
+const KEEP: usize = 2;
+
+/// What the nodes share.
+#[derive(Default)]
+struct World {
+    now: i64,
+    /// Seconds by which the clock of each node is ahead.
+    clock_errors: [i64; 3],
+    state: State,
+    announced: [Option<BackupStatus>; 3],
+    /// Node that responds to the members, but can't get the latest state.
+    cut_off: Option<usize>,
+}
+
+struct TestNode(usize, Rc<RefCell<World>>);
+
+impl BackupNode for TestNode {
+    fn id(&self) -> NodeId {
+        self.0 as u64
+    }
+
+    fn now(&self) -> i64 {
+        let world = self.1.borrow();
+        world.now + world.clock_errors[self.0]
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        self.1.borrow().state.cluster_id()
+    }
+
+    async fn confirmed_state(&self) -> Option<State> {
+        let world = self.1.borrow();
+        (world.cut_off != Some(self.0)).then(|| world.state.clone())
+    }
+
+    fn announce(&self, status: Option<BackupStatus>) {
+        self.1.borrow_mut().announced[self.0] = status;
+    }
+
+    async fn others(&self) -> Vec<(NodeId, BackupStatus)> {
+        let others = (0..)
+            .zip(self.1.borrow().announced)
+            .filter(|(id, _)| *id != self.id());
+        let others = others
+            .filter_map(|(id, status)| Some((id, status?)))
+            .collect();
+        // Let the other nodes run while the responses are on their way.
+        tokio::task::yield_now().await;
+        others
+    }
+}
+
+struct Site {
+    world: Rc<RefCell<World>>,
+    seals: Arc<RecordSealer>,
+    /// The scheduler of each running node.
+    nodes: [Option<BackupScheduler<TestNode>>; 3],
+    /// One directory for each node, or one for all.
+    directories: Vec<TempDir>,
+    requests: u128,
+}
+
+impl Site {
+    /// Creates a cluster with one key.
+    fn new(directories: usize) -> Self {
+        let mut site = Self::unused(directories);
+        site.create("first");
+        site
+    }
+
+    fn unused(directories: usize) -> Self {
+        let seals = Arc::new(test_samples::seals(&[1]));
+        let world = World {
+            now: 1_800_000_000,
+            state: test_samples::founded(&seals),
+            ..World::default()
+        };
+        let mut site = Self {
+            world: Rc::new(RefCell::new(world)),
+            seals,
+            nodes: [None, None, None],
+            directories: (0..directories)
+                .map(|_| tempfile::tempdir().expect("a directory"))
+                .collect(),
+            requests: 100,
+        };
+        site.apply(Op::RaiseLevel { level: supported() });
+        site.run_all_except(None);
+        site
+    }
+
+    fn apply(&mut self, op: Op) {
+        self.requests += 1;
+        test_samples::apply(&mut self.world.borrow_mut().state, self.requests, op);
+    }
+
+    fn create(&mut self, name: &str) {
+        let value = KeyVersion::generate_encoded("").expect("a key");
+        let sealed =
+            seal_version(&self.seals, &self.world.borrow().state, name, 1, &value).expect("sealed");
+        let versions = vec![SealedVersion { version: 1, sealed }];
+        let record = KeyRecord {
+            request_id: 0,
+            versions,
+            created_at: Timestamp::ZERO,
+            created_by: String::new(),
+        };
+        self.apply(Op::CreateKey {
+            name: name.to_owned(),
+            record,
+        });
+    }
+
+    fn directory(&self, node: usize) -> &Path {
+        self.directories[node % self.directories.len()].path()
+    }
+
+    fn run_all_except(&mut self, stopped: Option<usize>) {
+        for (index, scheduler) in self.nodes.iter_mut().enumerate() {
+            let node = TestNode(index, Rc::clone(&self.world));
+            if stopped == Some(index) {
+                node.announce(None);
+                *scheduler = None;
+            } else if scheduler.is_none() {
+                // The data directory is on another file system, so that the free space of this host doesn't matter.
+                *scheduler = Some(BackupScheduler::new(
+                    node,
+                    Arc::clone(&self.seals),
+                    "/dev".into(),
+                    Published::new(None),
+                ));
+            }
+        }
+    }
+
+    /// Makes the writes of the nodes in `failing` fail, by putting directories in place of their temporary files.
+    fn fail_writes_of(&self, failing: &[usize]) {
+        for node in 0..3 {
+            let path = self.directory(node).join(format!(".kes-{node:016x}.tmp"));
+            match (failing.contains(&node), path.exists()) {
+                (true, false) => fs::create_dir(path).expect("created"),
+                (false, true) => fs::remove_dir(path).expect("removed"),
+                _ => {}
+            }
+        }
+    }
+
+    /// Advances the clock, and lets the nodes check often enough for each of them to get its turn.
+    async fn pass(&mut self, seconds: i64) {
+        self.world.borrow_mut().now += seconds;
+        let cluster = self.world.borrow().state.cluster_id().expect("an ID");
+        let interval = Duration::from_secs(INTERVAL.unsigned_abs());
+        let schedules = [0, 1, 2].map(|node| BackupSchedule {
+            directory: self.directory(node).to_owned(),
+            interval,
+            keep: KEEP,
+        });
+        for _ in 0..6 {
+            let nodes = self.nodes.iter_mut().zip(&schedules);
+            join_all(
+                nodes.filter_map(|(node, schedule)| Some(node.as_mut()?.check(schedule, cluster))),
+            )
+            .await;
+        }
+    }
+
+    /// Returns the files with this extension in all directories, oldest first.
+    fn files(&self, extension: &str) -> Vec<PathBuf> {
+        let entries = self
+            .directories
+            .iter()
+            .flat_map(|directory| fs::read_dir(directory).expect("a directory"));
+        let mut files = Vec::from_iter(entries.map(|entry| entry.expect("an entry").path()));
+        files.retain(|file| file.extension().is_some_and(|found| found == extension));
+        files.sort_by(|one, other| one.file_name().cmp(&other.file_name()));
+        files
+    }
+
+    /// Restores a file into an empty state machine, and returns its content.
+    fn open(&self, file: &Path) -> State {
+        read_backup(
+            File::open(file).expect("a file"),
+            (*self.seals.keyring()).clone(),
+        )
+        .expect("a snapshot")
+    }
+}
+
+#[tokio::test]
+async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
+    for (seed, directories) in [(1, 3), (2, 1)] {
+        let (mut site, mut rng, mut names) = (
+            Site::new(directories),
+            fastrand::Rng::with_seed(seed),
+            Vec::new(),
+        );
+        for step in 0..31 * 24 * 3600 / INTERVAL {
+            names.push(format!("key-{step}"));
+            site.create(&names[names.len() - 1]);
+            if rng.bool() {
+                let name = names.swap_remove(rng.usize(..names.len()));
+                site.apply(match rng.bool() {
+                    true => Op::DeleteKey { name },
+                    false => Op::RetireKey {
+                        name,
+                        deleted_at: Timestamp::ZERO,
+                        hours: 720,
+                    },
+                });
+            }
+            let (away, is_stopped) = (rng.bool().then(|| rng.usize(..3)), rng.bool());
+            site.run_all_except(away.filter(|_| is_stopped));
+            site.world.borrow_mut().cut_off = away;
+            site.fail_writes_of(rng.bool().then(|| rng.usize(..3)).as_slice());
+
+            let before = site.files("snapshot");
+            site.pass(INTERVAL).await;
+            let files = site.files("snapshot");
+            let new = Vec::from_iter(files.iter().filter(|file| !before.contains(file)));
+            assert_eq!(new.len(), 1, "seed {seed}, step {step}");
+            assert!(
+                (before.len()..=KEEP * directories).contains(&files.len()),
+                "seed {seed}, step {step}"
+            );
+            assert_eq!(
+                site.open(new[0]).content_digest(),
+                site.world.borrow().state.content_digest()
+            );
+        }
+        assert_eq!(site.files("snapshot").len(), KEEP * directories);
+        assert_eq!(site.files("lost-keys"), [""; 0].map(PathBuf::from));
+    }
+}
+
+#[tokio::test]
+async fn a_file_with_a_lost_key_or_version_is_never_removed() {
+    for loses_key in [true, false] {
+        let mut site = Site::new(1);
+        site.create("old");
+        let old_disk = site.world.borrow().state.clone();
+        match loses_key {
+            true => site.create("new"),
+            false => test_samples::rotate(
+                &site.seals,
+                &mut site.world.borrow_mut().state,
+                "old",
+                b"version 2",
+            ),
+        }
+        site.pass(INTERVAL).await;
+        let complete = std::mem::replace(&mut site.world.borrow_mut().state, old_disk);
+        for _ in 0..=KEEP {
+            site.pass(INTERVAL).await;
+        }
+        assert_eq!(
+            site.open(&site.files("lost-keys")[0]).content_digest(),
+            complete.content_digest()
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_file_with_a_restorable_key_is_removed_only_if_the_key_was_purged() {
+    for is_purged in [true, false] {
+        let mut site = Site::new(1);
+        let old_disk = site.world.borrow().state.clone();
+        site.create("removed");
+        let (name, key) = ("removed".to_owned(), site.requests);
+        site.apply(Op::RetireKey {
+            name: name.clone(),
+            deleted_at: Timestamp::ZERO,
+            hours: 720,
+        });
+        site.pass(INTERVAL).await;
+        match is_purged {
+            true => site.apply(Op::PurgeKey {
+                name,
+                key,
+                wipes: true,
+            }),
+            false => site.world.borrow_mut().state = old_disk,
+        }
+        site.pass(INTERVAL).await;
+        assert_eq!(site.files("unverified").is_empty(), is_purged);
+    }
+}
+
+#[tokio::test]
+async fn deletions_that_the_cluster_has_forgotten_do_not_excuse_a_lost_key() {
+    let mut site = Site::new(1);
+    let old_disk = site.world.borrow().state.clone();
+    site.create("lost");
+    site.pass(INTERVAL).await;
+    site.world.borrow_mut().state = old_disk;
+    for _ in 0..CLUSTER_RESPONSES_MAX / 2 {
+        site.create("other");
+        site.apply(Op::DeleteKey {
+            name: "other".to_owned(),
+        });
+    }
+    site.pass(INTERVAL).await;
+    assert!(
+        site.open(&site.files("unverified")[0])
+            .key("lost")
+            .is_some()
+    );
+}
+
+#[tokio::test]
+async fn corrupted_and_foreign_files_are_not_removed() {
+    let mut site = Site::new(1);
+    site.pass(INTERVAL).await;
+    fs::write(&site.files("snapshot")[0], "corrupted").expect("written");
+    let foreign = site
+        .directory(0)
+        .join(format!("kes-{:032x}-20200101T000000Z.snapshot", 7));
+    fs::write(&foreign, "of another cluster").expect("written");
+    for _ in 0..=KEEP {
+        site.pass(INTERVAL).await;
+    }
+    assert!(foreign.exists());
+    assert_eq!(site.files("unverified").len(), 1);
+}
+
+#[tokio::test]
+async fn a_file_from_the_future_does_not_postpone_the_next_one() {
+    let mut site = Site::new(1);
+    for (seconds, files) in [
+        (1000 * INTERVAL, 1),
+        (INTERVAL - 1, 1),
+        (-1000 * INTERVAL, 2),
+    ] {
+        site.pass(seconds).await;
+        assert_eq!(site.files("snapshot").len(), files);
+    }
+}
+
+#[tokio::test]
+async fn all_nodes_stop_reporting_an_error_when_their_shared_directory_works_again() {
+    let mut site = Site::new(1);
+    for failing in [&[0, 1, 2][..], &[]] {
+        site.fail_writes_of(failing);
+        site.pass(INTERVAL).await;
+        let overviews = site
+            .nodes
+            .iter()
+            .flatten()
+            .map(|node| Option::clone(&node.overview.load()));
+        assert_eq!(
+            overviews.filter_map(|overview| overview?.error).count(),
+            failing.len()
+        );
+    }
+}
+
+#[tokio::test]
+async fn one_wrong_clock_neither_delays_nor_misnames_the_files() {
+    for (directories, error) in [(1, -3 * INTERVAL), (1, 3 * INTERVAL), (3, -3 * INTERVAL)] {
+        let mut site = Site::new(directories);
+        site.pass(INTERVAL).await;
+        site.world.borrow_mut().clock_errors[1] = error;
+        for step in 0..8 {
+            site.create(&format!("key-{step}"));
+            site.pass(INTERVAL).await;
+            let last = site.files("snapshot").pop().expect("a file");
+            assert_eq!(
+                site.open(&last).content_digest(),
+                site.world.borrow().state.content_digest(),
+                "{directories} directories, error {error}, step {step}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_was_deleted_before_a_restored_snapshot_is_not_reported_as_lost() {
+    let mut site = Site::new(1);
+    // Like a restored state, this one has neither the key nor a record of its deletion.
+    let restored = site.world.borrow().state.clone();
+    site.create("deleted");
+    site.pass(INTERVAL).await;
+    site.apply(Op::DeleteKey {
+        name: "deleted".to_owned(),
+    });
+    site.pass(INTERVAL).await;
+    site.world.borrow_mut().state = restored;
+    site.pass(INTERVAL).await;
+    assert_eq!(site.files("lost-keys"), [""; 0].map(PathBuf::from));
+    assert_eq!(site.files("unverified").len(), 1);
+}
+
+#[tokio::test]
+async fn the_error_about_a_missing_directory_ends_when_the_directory_is_created() {
+    let mut site = Site::new(3);
+    let error = |site: &Site| Option::clone(&site.nodes[2].as_ref()?.overview.load())?.error;
+    fs::remove_dir(site.directory(2)).expect("removed");
+    site.pass(INTERVAL).await;
+    assert!(error(&site).is_some());
+    fs::create_dir(site.directory(2)).expect("created");
+    site.pass(1).await;
+    assert_eq!(error(&site), None);
+}
+
+#[tokio::test]
+async fn a_cluster_gets_its_first_file_when_it_has_stored_something() {
+    let mut site = Site::unused(1);
+    site.pass(3 * INTERVAL).await;
+    site.pass(3 * INTERVAL).await;
+    assert_eq!(site.files("snapshot").len(), 0);
+    let scheduler = site.nodes[0].as_ref().expect("a node");
+    let overview = Option::clone(&scheduler.overview.load()).expect("an overview");
+    assert_eq!(overview.age(site.world.borrow().now), 0);
+    site.create("deleted");
+    let name = "deleted".to_owned();
+    site.apply(Op::DeleteKey { name });
+    site.pass(1).await;
+    assert_eq!(site.files("snapshot").len(), 1);
+}
+
+#[tokio::test]
+async fn a_file_with_a_protection_is_kept_only_if_the_cluster_has_lost_it() {
+    for is_lost in [true, false] {
+        let mut site = Site::new(1);
+        let (key, old_disk) = (site.requests, site.world.borrow().state.clone());
+        let protect = |is_protected| Op::EditKey {
+            name: "first".to_owned(),
+            key,
+            edit: KeyEdit {
+                is_protected: Some(is_protected),
+                ..KeyEdit::default()
+            },
+        };
+        site.apply(protect(true));
+        site.pass(INTERVAL).await;
+        match is_lost {
+            true => site.world.borrow_mut().state = old_disk,
+            false => site.apply(protect(false)),
+        }
+        site.pass(INTERVAL).await;
+        assert_eq!(site.files("lost-keys").len(), usize::from(is_lost));
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_cannot_be_opened_does_not_stop_the_cleanup() {
+    let mut site = Site::new(1);
+    site.pass(INTERVAL).await;
+    site.pass(INTERVAL).await;
+    // No user can open a link to itself, not even root.
+    let [older, newer] = <[PathBuf; 2]>::try_from(site.files("snapshot")).expect("two files");
+    fs::remove_file(&newer).expect("removed");
+    std::os::unix::fs::symlink(&newer, &newer).expect("a link");
+    site.pass(INTERVAL).await;
+    assert!(!older.exists() && newer.is_symlink());
+    for node in site.nodes.iter().flatten() {
+        assert!(node.failure.is_none());
+    }
+}

@@ -1,0 +1,137 @@
+//! Sample cluster states and snapshot files for tests.
+
+use std::io::Write;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::secret::{Key256, SecretBytes};
+use keswick_crypto::at_rest::{Keyring, RootKey, Sealer};
+use keswick_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_machine::level::supported;
+use keswick_machine::{
+    AssignmentRecord, Command, KeyRecord, Op, Outcome, PolicyRecord, Proposal, Sealed,
+    SealedVersion, State, VersionRecord, VersionStage, image,
+};
+use keswick_raft::request_id;
+
+use crate::keys::versions::seal_version;
+use crate::replica::Replica;
+use crate::root_key::seals::RecordSealer;
+
+/// Returns a root key whose bytes all equal `byte`.
+pub(crate) fn root_key(byte: u8) -> RootKey {
+    RootKey::from_bytes(Key256::new([byte; 32]))
+}
+
+/// Returns a `RecordSealer` with one root key for each byte in `bytes`. The first key is the preferred one.
+pub(crate) fn seals(bytes: &[u8]) -> RecordSealer {
+    let keys = bytes.iter().map(|byte| root_key(*byte)).collect();
+    RecordSealer::new(Keyring::new(keys).expect("a keyring"))
+}
+
+/// Applies `op`, which must not be rejected.
+pub(crate) fn apply(state: &mut State, request_id: u128, op: Op) {
+    let proposals = vec![Proposal { request_id, op }];
+    let (outcomes, _) = state.apply(&Command { proposals });
+    assert!(
+        !matches!(outcomes[..], [Outcome::Rejected(_)]),
+        "{outcomes:?}"
+    );
+}
+
+/// Returns the state of a newly initialized, empty cluster.
+pub(crate) fn founded(seals: &RecordSealer) -> State {
+    let mut state = State::default();
+    apply(&mut state, 1, seals.founding_op(false).expect("a proposal"));
+    state
+}
+
+/// Returns the state of a cluster with one policy, one identity, and `keys` keys of `bytes` bytes each.
+pub(crate) fn cluster(seals: &RecordSealer, keys: u32, bytes: usize) -> State {
+    let mut state = founded(seals);
+    for number in 0..keys {
+        let name = format!("key-{number}");
+        let sealed = seals.seal(&state, "key", &name, &vec![7; bytes]);
+        let version = SealedVersion {
+            version: 1,
+            sealed: Sealed::from(sealed.expect("sealed")),
+        };
+        let record = KeyRecord {
+            request_id: 0,
+            versions: vec![version],
+            created_at: Timestamp::ZERO,
+            created_by: "somebody".to_owned(),
+        };
+        apply(
+            &mut state,
+            100 + u128::from(number),
+            Op::CreateKey { name, record },
+        );
+    }
+    let policy = PolicyRecord {
+        allow: vec!["/v1/key/*".to_owned()],
+        deny: Vec::new(),
+        created_at: Timestamp::ZERO,
+        created_by: "somebody".to_owned(),
+    };
+    let name = "a-policy".to_owned();
+    apply(&mut state, 2, Op::PutPolicy { name, policy });
+    let assignment = AssignmentRecord {
+        policy: "a-policy".to_owned(),
+        created_at: Timestamp::ZERO,
+        created_by: "somebody".to_owned(),
+    };
+    let identity = "ab".repeat(32);
+    apply(
+        &mut state,
+        3,
+        Op::AssignIdentity {
+            identity,
+            assignment,
+        },
+    );
+    state
+}
+
+/// Adds a version with `value` to the key `name`.
+pub(crate) fn rotate(seals: &RecordSealer, state: &mut State, name: &str, value: &[u8]) {
+    let number = state.latest_version(name).expect("a key") + 1;
+    let value = SecretBytes::new(value.to_vec());
+    let sealed = seal_version(seals, state, name, number, &value);
+    let record = VersionRecord {
+        request_id: 0,
+        stage: VersionStage::Used,
+        sealed: sealed.expect("sealed"),
+        created_at: Timestamp::ZERO,
+    };
+    let level = KEY_VERSIONS_LEVEL;
+    apply(state, 4, Op::RaiseLevel { level });
+    let added = Op::AddVersion {
+        name: name.to_owned(),
+        key: state.key(name).expect("a key").request_id,
+        number,
+        record,
+    };
+    apply(state, 10_000 + u128::from(number), added);
+}
+
+/// Encrypts `content` as a snapshot file with `sealer`.
+pub(crate) fn sealed(sealer: &Sealer, content: &[u8]) -> Vec<u8> {
+    let mut writer = sealer.seal_backup(Vec::new(), &[9; 23]).expect("a writer");
+    writer.write_all(content).expect("written");
+    writer.finish().expect("finished")
+}
+
+/// Returns the contents of a snapshot file for the given cluster state.
+pub(crate) fn backup(seals: &RecordSealer, state: &State) -> Vec<u8> {
+    let mut content = Vec::new();
+    image::write(state, &mut content).expect("an image");
+    sealed(&seals.current_sealer(state).expect("a sealer"), &content)
+}
+
+/// Raises the cluster of `node` to the feature level of this release.
+pub(crate) async fn raise_level(node: &impl Replica) {
+    let (id, level) = (request_id().expect("an ID"), supported());
+    node.propose(id, Op::RaiseLevel { level })
+        .await
+        .expect("raised");
+}
