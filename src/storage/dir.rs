@@ -4,11 +4,11 @@
 //! <dir>/LOCK        held exclusively (flock) while the node runs
 //! <dir>/VERSION     which programs may use it (`storage::dir::version`)
 //! <dir>/node.json   {"format":1,"node_id":"<16 hex digits>"}
-//! <dir>/witness     the least that the database must have when it is opened (`storage::witness`)
-//! <dir>/db/         the database, and a second copy of its log (`storage::log_mirror`)
+//! <dir>/witness     the least that the database must have when it is opened (`storage::log::witness`)
+//! <dir>/db/         the database, and a second copy of its log (`storage::log::mirror`)
 //! <dir>/snapshots/  Raft snapshots
 //! <dir>/quarantine/ files of the database that were moved aside because they were damaged
-//! <dir>/recovery/, <dir>/before-recovery/    see `storage::working_copy` and `storage::renewal`
+//! <dir>/recovery/, <dir>/before-recovery/    see `storage::repair::working_copy` and `storage::repair::renewal`
 //! ```
 //!
 //! The node ID belongs to the disk and is generated once, at first use. It must never be used with a directory that has

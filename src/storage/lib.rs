@@ -9,47 +9,22 @@
 //!
 //! Start with `disk.rs`, which decides when a write is acknowledged.
 
-mod applied;
-mod change_recorder;
-mod checksum;
-mod clean_mark;
 mod db;
 mod dir;
-mod disk;
-mod engine;
 mod error;
 mod executor;
-#[cfg(any(test, feature = "test-util"))]
-pub mod fake_voter;
-mod history;
 mod hooks;
-mod image_store;
-mod leaders;
-mod log_mirror;
-mod log_store;
-mod log_table;
-mod packed_records;
+mod log;
 mod raft_runtime;
-mod rebuild;
-mod recent_entries;
-mod renewal;
-mod snapshot_builder;
-mod snapshot_file;
+mod raft_snapshot;
+mod repair;
 mod space;
-mod startup;
-mod state_store;
-mod state_table;
-mod state_writer;
+mod state;
 mod stats;
-mod table;
-mod traced;
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_voter;
 mod types;
-mod witness;
-mod working_copy;
-mod write_delay;
 
-#[cfg(test)]
-mod suite;
 #[cfg(test)]
 mod tests;
 
@@ -61,36 +36,36 @@ use keswick_base::free_space::free_bytes;
 use keswick_base::published::Published;
 use keswick_machine::{MinimumRelease, State};
 use keswick_telemetry::metrics::StorageStats;
+pub use log::history::{Contradiction, EntryFingerprint, LogHistory};
+pub use log::leaders::LeaderHistory;
+pub use log::store::LogStore;
+pub use log::traced::TracedProposals;
+pub use log::write_delay::WriteDelay;
+pub use raft_snapshot::file::SnapshotFile;
+use raft_snapshot::store::RaftSnapshotStore;
+use repair::clean_mark::DiskCleanupTracker;
+pub use repair::clean_mark::OldRecordLocation;
+pub use repair::renewal::RenewalError;
+use repair::startup::{OnDataLoss, OpenedDb};
+pub use repair::working_copy::DataDirCopy;
+pub use state::applied::AppliedState;
+use state::store::AppliedWatch;
+pub use state::store::StateStore;
+use state::writer::StateWriter;
 use tokio::sync::watch;
 
-pub use applied::AppliedState;
-use clean_mark::DiskCleanupTracker;
-pub use clean_mark::OldRecordLocation;
 use db::SledEngine;
+use db::disk::Disk;
+pub use db::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
 pub use dir::{DataDir, DirError, replace_file};
-use disk::Disk;
-pub use engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
 pub use error::{DbError, OpenError};
 pub use executor::{BlockingJobs, DiskExecutor, DiskOperation, JobKind};
-pub use history::{Contradiction, EntryFingerprint, LogHistory};
 pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks, Step};
-use image_store::RaftSnapshotStore;
-pub use leaders::LeaderHistory;
-pub use log_store::LogStore;
-pub use renewal::RenewalError;
-pub use snapshot_file::SnapshotFile;
-use startup::{OnDataLoss, OpenedDb};
-use state_store::AppliedWatch;
-pub use state_store::StateStore;
-use state_writer::StateWriter;
 pub use stats::DiskStats;
-pub use traced::TracedProposals;
 pub use types::{
     Entry, LogId, Member, NodeId, Snapshot, SnapshotMeta, StorageError, StoredMembership,
     TypeConfig, Vote,
 };
-pub use working_copy::DataDirCopy;
-pub use write_delay::WriteDelay;
 
 /// The components through which the storage reaches the disk.
 pub struct DiskEnvironment {
@@ -178,7 +153,7 @@ impl Storage {
             loaded,
             damage,
             was_used_by_older_release,
-        } = startup::open(engine, dir, hooks.boot_id().as_deref(), on_loss)?;
+        } = repair::startup::open(engine, dir, hooks.boot_id().as_deref(), on_loss)?;
         let applied = loaded.applied.last_applied;
         let images = RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
         let images = Arc::new(images);

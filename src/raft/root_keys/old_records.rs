@@ -1,7 +1,7 @@
 //! Erases *old records* from this node's disk. These are records encrypted with an old root key, and leftovers of
 //! purged keys. Erasing them ensures that an old root key decrypts nothing, and that a purged key can't be recovered.
 //!
-//! The node deletes old log entries and Raft snapshots, and rewrites its database (`storage::renewal`). This briefly
+//! The node deletes old log entries and Raft snapshots, and rewrites its database (`storage::repair::renewal`). This briefly
 //! blocks disk writes, so nodes take turns, and only while the other voters form a majority. The leader goes last, and
 //! transfers leadership first.
 

@@ -1,5 +1,5 @@
-//! A second database that is filled and then replaces the node's database. Used by `storage::renewal` and
-//! `storage::rebuild`.
+//! A second database that is filled and then replaces the node's database. Used by `storage::repair::renewal` and
+//! `storage::repair::rebuild`.
 
 use std::fs::File;
 use std::io;
@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{DATA_FILE, DurableDb, Tables, sync_files, wait_for_engine, wait_until_unlocked};
+use crate::db::engine::{Engine, EngineOpenFailure};
 use crate::dir;
-use crate::engine::{Engine, EngineOpenFailure};
 use crate::error::DbError;
-use crate::working_copy::exchange;
+use crate::repair::working_copy::exchange;
 
 /// An open database that is being prepared to replace the node's database.
 pub(crate) struct ReplacementDb {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::engine_sync;
-use crate::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
+use crate::db::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
 use crate::error::DbError;
 
 /// Size of sled's page cache. It is small because the whole state is in memory anyway, and replication reads the newest

@@ -8,11 +8,11 @@ use std::sync::Once;
 use keswick_base::free_space::free_bytes;
 
 use super::{Tables, each_file, open_or_repair, wait_until_unlocked};
+use crate::db::engine::Engine;
 use crate::dir::{self, DataDir};
-use crate::engine::Engine;
 use crate::error::{OpenError, catch_panic};
-use crate::log_mirror::is_mirror_file;
-use crate::working_copy::ScratchDir;
+use crate::log::mirror::is_mirror_file;
+use crate::repair::working_copy::ScratchDir;
 
 /// Free space that the copy must leave, because sled adds to a database while it opens it.
 const SPARE_BYTES: u64 = 8 << 20;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use super::crash::copy_directory;
 use super::*;
 use crate::db::Tables;
-use crate::log_mirror::is_mirror_file;
-use crate::log_table::{encode_entry, put};
+use crate::log::mirror::is_mirror_file;
+use crate::log::table::{encode_entry, put};
 
 /// Hooks for a machine that was restarted since the storage was written.
 struct AfterReboot;

@@ -9,10 +9,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::checksum::StateChecksum;
-use crate::clean_mark::LastCleanupRecord;
-use crate::state_table::Position;
-use crate::witness::WitnessRecord;
+use crate::log::witness::WitnessRecord;
+use crate::repair::clean_mark::LastCleanupRecord;
+use crate::state::checksum::StateChecksum;
+use crate::state::table::Position;
 
 /// Collects the current encodings, and checks that the recorded ones still decode.
 struct Golden {

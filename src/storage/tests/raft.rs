@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::{Config, Raft};
 
 use super::*;
-use crate::fake_voter::FakeVoter;
+use crate::test_voter::FakeVoter;
 
 async fn start(storage: Storage) -> Raft<TypeConfig> {
     let config = Config {

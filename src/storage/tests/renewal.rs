@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::crash::copy_directory;
 use super::*;
-use crate::working_copy::{COPY_DIR, REPLACED_DIR};
+use crate::repair::working_copy::{COPY_DIR, REPLACED_DIR};
 
 /// Fill byte of the ciphertexts that must disappear from the disk.
 const OLD_FILL_BYTE: u8 = 0xa7;

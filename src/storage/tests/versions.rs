@@ -5,10 +5,10 @@ use keswick_machine::codec::VERSION;
 use keswick_machine::level::supported;
 
 use super::*;
+use crate::db::table::{Batch, Table};
 use crate::db::{DurableDb, SledEngine, Tables};
 use crate::error::DbError;
-use crate::log_table::{PURGED, VOTE};
-use crate::table::{Batch, Table};
+use crate::log::table::{PURGED, VOTE};
 
 const NEWER: u8 = 99;
 

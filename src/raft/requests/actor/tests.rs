@@ -9,7 +9,7 @@ use std::sync::Arc;
 use keswick_base::exit::ActorExitGuard;
 use keswick_base::limits::PROPOSE_TIMEOUT;
 use keswick_machine::{Command, Op, Outcome, Proposal};
-use keswick_storage::fake_voter::FakeVoter;
+use keswick_storage::test_voter::FakeVoter;
 use keswick_storage::{DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storage, Vote};
 
 use super::{ForwardFn, Proposer, RaftStoreActor};

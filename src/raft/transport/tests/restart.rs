@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keswick_base::polling;
-use keswick_storage::fake_voter::FakeVoter;
+use keswick_storage::test_voter::FakeVoter;
 use keswick_storage::{Entry, LogId, Member, NoopDiskHooks, Storage, Vote};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EntryPayload, Membership};

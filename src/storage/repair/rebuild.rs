@@ -1,4 +1,4 @@
-//! Replaces a corrupted database with a new one, built from a Raft snapshot and the log mirror (`storage::log_mirror`).
+//! Replaces a corrupted database with a new one, built from a Raft snapshot and the log mirror (`storage::log::mirror`).
 //!
 //! A node does this by itself only if it provably loses nothing. With a vote or an acknowledged entry missing, it could
 //! vote twice or help to elect a leader that lacks a committed change. `kes cluster recover` accepts such a loss, and
@@ -11,17 +11,18 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::applied::AppliedState;
+use crate::db::engine::{Engine, KeyValuePair};
 use crate::db::{ReplacementDb, Tables, read_copy};
 use crate::dir::DataDir;
-use crate::engine::{Engine, KeyValuePair};
 use crate::error::{DbError, OpenError, catch_panic};
-use crate::log_mirror::MirrorContent;
-use crate::log_table::{self, PURGED, VOTE, encode, follows, next_index, parse_entry, put};
+use crate::log::mirror::MirrorContent;
+use crate::log::table::{PURGED, VOTE, encode, follows, next_index, parse_entry, put};
+use crate::log::witness::{WitnessFile, WitnessRecord};
+use crate::raft_snapshot::store;
+use crate::repair::working_copy::{ScratchDir, replace_database};
+use crate::state::applied::AppliedState;
 use crate::types::{LogId, Vote};
-use crate::witness::{WitnessFile, WitnessRecord};
-use crate::working_copy::{ScratchDir, replace_database};
-use crate::{image_store, state_table};
+use crate::{log, state};
 
 /// The intact data of a node whose database is corrupted.
 pub(crate) struct IntactData {
@@ -43,7 +44,7 @@ impl IntactData {
         let mut data = Self {
             // The witness file is never ahead of the database, so its vote is one that the node has cast.
             vote: latest_vote(mirror.vote, witness.record().vote),
-            base: image_store::newest_intact_state(dir).unwrap_or_default(),
+            base: store::newest_intact_state(dir).unwrap_or_default(),
             entries: BTreeMap::new(),
             required: witness.record(),
             doubt: mirror.doubt,
@@ -69,15 +70,15 @@ impl IntactData {
     }
 
     fn add_from_tables(&mut self, tables: &Tables) {
-        let vote = readable(|| log_table::get(&tables.meta, VOTE, "the vote"));
+        let vote = readable(|| log::table::get(&tables.meta, VOTE, "the vote"));
         self.vote = latest_vote(self.vote, vote.flatten());
-        let state = readable(|| state_table::read(tables)?.load());
+        let state = readable(|| state::table::read(tables)?.load());
         if let Some(state) = state
             && next_index(state.applied.last_applied) > next_index(self.base.last_applied)
         {
             self.base = state.applied;
         }
-        let newest = readable(|| log_table::newest_entry(&tables.log));
+        let newest = readable(|| log::table::newest_entry(&tables.log));
         self.required.last = self.required.last.max(newest.flatten());
         // Read each entry separately, because a scan ends at the first unreadable page.
         for index in next_index(self.base.last_applied).. {
@@ -166,7 +167,7 @@ impl IntactData {
                 &encode("the purged position", purged)?,
             )?;
         }
-        state_table::store_all(&tables.state(0)?, &self.base)?;
+        state::table::store_all(&tables.state(0)?, &self.base)?;
         let stored = |(log_id, encoded): &(LogId, Vec<u8>)| -> KeyValuePair {
             (log_id.index.to_be_bytes().to_vec(), encoded.clone())
         };

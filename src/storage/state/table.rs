@@ -1,4 +1,4 @@
-//! Storage format of the applied state, and the checks made when it is read. `storage::state_writer` decides which
+//! Storage format of the applied state, and the checks made when it is read. `storage::state::writer` decides which
 //! table is written, and when.
 
 use keswick_base::limits::DB_BATCH_BYTES;
@@ -6,13 +6,13 @@ use keswick_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
-use crate::applied::AppliedState;
-use crate::checksum::StateChecksum;
 use crate::db::Tables;
+use crate::db::table::{Batch, Table, required_part_count};
 use crate::error::DbError;
-use crate::log_table::{encode, entries_after, get, next_index, parse_entry};
-use crate::packed_records::PackedRecords;
-use crate::table::{Batch, Table, required_part_count};
+use crate::log::table::{encode, entries_after, get, next_index, parse_entry};
+use crate::state::applied::AppliedState;
+use crate::state::checksum::StateChecksum;
+use crate::state::packed_records::PackedRecords;
 use crate::types::{LogId, StoredMembership};
 
 /// Key in the `meta` table that stores the generation number of the active state table.

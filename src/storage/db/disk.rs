@@ -13,13 +13,13 @@ use keswick_machine::MinimumRelease;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::change_recorder::ChangeRecorder;
 use crate::db::{DurableDb, Tables};
 use crate::error::{DbError, catch_panic};
 use crate::executor::{BlockingJobs, DiskOperation};
 use crate::hooks::{DiskFile, DiskHooks, Step};
-use crate::log_mirror::LogMirror;
+use crate::log::mirror::LogMirror;
 use crate::space::DiskSpace;
+use crate::state::change_recorder::ChangeRecorder;
 use crate::stats::DiskMetrics;
 
 /// Maximum number of jobs queued for the disk thread.

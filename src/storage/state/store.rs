@@ -1,5 +1,5 @@
 //! Implements openraft's state machine. Entries are applied in memory, where all readers find the state.
-//! `storage::state_writer` persists it.
+//! `storage::state::writer` persists it.
 
 use std::sync::Arc;
 
@@ -13,17 +13,17 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
-use crate::applied::{AppliedState, RecordChanges};
-use crate::disk::{Disk, FailureReason};
+use crate::db::disk::{Disk, FailureReason};
 use crate::error::{DbError, RaftOperation};
 use crate::hooks::Step;
-use crate::image_store::RaftSnapshotStore;
-use crate::log_table::next_index;
-use crate::snapshot_builder::SnapshotBuilder;
-use crate::snapshot_file::SnapshotFile;
-use crate::state_table::LoadedState;
-use crate::state_writer::StateWriter;
-use crate::traced::TracedProposals;
+use crate::log::table::next_index;
+use crate::log::traced::TracedProposals;
+use crate::raft_snapshot::builder::SnapshotBuilder;
+use crate::raft_snapshot::file::SnapshotFile;
+use crate::raft_snapshot::store::RaftSnapshotStore;
+use crate::state::applied::{AppliedState, RecordChanges};
+use crate::state::table::LoadedState;
+use crate::state::writer::StateWriter;
 use crate::types::{
     Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };

@@ -14,12 +14,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::db::Tables;
+use crate::db::table::{Batch, Scan, Table};
 use crate::error::DbError;
-use crate::history::{LogHistory, fingerprint_of};
-use crate::leaders::LeaderHistory;
-use crate::table::{Batch, Scan, Table};
+use crate::log::history::{LogHistory, fingerprint_of};
+use crate::log::leaders::LeaderHistory;
+use crate::log::witness::{WitnessFile, WitnessRecord};
 use crate::types::{Entry, LogId, Vote};
-use crate::witness::{WitnessFile, WitnessRecord};
 
 /// Maximum number of log entries that one batch removes.
 const LOG_REMOVE_BATCH: usize = 256;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use keswick_base::limits::{DB_BATCH_BYTES, DB_VALUE_BYTES_MAX, ENCODED_BYTES_MAX};
 
-use crate::engine::{KeyValuePair, Tree, TreeChange, TreeRange};
+use crate::db::engine::{KeyValuePair, Tree, TreeChange, TreeRange};
 use crate::error::DbError;
 
 /// Size of the header before the content of each part.

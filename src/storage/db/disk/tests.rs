@@ -9,7 +9,7 @@ use super::*;
 use crate::db::SledEngine;
 use crate::db::make_files_durable;
 use crate::dir::DataDir;
-use crate::log_table::put;
+use crate::log::table::put;
 
 /// Disk hooks that announce each fsync and block it until the test releases it.
 struct FsyncGateHooks {

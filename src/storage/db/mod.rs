@@ -6,12 +6,15 @@
 //! * After a process was killed or a write failed, data may be readable without being durable. The files are therefore
 //!   written to disk again before sled opens them: a vote that was read must never be lost later.
 //! * sled fails to open if its auxiliary files are corrupted. They hold nothing essential, so they are quarantined.
-//! * If the data file is corrupted, sled may silently open without the newest writes. `storage::witness` detects that.
+//! * If the data file is corrupted, sled may silently open without the newest writes. `storage::log::witness` detects that.
 //!   sled also overwrites those writes, so a start first verifies a copy of the database (`db::trial`).
 
+pub(crate) mod disk;
+pub(crate) mod engine;
 mod engine_sync;
 mod replacement;
 mod sled_engine;
+pub(crate) mod table;
 mod trial;
 
 use std::fs::File;
@@ -22,10 +25,10 @@ use std::sync::Arc;
 
 use keswick_base::unwritten;
 
+use self::engine::{Database, Engine, EngineOpenFailure};
+use self::table::Table;
 use crate::dir::{self, DataDir};
-use crate::engine::{Database, Engine, EngineOpenFailure};
 use crate::error::{DbError, OpenError};
-use crate::table::Table;
 pub(crate) use replacement::ReplacementDb;
 pub(crate) use sled_engine::SledEngine;
 pub(crate) use trial::read_copy;

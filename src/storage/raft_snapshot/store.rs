@@ -2,7 +2,7 @@
 //! entries.
 //!
 //! The files are named `<dir>/snapshots/<index + 1>-<term>-<node>.snap`, so they sort by log index. A file gets its
-//! final name once it is complete and synced (`storage::snapshot_file`). Corrupted files are quarantined.
+//! final name once it is complete and synced (`storage::raft_snapshot::file`). Corrupted files are quarantined.
 
 use std::fs::File;
 use std::io;
@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use crate::applied::AppliedState;
 use crate::dir::{self, DataDir, DirError};
 use crate::error::DbError;
 use crate::hooks::{DiskFile, DiskHooks, Step};
-use crate::log_table::next_index;
-use crate::snapshot_file::SnapshotFile;
+use crate::log::table::next_index;
+use crate::raft_snapshot::file::SnapshotFile;
+use crate::state::applied::AppliedState;
 use crate::types::{LogId, Snapshot, SnapshotMeta};
 
 const EXTENSION: &str = "snap";

@@ -1,7 +1,7 @@
 //! Tracks when this node's disk was last cleaned. Cleaning erases purged keys and all records encrypted with an older
 //! root key.
 //!
-//! Table `meta`: `clean` → [`LastCleanupRecord`], missing until the disk is first cleaned. `storage::renewal` writes the
+//! Table `meta`: `clean` → [`LastCleanupRecord`], missing until the disk is first cleaned. `storage::repair::renewal` writes the
 //! mark into the new database, so that both take effect together.
 
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::db::Tables;
 use crate::error::DbError;
-use crate::log_table::{encode, get, put};
+use crate::log::table::{encode, get, put};
 
 const CLEAN_MARK_KEY: &[u8] = b"clean";
 

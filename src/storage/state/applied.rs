@@ -9,7 +9,7 @@ use keswick_machine::{
 use openraft::EntryPayload;
 
 use crate::error::DbError;
-use crate::log_table::next_index;
+use crate::log::table::next_index;
 use crate::types::{Entry, LogId, StoredMembership};
 
 /// The replicated state as of the last applied log entry. Cheap to clone.

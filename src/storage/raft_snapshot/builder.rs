@@ -11,11 +11,11 @@ use keswick_base::published::Published;
 use openraft::RaftSnapshotBuilder;
 use tokio::time::Instant;
 
-use crate::applied::AppliedState;
-use crate::disk::Disk;
+use crate::db::disk::Disk;
 use crate::error::{DbError, RaftOperation};
 use crate::executor::JobKind;
-use crate::image_store::RaftSnapshotStore;
+use crate::raft_snapshot::store::RaftSnapshotStore;
+use crate::state::applied::AppliedState;
 use crate::types::{Snapshot, StorageError, TypeConfig};
 
 const ACTION: &str = "write a snapshot";

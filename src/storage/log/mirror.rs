@@ -1,7 +1,7 @@
 //! The log mirror: a second copy of the Raft log and the vote, in files that don't depend on the database engine.
 //!
 //! One corrupted byte can make sled drop hundreds of log entries, or return wrong ones. At startup, the database's log
-//! is therefore compared with the mirror, and `storage::rebuild` replaces a corrupted database from a Raft snapshot and
+//! is therefore compared with the mirror, and `storage::repair::rebuild` replaces a corrupted database from a Raft snapshot and
 //! the mirror.
 //!
 //! A change is added to the mirror after it is durable in the database, and before it is acknowledged. The mirror is
@@ -26,10 +26,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_base::limits::DB_BATCH_BYTES;
 
+use crate::db::engine::KeyValuePair;
 use crate::dir::sync_directory;
-use crate::engine::KeyValuePair;
 use crate::error::DbError;
-use crate::log_table::parse_index;
+use crate::log::table::parse_index;
 use crate::types::Vote;
 pub(crate) use content::MirrorContent;
 pub(crate) use record::MirrorRecords;

@@ -18,10 +18,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use keswick_machine::{State, codec, image};
 use sha2::{Digest, Sha256};
 
-use crate::applied::AppliedState;
 use crate::error::DbError;
-use crate::history::is_possible_successor;
-use crate::log_table::next_index;
+use crate::log::history::is_possible_successor;
+use crate::log::table::next_index;
+use crate::state::applied::AppliedState;
 use crate::types::SnapshotMeta;
 
 /// Bytes to write to a Raft snapshot between fsyncs. One large fsync at the end would stall the Raft log's fsyncs,

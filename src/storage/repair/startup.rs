@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use crate::db::engine::Engine;
 use crate::db::{self, DurableDb, Tables};
 use crate::dir::DataDir;
-use crate::engine::Engine;
 use crate::error::{DbError, OpenError, catch_panic};
-use crate::history::LogHistory;
-use crate::log_mirror::{LogMirror, MirrorContent};
-use crate::log_table::{self, LogPositions};
-use crate::rebuild::IntactData;
-use crate::state_table::{self, LoadedState, UndecodedState};
-use crate::witness::WitnessFile;
-use crate::working_copy;
+use crate::log::history::LogHistory;
+use crate::log::mirror::{LogMirror, MirrorContent};
+use crate::log::table::LogPositions;
+use crate::log::witness::WitnessFile;
+use crate::repair::rebuild::IntactData;
+use crate::repair::working_copy;
+use crate::state::table::{LoadedState, UndecodedState};
+use crate::{log, state};
 
 /// Describes the failed operation in error messages about reading the data at startup.
 const READ_ACTION: &str = "read the stored data";
@@ -86,7 +87,7 @@ pub(crate) fn open(
     let loaded = catch_panic(READ_ACTION, || {
         check_same_content(db.tables(), &stored, heads)?;
         stored.remove_other_tables(db.tables())?;
-        log_table::finish_purge(db.tables(), heads, &witness)?;
+        log::table::finish_purge(db.tables(), heads, &witness)?;
         stored.load_up_to(heads.committed, db.tables())
     });
     let loaded = loaded.map_err(|error| OpenError::from_read_error(&path, &error))?;
@@ -116,10 +117,10 @@ fn verify(
 ) -> Result<Verified, OpenError> {
     db::read_copy(engine, dir, |tables| {
         let read = catch_panic(READ_ACTION, || {
-            let (stored, history) = (state_table::read(tables)?, LogHistory::default());
-            let heads = log_table::load(tables, stored.last_applied(), witness, &history)?;
-            log_table::check_purged_part(tables, heads)?;
-            let entries = || log_table::entries_after(tables, heads.purged);
+            let (stored, history) = (state::table::read(tables)?, LogHistory::default());
+            let heads = log::table::load(tables, stored.last_applied(), witness, &history)?;
+            log::table::check_purged_part(tables, heads)?;
+            let entries = || log::table::entries_after(tables, heads.purged);
             let former = MirrorContent::read(&dir.database(), boot_id);
             former.check(entries()?)?;
             let mirror = LogMirror::new(dir.database(), boot_id.map(str::to_owned));
@@ -188,8 +189,8 @@ fn check_same_content(
     stored: &UndecodedState,
     heads: LogPositions,
 ) -> Result<(), DbError> {
-    let vote = log_table::get(&tables.meta, log_table::VOTE, "the vote")?;
-    let newest = log_table::newest_entry(&tables.log)?;
+    let vote = log::table::get(&tables.meta, log::table::VOTE, "the vote")?;
+    let newest = log::table::newest_entry(&tables.log)?;
     let has_last = heads.last == heads.purged || newest == heads.last;
     match has_last && vote == heads.vote && stored.is_position_of(tables)? {
         true => Ok(()),

@@ -3,10 +3,10 @@
 //!
 //! ```text
 //! <dir>/recovery/           the copy, a data directory of its own
-//! <dir>/before-recovery/    the database that it, or `storage::rebuild`, has replaced
+//! <dir>/before-recovery/    the database that it, or `storage::repair::rebuild`, has replaced
 //! ```
 //!
-//! While a node runs, `<dir>/recovery/` holds the new database of `storage::renewal`, and after the swap the old one.
+//! While a node runs, `<dir>/recovery/` holds the new database of `storage::repair::renewal`, and after the swap the old one.
 //! If a crash has left such a database, the working copy is in `<dir>/recovery/copy/`. A start makes its temporary
 //! copies below `<dir>/recovery/` too, because every release removes that directory.
 

@@ -19,22 +19,22 @@ use keswick_machine::RootKeyInfo;
 use tokio::time::Instant;
 
 use crate::StorageHandle;
-use crate::applied::AppliedState;
-use crate::change_recorder::{ChangeSubscription, Changes};
-use crate::checksum::StateChecksum;
-use crate::clean_mark::{LastCleanupRecord, write as write_mark};
+use crate::db::table::Batch;
 use crate::db::{DurableDb, ReplacementDb, Tables};
 use crate::dir::{DataDir, QUARANTINE, sync_directory};
 use crate::error::{DbError, catch_panic};
 use crate::executor::JobKind;
 use crate::hooks::Step;
-use crate::log_store::oldest_epoch;
-use crate::log_table::{PURGED, VOTE, entries_after, get, next_index, parse_entry};
-use crate::state_table::{change_record, position, put_position};
-use crate::state_writer::LastWrittenStateInfo;
-use crate::table::Batch;
+use crate::log::store::oldest_epoch;
+use crate::log::table::{PURGED, VOTE, entries_after, get, next_index, parse_entry};
+use crate::repair::clean_mark::{LastCleanupRecord, write as write_mark};
+use crate::repair::working_copy::{COPY_DIR, REPLACED_DIR, check_exchange, remove_leftover};
+use crate::state::applied::AppliedState;
+use crate::state::change_recorder::{ChangeSubscription, Changes};
+use crate::state::checksum::StateChecksum;
+use crate::state::table::{change_record, position, put_position};
+use crate::state::writer::LastWrittenStateInfo;
 use crate::types::LogId;
-use crate::working_copy::{COPY_DIR, REPLACED_DIR, check_exchange, remove_leftover};
 
 /// Bytes to read or write before the new database is reopened. Reopening frees memory, because sled caches every page
 /// it touches. The limit is much lower in debug builds, so that tests reach it.

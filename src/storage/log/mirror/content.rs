@@ -5,11 +5,11 @@ use std::path::Path;
 
 use super::record::{self, Record};
 use super::{file_numbers, file_path};
+use crate::db::table::Scan;
 use crate::error::DbError;
-use crate::log_table::{parse_entry, parse_index};
-use crate::table::Scan;
+use crate::log::table::{parse_entry, parse_index};
+use crate::log::witness::WitnessRecord;
 use crate::types::{LogId, Vote};
-use crate::witness::WitnessRecord;
 
 const NO_MIRROR: &str = "there is no second copy of the log";
 

@@ -1,6 +1,6 @@
-//! Implements openraft's storage of the log and the vote. `storage::log_table` defines the format.
+//! Implements openraft's storage of the log and the vote. `storage::log::table` defines the format.
 //!
-//! The disk thread (`storage::disk`) makes all changes in order. An entry or a vote is acknowledged only after an
+//! The disk thread (`storage::db::disk`) makes all changes in order. An entry or a vote is acknowledged only after an
 //! fsync. The log never has a gap: appending is one atomic batch, truncating removes the newest entries first, and
 //! purging writes the purged position and then removes the oldest entries first.
 
@@ -20,25 +20,25 @@ use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::clean_mark::DiskCleanupTracker;
 use crate::db::Tables;
-use crate::disk::Disk;
+use crate::db::disk::Disk;
+use crate::db::table::Batch;
 use crate::error::{DbError, RaftOperation};
-use crate::history::{LogHistory, fingerprint_of};
 use crate::hooks::Step;
-use crate::log_mirror::{LogMirror, MirrorRecords};
-use crate::log_table::{
+use crate::log::history::{LogHistory, fingerprint_of};
+use crate::log::mirror::{LogMirror, MirrorRecords};
+use crate::log::recent_entries::RecentEntries;
+use crate::log::table::{
     LEADERS, LogPositions, PURGED, VOTE, check_consecutive, encode, encode_entry, next_index,
     parse_entry, parse_index, put, remove_newest, remove_oldest,
 };
-use crate::recent_entries::RecentEntries;
-use crate::state_store::AppliedWatch;
-use crate::state_writer::StateWriter;
-use crate::table::Batch;
-use crate::traced::TracedProposals;
+use crate::log::traced::TracedProposals;
+use crate::log::witness::WitnessFile;
+use crate::log::write_delay::WriteDelay;
+use crate::repair::clean_mark::DiskCleanupTracker;
+use crate::state::store::AppliedWatch;
+use crate::state::writer::StateWriter;
 use crate::types::{Entry, LogId, NodeId, StorageError, TypeConfig, Vote};
-use crate::witness::WitnessFile;
-use crate::write_delay::WriteDelay;
 
 /// Number of purged log entries that one disk job deletes. That takes about a millisecond, so other writes barely wait.
 const LOG_FREE_BATCH: usize = 16;

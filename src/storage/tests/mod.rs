@@ -8,6 +8,8 @@ mod policies;
 mod raft;
 mod renewal;
 mod snapshots;
+#[cfg(test)]
+pub(crate) mod suite;
 mod versions;
 
 use std::collections::BTreeSet;

@@ -16,8 +16,8 @@ use keswick_machine::{KeyLocation, State};
 use openraft::EntryPayload;
 use sha2::{Digest, Sha256};
 
-use crate::leaders::LeaderHistory;
-use crate::log_table::next_index;
+use crate::log::leaders::LeaderHistory;
+use crate::log::table::next_index;
 use crate::types::{Entry, LogId, Vote};
 
 /// Maximum number of entry fingerprints that a node keeps in memory to compare its log with the leader's. This is more

@@ -16,13 +16,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use keswick_base::limits::STATE_WRITE_PAUSE;
 use keswick_base::task;
 
-use crate::applied::{AppliedState, RecordChanges};
 use crate::db::Tables;
-use crate::disk::Disk;
+use crate::db::disk::Disk;
 use crate::error::DbError;
 use crate::hooks::Step;
-use crate::log_table::{encode, next_index, put};
-use crate::state_table::{GENERATION, LoadedState, store_all, store_changes};
+use crate::log::table::{encode, next_index, put};
+use crate::state::applied::{AppliedState, RecordChanges};
+use crate::state::table::{GENERATION, LoadedState, store_all, store_changes};
 
 /// Writes the applied state to the database. Clones share the writer.
 #[derive(Clone)]
