@@ -47,7 +47,7 @@ const MAY_SLEEP: &[(&str, &str)] = &[
         "cluster-tests/harness/wait.rs",
         "bounded polling and paced load, for all other tests",
     ),
-    ("src/base/polling.rs", "the same for unit tests"),
+    ("src/base/testing/polling.rs", "the same for unit tests"),
     ("cluster-tests/simulation/node.rs", "time is simulated"),
     (
         "cluster-tests/simulation/world/disk.rs",
@@ -95,7 +95,7 @@ const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
 /// The only places that may read environment variables.
 const ENVIRONMENT: &[&str] = &[
     "base/build.rs",
-    "base/http_proxy.rs",
+    "base/os/http_proxy.rs",
     "config/env.rs",
     "cli/",
     "telemetry/",

@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::exit::ActorExitGuard;
 use keswick_base::phase::Phase;
-use keswick_base::published::Published;
 use keswick_base::secret::Key256;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::published::Published;
 use keswick_cluster::{ClusterAdmin, KeyLifecycleSettings, RaftKeyStore, RecordSealer};
 use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyId};
 use keswick_raft::{ClusterNode, NodeEnvironment, RaftHandle, RaftNodeParts, Settings};
@@ -199,7 +199,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             if let Status::Serving(server) = &*status.borrow() {
-                let proven = server.raft.prove_root_keys(&next.keyring());
+                let proven = server.raft.root_keys().prove_root_keys(&next.keyring());
                 proven.expect("a certificate");
                 server.seals.replace(&next);
                 server.root_key_ids.publish(ids);

@@ -11,7 +11,7 @@ use keswick_access::audit::{
     SyncPolicy, writer,
 };
 use keswick_base::clock::Timestamp;
-use keswick_base::exit::ActorExitGuard;
+use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::trace::RequestTrace;
 use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::process::Uptime;

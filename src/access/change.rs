@@ -4,7 +4,7 @@ use std::future::Future;
 use std::time::Instant;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_telemetry::request::with_current_request;
 use tokio::sync::oneshot;
 use tracing::Instrument as _;

@@ -13,8 +13,8 @@ use std::time::Instant;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
-use keswick_base::printable::truncate;
-use keswick_base::redaction::redact_keys;
+use keswick_base::text::printable::truncate;
+use keswick_base::text::redaction::redact_keys;
 use keswick_base::trace::RequestTrace;
 use keswick_telemetry::traces::SPAN_TARGET;
 use keswick_wire::diagnosis::ClientProblemKind;

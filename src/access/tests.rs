@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use keswick_base::clock::Timestamp;
-use keswick_base::polling;
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
+use keswick_base::testing::polling;
 use keswick_base::trace::RequestTrace;
 use keswick_telemetry::error_log::testing::capture_log_lines;
 use keswick_telemetry::levels::Levels;

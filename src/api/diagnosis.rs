@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use keswick_access::audit::AuditLog;
 use keswick_base::clock::Timestamp;
 use keswick_base::phase::Phase;
-use keswick_base::printable::truncate;
+use keswick_base::text::printable::truncate;
 use keswick_base::version::VERSION;
 use keswick_cluster::ClusterAdmin;
 use keswick_telemetry::memory_limit::memory_limit;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use keswick_access::Failure;
 use keswick_base::phase::Phase;
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::printable::escape_for_display;
 use keswick_cluster::{
     BackupError, CutOverError, MigrationError, OpenBackupError, PolicyChangeError, RestoreError,
     RotationError, SealError, UploadError,

@@ -2,7 +2,7 @@
 
 use keswick_access::Request;
 use keswick_base::clock::Timestamp;
-use keswick_base::redaction::redact_urls;
+use keswick_base::text::redaction::redact_urls;
 use keswick_keys::{KeyError, Operation};
 use keswick_keystore::StoreError;
 use keswick_machine::VersionStage;

@@ -8,7 +8,7 @@ use keswick_access::authz::policy::Policy;
 use keswick_access::authz::policy_set::{Origin, PolicySet};
 use keswick_base::identity::Identity;
 use keswick_base::name::{ListPattern, has_dots, is_valid_name};
-use keswick_base::printable::is_deceptive;
+use keswick_base::text::printable::is_deceptive;
 use keswick_cluster::{AssignedIdentities, PolicyAdmin};
 use keswick_keys::offload_if_large;
 use keswick_wire::go_json::to_go_json;

@@ -5,7 +5,7 @@
 //! secrets.
 
 use keswick_access::{Peer, Request};
-use keswick_base::redaction::redact_keys;
+use keswick_base::text::redaction::redact_keys;
 use keswick_base::trace::RequestTrace;
 use keswick_telemetry::traces::{TracingState, entry_span};
 use tracing::Span;

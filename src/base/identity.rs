@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use crate::user_input;
+use crate::text::user_input;
 
 /// Number of hexadecimal digits in an identity that is derived from a public key.
 const DIGITS: usize = 64;

@@ -1,6 +1,6 @@
 //! Reads a command's positional arguments and reports missing or extra ones.
 
-use keswick_base::base64;
+use keswick_base::text::base64;
 
 use super::failure::Failure;
 

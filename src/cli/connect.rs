@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
-use keswick_base::user_input;
+use keswick_base::text::user_input;
 use keswick_client::{Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates};
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
 use keswick_crypto::certificate::{self, CertificateError};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
 use keswick_client::diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
 use serde::Serialize;

@@ -4,10 +4,10 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::os_error;
-use keswick_base::output_file::{IfExists, OutputFile, PRIVATE, existing_start};
-use keswick_base::printable::escape_lines_for_display;
-use keswick_base::redaction::redact_keys;
+use keswick_base::os::os_error;
+use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, existing_start};
+use keswick_base::text::printable::escape_lines_for_display;
+use keswick_base::text::redaction::redact_keys;
 use keswick_client::diagnosis::Observations;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 

@@ -1,6 +1,6 @@
 //! Parses and formats command-line durations, with the syntax and the error messages of Go.
 
-use keswick_base::duration::GoDuration;
+use keswick_base::text::duration::GoDuration;
 
 use super::output::quote;
 

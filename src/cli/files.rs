@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use keswick_base::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
+use keswick_base::os::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
 use keswick_base::secret::SecretBytes;
 
 /// Maximum size of a key or certificate file, in bytes.

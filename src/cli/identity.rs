@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keswick_base::identity::Identity;
-use keswick_base::redaction::API_KEY_PREFIX;
 use keswick_base::secret::{SecretBytes, SecretString};
-use keswick_base::{text, user_input};
+use keswick_base::text::redaction::API_KEY_PREFIX;
+use keswick_base::text::{decoding, user_input};
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
 use keswick_crypto::certificate::{self, CertificateError, CertificateRequest};
 use keswick_crypto::pem::{self, PemError};
@@ -214,7 +214,7 @@ fn emphasize(output: &Output, text: &str, part: &str) -> String {
 
 /// Parses the contents of an API key file. Returns `None` if they don't start with the API key prefix.
 fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
-    let content = text::utf8(content.expose());
+    let content = decoding::utf8(content.expose());
     let text = user_input::trim_input(std::str::from_utf8(&content).unwrap_or_default());
     match text.starts_with(API_KEY_PREFIX) {
         true => ApiKey::parse(text).map(Some),

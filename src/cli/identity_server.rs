@@ -1,7 +1,7 @@
 //! `kes identity info` and `kes identity ls`: query the identities that a server knows.
 
-use keswick_base::printable::escape_for_display;
-use keswick_base::user_input;
+use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::user_input;
 use keswick_wire::identity::SelfDescription;
 use keswick_wire::policy::Patterns;
 

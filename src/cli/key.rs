@@ -2,9 +2,9 @@
 
 use std::io::{self, IsTerminal as _};
 
-use keswick_base::base64;
-use keswick_base::printable::escape_for_display;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::base64;
+use keswick_base::text::printable::escape_for_display;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::key::KeyVersionDescription;
 

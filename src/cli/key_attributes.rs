@@ -1,6 +1,6 @@
 //! `kes key edit`, and the lines of `kes key info` that show the attributes of a key.
 
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::printable::escape_for_display;
 use keswick_wire::key::{KeyDescription, KeyEditRequest};
 
 use super::args::KeyEditArgs;

@@ -4,7 +4,7 @@
 use std::io;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::printable::escape_for_display;
 use keswick_client::Client;
 use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::{self, IsTerminal as _};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use keswick_base::printable::{
+use keswick_base::text::printable::{
     escape_for_display, escape_json_for_display, escape_lines_for_display,
 };
 use keswick_client::Client;

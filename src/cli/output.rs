@@ -5,10 +5,10 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use keswick_base::printable::{
+use keswick_base::text::printable::{
     escape_for_display, escape_json_for_display, escape_lines_for_display,
 };
-use keswick_base::redaction::redact_keys;
+use keswick_base::text::redaction::redact_keys;
 use serde::Serialize;
 
 use super::args::When;

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::printable::escape_for_display;
 use keswick_wire::policy::Patterns;
 use serde::Serialize;
 

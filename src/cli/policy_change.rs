@@ -9,7 +9,7 @@ use std::path::Path;
 use keswick_access::authz::policy::Policy;
 use keswick_api::ineffective_rules;
 use keswick_base::secret::SecretBytes;
-use keswick_base::{text, user_input};
+use keswick_base::text::{decoding, user_input};
 use keswick_client::ClientError;
 use keswick_wire::error::POLICY_IN_USE;
 use keswick_wire::policy::Patterns;
@@ -148,7 +148,7 @@ pub(super) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
 
 /// Parses a policy file strictly, because the server would silently ignore the parts that it doesn't recognize.
 fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
-    let content = text::utf8(content.expose());
+    let content = decoding::utf8(content.expose());
     let Members(members) = serde_json::from_slice(&content)?;
     for (index, (name, value)) in members.iter().enumerate() {
         let is = |other: &str| other.eq_ignore_ascii_case(name);

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::pin::pin;
 use std::time::Duration;
 
-use keswick_base::duration::display_seconds;
+use keswick_base::text::duration::display_seconds;
 use keswick_client::Client;
 use tokio::time::{Instant, timeout};
 

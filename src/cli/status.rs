@@ -1,6 +1,6 @@
 //! `kes status`: shows whether a server is up and healthy.
 
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
 use keswick_wire::status::{
     ApiRoute, CacheStatus, KeystoreMigration, KeystoreStatus, NodeStatus, StatusResponse,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use keswick_base::duration::display_seconds;
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::duration::display_seconds;
+use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
 use keswick_wire::status::StatusResponse;
 use serde::Serialize;

@@ -5,7 +5,7 @@
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::printable::escape_for_display;
 
 /// Timestamp that servers send for an unknown time.
 const UNKNOWN: &str = "0001-01-01T00:00:00Z";

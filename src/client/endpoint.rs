@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use if_addrs::IfAddr;
-use keswick_base::user_input;
+use keswick_base::text::user_input;
 use reqwest::Url;
 
 use crate::error::ClientError;

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 
 /// End of the cause in [`ClientError::Connection`] if no process listens on the server's port.
 pub(crate) const CONNECTION_REFUSED: &str = "connection refused";

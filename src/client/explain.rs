@@ -4,7 +4,7 @@ use std::error::Error as StdError;
 use std::io;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::http_proxy;
+use keswick_base::os::http_proxy;
 use keswick_crypto::system_roots;
 use reqwest::Method;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 
 use keswick_base::clock::{Clock, SystemClock};
 use keswick_base::name::KeyName;
-use keswick_base::redaction::has_key_prefix;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::redaction::has_key_prefix;
 use keswick_crypto::api_key::ApiKey;
 use keswick_wire::aws_secrets::{
     AWS_SECRETS_PATH, AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY, parse_aws_secrets,

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use keswick_base::input_file;
+use keswick_base::os::input_file;
 use keswick_wire::cluster::{self, MergeSummary, RESTORE_CHUNK_BYTES_MAX, RestoreSummary};
 use percent_encoding::utf8_percent_encode;
 use reqwest::Method;
@@ -19,7 +19,7 @@ use crate::snapshot::SNAPSHOT_BYTES_MAX;
 use crate::transport::{Call, ServerResponse};
 use crate::{Client, PATH_SEGMENT, RESPONSE_BYTES_MAX, read};
 
-/// Size limit for a merge response. Large enough for three lists of [`cluster::MERGED_NAMES_MAX`] key names.
+/// Size limit for a merge response. Large enough for three lists of `MERGED_NAMES_MAX` key names.
 const MERGE_BYTES_MAX: usize = 4 << 20;
 
 impl Client {

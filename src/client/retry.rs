@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::backoff::random_up_to;
+use keswick_base::tasks::backoff::random_up_to;
 use keswick_crypto::random;
 
 use crate::error::ClientError;

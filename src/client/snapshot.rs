@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::output_file::{IfExists, OutputFile, PRIVATE, replaceable_target};
+use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, replaceable_target};
 use keswick_crypto::at_rest::{BACKUP_HEAD_BYTES, BackupHeader};
 use keswick_wire::cluster::{self, SNAPSHOT_CONTENT_TYPE, SnapshotSummary};
 use reqwest::Method;

@@ -4,8 +4,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use keswick_base::os_error;
-use keswick_base::output_file::{
+use keswick_base::os::os_error;
+use keswick_base::os::output_file::{
     OutputFile, existing_start, rename_without_replacing, sync_parent,
 };
 use keswick_crypto::at_rest::{BACKUP_HEAD_BYTES, BackupError, BackupHeader};

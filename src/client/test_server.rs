@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keswick_base::identity::Identity;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::certificate::{self, CertificateRequest};
 use rustls::crypto::aws_lc_rs;

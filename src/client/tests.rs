@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_wire::error::{self, error_body};
 
 use super::*;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::watched_files::Reloaded;
+use keswick_base::os::watched_files::Reloaded;
 use keswick_crypto::certificate::{self, CertificateRequest};
 use keswick_crypto::pem::PemError;
 use keswick_crypto::server_verifier::TrustedServerVerifier;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keswick_base::clock::Timestamp;
-use keswick_base::http_proxy;
+use keswick_base::os::http_proxy;
 use keswick_base::secret;
 use keswick_wire::cluster::is_cluster_only_path;
 use keswick_wire::error::{NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keswick_access::audit::{FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget};
-use keswick_base::duration::GoDuration;
+use keswick_base::text::duration::GoDuration;
 
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;

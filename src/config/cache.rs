@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keswick_base::duration::GoDuration;
+use keswick_base::text::duration::GoDuration;
 
 use crate::config::error::ConfigError;
 use crate::config::reader::Reader;

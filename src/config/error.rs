@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use keswick_base::duration::GoDuration;
 use keswick_base::identity::Identity;
+use keswick_base::text::duration::GoDuration;
 use keswick_telemetry::levels::Module;
 
 use crate::config::level::LevelError;

@@ -4,9 +4,9 @@
 use std::rc::Rc;
 
 use keswick_access::authz::pattern::Pattern;
-use keswick_base::duration::GoDuration;
-use keswick_base::printable::{escape_for_display, is_deceptive};
 use keswick_base::secret::SecretString;
+use keswick_base::text::duration::GoDuration;
+use keswick_base::text::printable::{escape_for_display, is_deceptive};
 
 use crate::config::audit::RawAuditConfig;
 use crate::config::aws_kms::RawAwsKmsConfig;

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use keswick_base::identity::Identity;
-use keswick_base::redaction::API_KEY_PREFIX;
-use keswick_base::user_input;
+use keswick_base::text::redaction::API_KEY_PREFIX;
+use keswick_base::text::user_input;
 
 use crate::config::file::File;
 use crate::config::reader::WARNINGS_MAX;

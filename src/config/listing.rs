@@ -5,8 +5,8 @@
 
 use std::fmt::Display;
 
-use keswick_base::printable::escape_for_display;
-use keswick_base::redaction::redact_keys;
+use keswick_base::text::printable::escape_for_display;
+use keswick_base::text::redaction::redact_keys;
 
 /// Sections in which no setting is secret.
 const PUBLIC_SECTIONS: [&str; 6] = [

@@ -1,8 +1,8 @@
 //! Detects characters that are invisible or resemble YAML syntax. Text copied from web pages and chats often contains
 //! them.
 
-use keswick_base::printable::is_deceptive;
-use keswick_base::user_input;
+use keswick_base::text::printable::is_deceptive;
+use keswick_base::text::user_input;
 
 /// Maximum number of hints about look-alike characters. Further hints would only repeat the same cause.
 const HINTS_MAX: usize = 3;

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use keswick_base::identity::Identity;
 use keswick_base::secret::SecretString;
-use keswick_base::text;
+use keswick_base::text::decoding;
 use keswick_telemetry::levels::Module;
 use zeroize::Zeroizing;
 
@@ -203,7 +203,7 @@ pub(crate) fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigE
             limit: FILE_BYTES_MAX,
         });
     }
-    let yaml = text::utf8(yaml);
+    let yaml = decoding::utf8(yaml);
     let text = std::str::from_utf8(&yaml).map_err(|error| {
         let valid = yaml.get(..error.valid_up_to()).unwrap_or_default();
         ConfigError::Syntax {

@@ -6,9 +6,9 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use keswick_base::duration::GoDuration;
 use keswick_base::secret::SecretString;
-use keswick_base::user_input;
+use keswick_base::text::duration::GoDuration;
+use keswick_base::text::user_input;
 use zeroize::Zeroizing;
 
 use crate::config::env::{Lookup, reference};

@@ -2,10 +2,10 @@
 //! base64.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
-use keswick_base::base64::{self, IllegalBase64};
 use keswick_base::identity::Identity;
-use keswick_base::redaction::API_KEY_PREFIX;
 use keswick_base::secret::{Key256, SecretBytes, SecretString};
+use keswick_base::text::base64::{self, IllegalBase64};
+use keswick_base::text::redaction::API_KEY_PREFIX;
 use zeroize::Zeroizing;
 
 use crate::der;

@@ -8,10 +8,10 @@
 //! API key.
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
-use keswick_base::base64;
 use keswick_base::identity::Identity;
-use keswick_base::redaction::CHILD_TOKEN_PREFIX;
 use keswick_base::secret::SecretString;
+use keswick_base::text::base64;
+use keswick_base::text::redaction::CHILD_TOKEN_PREFIX;
 use zeroize::Zeroizing;
 
 use crate::api_key::{ApiKey, identity_of_public_key};

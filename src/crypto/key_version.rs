@@ -3,9 +3,9 @@
 //! The stored form is a base64-encoded protobuf message, as in MinIO KES. Keys from before 2024 are JSON and have no
 //! HMAC key. That legacy form is read but never written.
 
-use keswick_base::base64::{self, IllegalBase64};
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::{Key256, SecretBytes};
+use keswick_base::text::base64::{self, IllegalBase64};
 use prost::Message;
 use zeroize::{Zeroize, Zeroizing};
 

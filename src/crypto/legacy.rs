@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use keswick_base::base64;
+use keswick_base::text::base64;
 
 use crate::cipher::{Cipher, IV_BYTES, NONCE_BYTES, RANDOM_BYTES};
 use crate::json;

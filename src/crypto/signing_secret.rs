@@ -3,9 +3,9 @@
 //! Each secret is an HMAC computed with a key from the keystore, so nothing is stored for a client. That key is as
 //! durable as any other, and its HMACs never change. To replace all secrets, a new salt is added to the HMAC input.
 
-use keswick_base::base64;
 use keswick_base::identity::Identity;
 use keswick_base::secret::SecretString;
+use keswick_base::text::base64;
 
 /// Creator name that marks the key used to derive AWS KMS client secrets. Only the admin may use such a key. The name
 /// can't collide with a client identity, which is a public key hash.

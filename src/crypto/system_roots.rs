@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use keswick_base::{os_error, user_input};
+use keswick_base::os::os_error;
+use keswick_base::text::user_input;
 use rustls_pki_types::CertificateDer;
 use zeroize::Zeroizing;
 

@@ -1,7 +1,7 @@
 //! Reads the test vectors in `testdata`, which were computed by MinIO KES.
 
-use keswick_base::base64;
 use keswick_base::secret::Key256;
+use keswick_base::text::base64;
 use serde_json::Value;
 
 /// Parses the test vectors of a JSON file.

@@ -2,7 +2,7 @@
 
 use keswick_access::audit::Overloaded;
 use keswick_base::limits::INLINE_BODY_BYTES_MAX;
-use keswick_base::task;
+use keswick_base::tasks::task;
 
 /// Returns whether data of this size is processed inline.
 pub(crate) fn is_small(bytes: usize) -> bool {

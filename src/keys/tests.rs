@@ -22,8 +22,8 @@ use keswick_access::{
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
-use keswick_base::published::Published;
 use keswick_base::secret::SecretBytes;
+use keswick_base::tasks::published::Published;
 use keswick_base::trace::RequestTrace;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::KeyStore;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::name::KeyName;
-use keswick_base::published::Published;
 use keswick_base::secret::SecretBytes;
+use keswick_base::tasks::published::Published;
 
 use crate::command::{Change, ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;

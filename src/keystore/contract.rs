@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_base::{polling, task};
+use keswick_base::tasks::task;
+use keswick_base::testing::polling;
 
 use crate::{KeyStore, StoreError, StoreFuture};
 

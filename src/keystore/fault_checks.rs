@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use keswick_base::name::KeyName;
-use keswick_base::polling;
 use keswick_base::secret::SecretBytes;
+use keswick_base::testing::polling;
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 
 use crate::remote::CircuitPhase;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use keswick_base::limits::FILE_OPERATIONS_WAITING_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::key_version::KeyVersion;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -40,8 +40,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use keswick_base::name::KeyName;
-use keswick_base::redaction::redact_urls;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::redaction::redact_urls;
 use keswick_machine::AliasTarget;
 
 use self::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::random;
 use tokio::runtime::Handle;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use keswick_base::limits::KEYS_COMPARED_MAX;
 use keswick_base::name::KeyName;
-use keswick_base::redaction::redact_urls;
+use keswick_base::text::redaction::redact_urls;
 use tokio::time::timeout;
 
 use crate::comparison::{KeyComparison, all_names, find_keys};

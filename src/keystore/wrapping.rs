@@ -3,8 +3,8 @@
 
 use http::HeaderName;
 use keswick_base::limits::REQUIRED_ROOT_KEYS_MAX;
-use keswick_base::published::Published;
 use keswick_base::secret::SecretBytes;
+use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_wire::cluster::REQUIRED_ROOT_KEYS_HEADER;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use keswick_access::audit::actor::{AuditActor, AuditConsoleSettings};
 use keswick_access::audit::{self, AuditLogError, AuditLogSettings, AuditSink, writer};
-use keswick_base::exit::ActorExitGuard;
 use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_telemetry::console::Console;
 use keswick_telemetry::metrics::Metrics;
 

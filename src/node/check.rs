@@ -8,7 +8,7 @@ use std::sync::Arc;
 use keswick_api::ingress::certificate_expiry;
 use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_keys::gateway::{KeyCreationSettings, clients_key_warning};
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_keystore::kes::KesStore;

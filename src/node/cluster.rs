@@ -16,9 +16,9 @@ use actix::Addr;
 use keswick_access::authz::Authorizer;
 use keswick_access::authz::actor::AuthzActor;
 use keswick_base::clock::Timestamp;
-use keswick_base::exit::ActorExitGuard;
-use keswick_base::published::Published;
-use keswick_base::task;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_cluster::{
     ClusterAdmin, EnforcedRevisionTracker, KeyLifecycleSettings, KeyShareCollector,
     MigrationProgress, PolicyAdmin, RecordSealer, RootKeyAvailability, SealError, SharedKeyStore,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use keswick_api::ConfigSummary;
-use keswick_base::redaction::redact_keys;
+use keswick_base::text::redaction::redact_keys;
 use sha2::{Digest as _, Sha256};
 
 use crate::config::{ClusterConfig, Config, PolicyConfig};

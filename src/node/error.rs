@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use keswick_access::audit::AuditLogError;
 use keswick_access::authz::policy_set::PolicySetError;
 use keswick_api::ingress::tls::TlsError;
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_crypto::api_key::ApiKeyError;
 use keswick_crypto::certificate::CertificateError;
 use keswick_crypto::random::RandomError;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
-use keswick_base::published::Published;
 use keswick_base::secret::Key256;
-use keswick_base::task;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_cluster::RootKeyAvailability;
 use keswick_crypto::at_rest::{JoinSecret, Keyring, RootKey};
 

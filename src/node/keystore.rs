@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::TryFutureExt as _;
-use keswick_base::exit::ActorExitGuard;
-use keswick_base::published::Published;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::published::Published;
 use keswick_cluster::KeyShareCollector;
 use keswick_keys::gateway::{KeyCreationSettings, ensure_keys, parse_key_names};
 use keswick_keystore::connecting::ConnectingKeyStore;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::str::FromStr;
 
 use keswick_api::ingress::listener;
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 
 use super::error::NodeError;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_keystore::KeyStore;
 use keswick_keystore::migration::{CutOverError, LiveMigration, ensure_distinct, ensure_pair};
 use tokio::runtime::Handle;

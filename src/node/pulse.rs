@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use keswick_base::pulse::ThreadHeartbeat;
-use keswick_base::task;
+use keswick_base::tasks::pulse::ThreadHeartbeat;
+use keswick_base::tasks::task;
 
 /// Interval between two [thread heartbeats](super::pulse).
 const PULSE_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,9 +4,9 @@ use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 
 use keswick_base::clock::Timestamp;
-use keswick_base::os_error;
-use keswick_base::output_file::{IfExists, OutputFile, PRIVATE};
-use keswick_base::task;
+use keswick_base::os::os_error;
+use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
+use keswick_base::tasks::task;
 use keswick_cluster::{KeyShareCollector, write_backup};
 use keswick_crypto::at_rest::Keyring;
 use keswick_machine::State;

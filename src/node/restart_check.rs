@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use keswick_api::ConfigHealth;
 use keswick_base::clock::Timestamp;
-use keswick_base::task;
-use keswick_base::watched_files::WatchedFiles;
+use keswick_base::os::watched_files::WatchedFiles;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_raft::RaftHandle;

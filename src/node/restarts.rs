@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::SHUTDOWN_GRACE;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_wire::diagnosis::RestartHistory;
 
 /// File with the history as the next start will find it.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
-use keswick_base::published::Published;
 use keswick_base::secret::SecretString;
-use keswick_base::task;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_cluster::{KeyShareCollector, RootKeyAvailability};
 use keswick_crypto::at_rest::{
     Keyring, RootKey, RootKeyError, RootKeyId, ShareSetMetadata, WRAPPED_KEY_PREFIX, WrappedRootKey,

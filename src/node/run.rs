@@ -17,7 +17,7 @@ use keswick_api::ingress::tls::TlsState;
 use keswick_api::{ConfigHealth, ConfigSummary, DrainSignal, PortApis, RouteSettingsTable};
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::SHUTDOWN_GRACE;
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_keys::cache::KeyCache;
 use keswick_keys::cache::actor::KeyCacheActor;
 use keswick_keys::cache::messages::ReplaceExpiry;

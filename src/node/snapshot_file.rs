@@ -3,7 +3,7 @@
 use std::io::BufReader;
 use std::path::Path;
 
-use keswick_base::{input_file, os_error};
+use keswick_base::os::{input_file, os_error};
 use keswick_cluster::{KeyShareCollector, OpenBackupError, read_backup};
 use keswick_crypto::at_rest::Keyring;
 use keswick_machine::State;

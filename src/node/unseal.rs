@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use keswick_base::backoff::with_jitter;
 use keswick_base::limits::{UNSEAL_PAUSE_MAX, UNSEAL_PAUSE_MIN};
-use keswick_base::published::Published;
-use keswick_base::watched_files::WatchedFiles;
+use keswick_base::os::watched_files::WatchedFiles;
+use keswick_base::tasks::backoff::with_jitter;
+use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::{RootKey, RootKeyId, WrappedRootKey};
 use keswick_keystore::StoreError;
 use keswick_keystore::wrapping::WrappingKey;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::backoff::with_jitter;
-use keswick_base::published::Published;
-use keswick_base::task;
+use keswick_base::tasks::backoff::with_jitter;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_keystore::KeyStore;
 use keswick_keystore::connecting::ConnectingKeyStore;
 use tokio::time::{Instant, sleep};

@@ -1,9 +1,9 @@
 //! Shared test for storage compatibility with MinIO KES. All keystores store the same values, but each uses its own
 //! envelope.
 
-use keswick_base::base64;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::base64;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::KeyStore;
 

@@ -14,7 +14,7 @@ use cryptoki::session::{Session, UserType};
 use cryptoki::slot::Slot;
 use cryptoki::types::{AuthPin, Ulong};
 use keswick_base::secret::{SecretBytes, SecretString};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::random;
 use keswick_keystore::wrapping::WrappingKey;
 use keswick_keystore::{StoreError, StoreFuture};

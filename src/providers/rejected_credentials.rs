@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::printable::escape_for_display;
 use sha2::{Digest as _, Sha256};
 
 /// Prefix of the files of rejected logins, whose cause may be fixed at the service.

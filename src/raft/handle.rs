@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keswick_base::duration::display_seconds;
 use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_base::phase::Phase;
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
+use keswick_base::text::duration::display_seconds;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::{KeyLocation, PolicyChanges, State, VersionChanges};
 use keswick_storage::{DbError, LogId, NodeId, StorageHandle, TypeConfig};

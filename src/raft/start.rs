@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use keswick_base::clock::{BootClock, Clock};
-use keswick_base::exit::ActorExitGuard;
 use keswick_base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
-use keswick_base::published::Published;
 use keswick_base::secret::Key256;
-use keswick_base::task;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
 use keswick_crypto::random::RandomError;
 use keswick_machine::{Op, Rejection};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::limits::VIEW_INTERVAL;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_storage::{LogId, Member, NodeId};
 use openraft::RaftMetrics;
 use tokio::sync::watch;

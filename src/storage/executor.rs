@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use keswick_base::{background, task};
+use keswick_base::tasks::{background, task};
 use tokio::sync::oneshot;
 
 use crate::error::{DbError, catch_panic};

@@ -32,10 +32,19 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
-use keswick_base::free_space::free_bytes;
-use keswick_base::published::Published;
+use keswick_base::os::free_space::free_bytes;
+use keswick_base::tasks::published::Published;
 use keswick_machine::{MinimumRelease, State};
 use keswick_telemetry::metrics::StorageStats;
+use tokio::sync::watch;
+
+use db::SledEngine;
+use db::disk::Disk;
+pub use db::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
+pub use dir::{DataDir, DirError, replace_file};
+pub use error::{DbError, OpenError};
+pub use executor::{BlockingJobs, DiskExecutor, DiskOperation, JobKind};
+pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks, Step};
 pub use log::history::{Contradiction, EntryFingerprint, LogHistory};
 pub use log::leaders::LeaderHistory;
 pub use log::store::LogStore;
@@ -52,15 +61,6 @@ pub use state::applied::AppliedState;
 use state::store::AppliedWatch;
 pub use state::store::StateStore;
 use state::writer::StateWriter;
-use tokio::sync::watch;
-
-use db::SledEngine;
-use db::disk::Disk;
-pub use db::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
-pub use dir::{DataDir, DirError, replace_file};
-pub use error::{DbError, OpenError};
-pub use executor::{BlockingJobs, DiskExecutor, DiskOperation, JobKind};
-pub use hooks::{DiskFile, DiskHooks, NoopDiskHooks, Step};
 pub use stats::DiskStats;
 pub use types::{
     Entry, LogId, Member, NodeId, Snapshot, SnapshotMeta, StorageError, StoredMembership,

@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 
 use crate::db::DurableDb;
 use crate::error::DbError;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keswick_base::limits::{DISK_FREE_BYTES_MIN, RECENT_PERIOD, SLOW_FSYNC};
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_telemetry::metrics::histogram::{Histogram, LATENCY};
 use tokio::time::Instant;
 

@@ -142,7 +142,7 @@ mod tests {
     use std::sync::Mutex;
     use std::time::{Duration, Instant};
 
-    use keswick_base::polling;
+    use keswick_base::testing::polling;
 
     use super::*;
 

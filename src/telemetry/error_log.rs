@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{LOG_SUBSCRIBER_QUEUE, LOG_SUBSCRIBERS_MAX};
-use keswick_base::printable::truncate;
-use keswick_base::published::Published;
 use keswick_base::recent_events::RecentEvents;
+use keswick_base::tasks::published::Published;
+use keswick_base::text::printable::truncate;
 use tokio::sync::broadcast;
 use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;

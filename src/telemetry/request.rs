@@ -34,7 +34,7 @@ pub fn with_current_request<F: Future>(work: F) -> impl Future<Output = F::Outpu
 
 #[cfg(test)]
 mod tests {
-    use keswick_base::task;
+    use keswick_base::tasks::task;
 
     use super::*;
 

@@ -8,8 +8,8 @@ use std::fmt;
 use std::fmt::Write as _;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::printable::{escape_json_for_display, is_deceptive};
-use keswick_base::redaction::redact_keys;
+use keswick_base::text::printable::{escape_json_for_display, is_deceptive};
+use keswick_base::text::redaction::redact_keys;
 use serde_json::{Map, Value};
 
 /// Severity of a record, on Go's slog scale: DEBUG -4, INFO 0, WARN 4, ERROR 8.

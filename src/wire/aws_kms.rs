@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use keswick_base::base64;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::base64;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -1,6 +1,6 @@
 //! Body of an error response, and the error messages that are part of the protocol.
 
-use keswick_base::redaction::redact_keys;
+use keswick_base::text::redaction::redact_keys;
 use serde::Deserialize;
 
 use crate::{go_json, lenient};

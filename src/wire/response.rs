@@ -3,8 +3,8 @@
 //! Hot path: each encoder fills one buffer of exactly the right size, so that no reallocation leaves a copy of a
 //! plaintext behind. The caller is responsible for wiping the buffer.
 
-use keswick_base::base64;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::base64;
 use serde::de::MapAccess;
 
 use crate::object::{self, Members, is_field};

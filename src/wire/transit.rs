@@ -9,9 +9,9 @@ pub mod weak;
 
 use std::fmt::{Display, Write as _};
 
-use keswick_base::base64;
 use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::text::base64;
 use serde::Deserialize;
 use serde::de::MapAccess;
 use serde_json::Value;

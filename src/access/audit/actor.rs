@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use actix::{Actor, Context, StreamHandler};
 use futures_util::stream;
-use keswick_base::exit::ActorExitGuard;
 use keswick_base::limits::{LOG_SUBSCRIBER_QUEUE, MAILBOX_CAPACITY};
+use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_telemetry::console::Console;
 use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::slog::{Format, Severity};
@@ -24,15 +24,16 @@ struct Settings {
     json: AtomicBool,
 }
 
-impl AuditConsoleSettings {
-    /// Returns the default settings: all events, as text.
-    pub fn new() -> Self {
+impl Default for AuditConsoleSettings {
+    fn default() -> Self {
         Self(Arc::new(Settings {
             threshold: AtomicI32::new(Severity::INFO.0),
             json: AtomicBool::new(false),
         }))
     }
+}
 
+impl AuditConsoleSettings {
     /// Sets the severity threshold and the format for the console. Audit events have severity INFO.
     pub fn configure(&self, threshold: Severity, format: Format) {
         self.0.threshold.store(threshold.0, Ordering::Relaxed);

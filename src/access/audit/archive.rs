@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use keswick_base::background;
+use keswick_base::tasks::background;
 use zstd::bulk::Compressor;
 
 use super::settings::FileSettings;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use keswick_base::limits::{
     AUDIT_BUFFER_BYTES_MAX, AUDIT_UNAWAITED_BYTES_MAX, AUDIT_WRITE_TIMEOUT,
 };
-use keswick_base::published::Published;
 use keswick_base::recent_events::RecentEvents;
+use keswick_base::tasks::published::Published;
 use keswick_telemetry::audit::AuditMetrics;
 use keswick_wire::diagnosis::AuditFacts;
 use tokio::sync::oneshot;

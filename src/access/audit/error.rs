@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_crypto::random::RandomError;
 use keswick_crypto::signature::SigningKeyError;
 

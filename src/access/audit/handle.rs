@@ -107,7 +107,7 @@ mod tests {
 
     use keswick_base::clock::Timestamp;
     use keswick_base::identity::Identity;
-    use keswick_base::task;
+    use keswick_base::tasks::task;
 
     use super::*;
 

@@ -7,8 +7,8 @@ use std::io::Write as _;
 use std::net::IpAddr;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::printable::{is_deceptive, truncate};
-use keswick_base::redaction::redact_keys;
+use keswick_base::text::printable::{is_deceptive, truncate};
+use keswick_base::text::redaction::redact_keys;
 
 use super::record::{Detail, RequestRecord, ResponseDelivery};
 

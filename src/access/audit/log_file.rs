@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use keswick_base::unwritten;
+use keswick_base::os::unwritten;
 use keswick_crypto::random;
 use keswick_crypto::signature::SigningKey;
 

@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use keswick_base::free_space::free_bytes;
 use keswick_base::limits::DISK_FREE_BYTES_MIN;
+use keswick_base::os::free_space::free_bytes;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 

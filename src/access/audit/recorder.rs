@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::exit::ActorExitGuard;
+use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::process::Uptime;
 use serde_json::Value;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::AUDIT_SYSLOG_BYTES;
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_telemetry::audit::AuditMetrics;
 use rustix::io::Errno;
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use keswick_base::clock::Timestamp;
-use keswick_base::disk_reads::{disk_reads, folder_on_disk};
-use keswick_base::exit::ActorExitGuard;
-use keswick_base::polling;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::testing::disk_reads::{disk_reads, folder_on_disk};
+use keswick_base::testing::polling;
 use keswick_base::trace::RequestTrace;
 use keswick_telemetry::audit::AuditMetrics;
 use keswick_telemetry::metrics::Metrics;

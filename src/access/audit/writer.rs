@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use keswick_base::exit::ActorExitGuard;
+use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_telemetry::audit::AuditMetrics;
 use tokio::sync::oneshot;
 

@@ -2,9 +2,9 @@
 //! set.
 
 use actix::{Actor, Addr, Context, Handler};
-use keswick_base::exit::ActorExitGuard;
 use keswick_base::limits::MAILBOX_CAPACITY;
-use keswick_base::published::Published;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::published::Published;
 
 use super::handle::Authorizer;
 use super::messages::{ReplaceConfiguredPolicies, UpdateReplicatedPolicies};

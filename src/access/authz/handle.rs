@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::future::BoxFuture;
 use keswick_base::identity::Identity;
 use keswick_base::limits::POLICY_BARRIERS_MAX;
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use tokio::sync::Semaphore;
 
 use super::pattern::Pattern;

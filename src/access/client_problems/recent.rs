@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use keswick_base::printable::truncate;
-use keswick_base::redaction::redact_keys;
+use keswick_base::text::printable::truncate;
+use keswick_base::text::redaction::redact_keys;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 
 use super::{ClientProblem, entry_of};

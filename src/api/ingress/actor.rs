@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, WrapFuture};
 use actix_server::{Server, ServerHandle};
-use keswick_base::exit::ActorExitGuard;
 use keswick_base::limits::MAILBOX_CAPACITY;
-use keswick_base::published::Published;
-use keswick_base::task;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_telemetry::metrics::Metrics;
 
 use super::certificate_expiry::ExpiryWarningTracker;

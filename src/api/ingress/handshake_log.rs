@@ -6,7 +6,7 @@ use std::time::Instant;
 use keswick_access::{ClientProblem, Peer};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
-use keswick_base::printable::truncate;
+use keswick_base::text::printable::truncate;
 use keswick_crypto::certificate::{identity_of, not_after, subject_of};
 use keswick_wire::diagnosis::ClientProblemKind;
 use rustls::pki_types::CertificateDer;

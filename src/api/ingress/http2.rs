@@ -398,7 +398,7 @@ const _: () = assert!(CONNECTION_WINDOW as usize >= BODY_BYTES_MAX);
 #[cfg(test)]
 mod tests {
     use futures_util::stream;
-    use keswick_base::task;
+    use keswick_base::tasks::task;
     use tokio::io::duplex;
 
     use super::*;

@@ -12,7 +12,7 @@ use std::time::Instant;
 use actix_server::Server;
 use actix_service::{Service, ServiceFactory};
 use keswick_base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_telemetry::metrics::{HandshakeOutcome, Metrics};
 use rustix::process::{Resource, getrlimit};
 use rustls::ServerConfig;
@@ -324,9 +324,9 @@ fn handshake_error(error: &io::Error) -> String {
         }
         Some(rustls::Error::AlertReceived(alert)) => format!("remote error: tls: {alert:?}"),
         Some(rustls::Error::General(reason)) if reason == plain_http::REASON => reason.clone(),
-        Some(error) => format!("tls: {}", keswick_base::os_error::cause_text(error)),
+        Some(error) => format!("tls: {}", keswick_base::os::os_error::cause_text(error)),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
-        None => keswick_base::os_error::reason(error),
+        None => keswick_base::os::os_error::reason(error),
     }
 }
 

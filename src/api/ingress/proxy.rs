@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use keswick_access::{AuthenticationError, Peer};
-use keswick_base::base64;
+use keswick_base::text::base64;
 use keswick_crypto::certificate::identity_of;
 use keswick_crypto::pem;
 use percent_encoding::percent_decode;

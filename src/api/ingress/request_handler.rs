@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use keswick_access::Peer;
 use keswick_base::identity::Identity;
 use keswick_base::limits::{KEEP_ALIVE, REQUEST_BODY_TIMEOUT};
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use tokio::sync::Notify;
 
 use super::body::{BodySource, UnreadBody};

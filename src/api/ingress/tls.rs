@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
-use keswick_base::os_error;
+use keswick_base::os::os_error;
+use keswick_base::os::watched_files::WatchedFiles;
 use keswick_base::secret::SecretString;
-use keswick_base::watched_files::WatchedFiles;
 use keswick_crypto::certificate::{has_dns_or_ip_san, validity};
 use keswick_crypto::chain::FallbackVerifier;
 use keswick_crypto::pem::{self, PemError};

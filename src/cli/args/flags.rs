@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
-use keswick_base::duration::GoDuration;
+use keswick_base::text::duration::GoDuration;
 
 use crate::cli::duration;
 

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use keswick_base::duration::GoDuration;
-use keswick_base::user_input;
+use keswick_base::text::duration::GoDuration;
+use keswick_base::text::user_input;
 
 use super::flags::{DescribeArgs, InsecureFlag, ListArgs, NamesArgs};
 use crate::cli::duration;

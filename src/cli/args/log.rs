@@ -1,7 +1,7 @@
 //! Arguments of `kes log` and its `level` subcommand.
 
 use clap::{Args, Subcommand};
-use keswick_base::duration::GoDuration;
+use keswick_base::text::duration::GoDuration;
 
 use super::flags::{InsecureFlag, parse_bool};
 use crate::cli::duration;

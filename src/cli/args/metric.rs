@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use keswick_base::duration::GoDuration;
+use keswick_base::text::duration::GoDuration;
 
 use super::flags::InsecureFlag;
 use crate::cli::duration;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_client::Client;
 use keswick_storage::{DataDir, NodeId, NoopDiskHooks, OpenError, Storage};
 use keswick_wire::cluster::ClusterHealth;

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use keswick_base::identity::Identity;
-use keswick_base::user_input;
+use keswick_base::text::user_input;
 use rustls_pki_types::ServerName;
 
 use crate::cli::args::InitArgs;

@@ -11,7 +11,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::RootKey;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use keswick_base::duration::display_seconds;
+use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::{ClientProblemKind as Kind, ClientProblemSummary};
 
 use super::finding::Severity::{Critical, Note, Warning};

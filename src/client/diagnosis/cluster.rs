@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keswick_base::duration::display_seconds;
 use keswick_base::limits::{
     CLOCK_DIFFERENCE_MAX, CLUSTER_KEYS_MAX, LAG_ENTRIES_MAX, MANY_CLUSTER_KEYS,
 };
+use keswick_base::text::duration::display_seconds;
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{Finding, Severity};

@@ -1,8 +1,8 @@
 //! Findings that follow from the report of one server.
 
 use keswick_base::clock::Timestamp;
-use keswick_base::duration::display_seconds;
 use keswick_base::limits::{PAUSES_REPORTED_FROM, SLOW_FSYNC};
+use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::{MemberFacts, NodeReport, Usage};
 
 use super::finding::Severity::{Critical, Note, Warning};

@@ -1,7 +1,7 @@
 //! Findings about why a running server can't serve requests.
 
-use keswick_base::duration::display_seconds;
 use keswick_base::phase::Phase;
+use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::NodeReport;
 
 use super::finding::{Finding, Severity};

@@ -1,6 +1,6 @@
 //! Findings about the snapshot files of a cluster.
 
-use keswick_base::duration::display_seconds;
+use keswick_base::text::duration::display_seconds;
 
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Note, Warning};

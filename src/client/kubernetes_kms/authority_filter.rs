@@ -5,7 +5,7 @@
 
 use std::io::{self, ErrorKind};
 
-use keswick_base::task;
+use keswick_base::tasks::task;
 use loona_hpack::{Decoder, Encoder};
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, DuplexStream,

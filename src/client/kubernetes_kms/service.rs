@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::unfold;
-use keswick_base::printable::escape_for_display;
+use keswick_base::text::printable::escape_for_display;
 use tokio::io::DuplexStream;
 use tokio::net::UnixListener;
 use tonic::transport::Server;

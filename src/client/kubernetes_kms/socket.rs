@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, chown};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use tokio::net::{UnixListener, UnixSocket};
 
 /// Maximum number of connections that wait to be accepted.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_crypto::pem;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keswick_base::watched_files::Reloaded;
+use keswick_base::os::watched_files::Reloaded;
 use keswick_crypto::server_verifier::TrustedServerVerifier;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -26,7 +26,7 @@ use keswick_base::limits::{
 };
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use keswick_keystore::migration::conflict::{Conflict, ReconcileOutcome, is_refusal};
 use keswick_keystore::remote::{CircuitView, WasDeleted};

@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use keswick_base::limits::KEYS_COMPARED_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{Key256, SecretBytes};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::hmac::HmacKey;
 use keswick_crypto::random;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};

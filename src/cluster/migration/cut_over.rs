@@ -4,7 +4,7 @@
 //! The request waits for the result as long as it can.
 
 use keswick_base::clock::Timestamp;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::CopyProgress;
 use keswick_keystore::migration::rounds::{Conflicts, KeyCopier as _, compare_all, compare_some};

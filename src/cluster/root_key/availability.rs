@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::State;
 use tokio::time::Instant;

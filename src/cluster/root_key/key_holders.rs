@@ -285,7 +285,7 @@ impl SplitKey {
 
 #[cfg(test)]
 mod tests {
-    use keswick_base::task;
+    use keswick_base::tasks::task;
 
     use super::*;
 

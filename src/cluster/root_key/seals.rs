@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use keswick_base::published::Published;
 use keswick_base::secret::SecretBytes;
+use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::{
     ClusterId, Epoch, FIRST_EPOCH, Keyring, OpenError, RootKey, RootKeyId, SEAL_RANDOM_BYTES,
     Sealer, TooLarge, epoch_of,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keswick_base::limits::FORWARD_RETRY_PAUSE;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
 use keswick_raft::{

@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use keswick_base::clock::Timestamp;
-use keswick_base::published::Published;
-use keswick_base::task;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, Keyring, RootKeyId, Sealer};
 use keswick_crypto::random;
 use keswick_machine::State;

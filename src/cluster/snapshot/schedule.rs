@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_machine::State;
 use keswick_raft::{BackupStatus, RaftHandle};

@@ -1,8 +1,8 @@
 //! Unvalidated values of the `cluster` section. Absent strings are empty. [`super::resolve`] reports missing and
 //! conflicting settings.
 
-use keswick_base::duration::GoDuration;
 use keswick_base::secret::SecretString;
+use keswick_base::text::duration::GoDuration;
 
 use super::snapshots::RawSnapshotsConfig;
 use crate::config::keystore::RawWrappingKeyConfig;

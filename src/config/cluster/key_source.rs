@@ -8,9 +8,9 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::str::Utf8Error;
 
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_base::secret::SecretString;
-use keswick_base::{text, user_input};
+use keswick_base::text::{decoding, user_input};
 use zeroize::Zeroizing;
 
 use crate::config::cluster::{KeySource, SharedSecretKind, SharedSecretLocation};
@@ -37,7 +37,8 @@ impl KeySource {
         let keys = match &self.place {
             SharedSecretLocation::File(path) => {
                 let content = read_file(path).and_then(|content| {
-                    parse_key_lines(&text::utf8(&content)).map_err(|_| "not a text file".to_owned())
+                    parse_key_lines(&decoding::utf8(&content))
+                        .map_err(|_| "not a text file".to_owned())
                 });
                 content.map_err(|error| self.invalid(format!("{}: {error}", path.display())))?
             }

@@ -3,10 +3,10 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use keswick_base::duration::GoDuration;
 use keswick_base::limits::KEEP_DELETED_HOURS;
 use keswick_base::name::is_valid_name;
 use keswick_base::secret::SecretString;
+use keswick_base::text::duration::GoDuration;
 use keswick_crypto::at_rest::ClusterId;
 
 use crate::config::cluster::address::{https_origin, is_host_port, is_listen_address};

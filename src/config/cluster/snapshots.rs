@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use keswick_base::duration::GoDuration;
+use keswick_base::text::duration::GoDuration;
 use keswick_cluster::BackupSchedule;
 
 use super::resolve::{NOT_SPECIFIED, duration, invalid, invalid_value};

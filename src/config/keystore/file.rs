@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use keswick_base::duration::GoDuration;
 use keswick_base::secret::SecretString;
+use keswick_base::text::duration::GoDuration;
 
 use crate::config::keystore::{
     AwsConfig, EntrustConfig, FortanixConfig, GcpConfig, KeySecureConfig, Pkcs11Settings,

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use keswick_base::duration::GoDuration;
-use keswick_base::user_input;
+use keswick_base::text::duration::GoDuration;
+use keswick_base::text::user_input;
 use keswick_crypto::api_key::ApiKey;
 use zeroize::Zeroizing;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keswick_base::cpu_time::thread_cpu_time;
+use keswick_base::testing::cpu_time::thread_cpu_time;
 use proptest::prelude::*;
 
 use super::*;

@@ -1,8 +1,8 @@
 //! Join secrets, which the nodes of a cluster can use instead of the root key to authenticate each other.
 
 use hkdf::Hkdf;
-use keswick_base::redaction::JOIN_SECRET_PREFIX;
 use keswick_base::secret::{Key256, SecretString};
+use keswick_base::text::redaction::JOIN_SECRET_PREFIX;
 
 use super::key_text::{KeyTextError, KeyTextFormat};
 use super::root_key::expand;

@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use keswick_base::redaction::KEY_SHARE_PREFIX;
 use keswick_base::secret::{Key256, SecretString};
+use keswick_base::text::redaction::KEY_SHARE_PREFIX;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;

@@ -4,8 +4,8 @@
 //! restart, any node that holds the root key can verify this proof. That node then encrypts the root key to the
 //! restarted node's public key (HPKE, RFC 9180). The proof and the response are useless to anyone else.
 
-use keswick_base::redaction::NODE_KEY_PREFIX;
 use keswick_base::secret::{Key256, SecretString};
+use keswick_base::text::redaction::NODE_KEY_PREFIX;
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
 use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkePrivateKey, HpkePublicKey};
 use subtle::ConstantTimeEq as _;

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use hkdf::Hkdf;
-use keswick_base::redaction::ROOT_KEY_PREFIX;
 use keswick_base::secret::{Key256, SecretString};
+use keswick_base::text::redaction::ROOT_KEY_PREFIX;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 

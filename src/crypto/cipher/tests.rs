@@ -1,6 +1,6 @@
 //! Tests of the ciphers: intermediate values, tampering and hostile input.
 
-use keswick_base::base64;
+use keswick_base::text::base64;
 use proptest::prelude::*;
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 //! As in MinIO KES, anything that is not a well-formed block is skipped. A file is parsed in a single pass, no matter
 //! how many unterminated blocks it has.
 
-use keswick_base::{base64, text};
+use keswick_base::text::{base64, decoding};
 use zeroize::Zeroizing;
 
 const BEGIN: &[u8] = b"-----BEGIN ";
@@ -47,7 +47,7 @@ pub fn blocks(file: &[u8]) -> Vec<PemBlock> {
 /// Returns all PEM blocks in `file`, and whether the last block is unterminated. That happens if the file is only
 /// partially written.
 pub(super) fn read(file: &[u8]) -> (Vec<PemBlock>, bool) {
-    let text = text::utf8(file);
+    let text = decoding::utf8(file);
     let mut blocks = Vec::new();
     let mut rest: &[u8] = &text;
     while let Some((block, behind)) = next(rest) {

@@ -6,9 +6,9 @@
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture,
 };
-use keswick_base::exit::ActorExitGuard;
 use keswick_base::limits::{MAILBOX_CAPACITY, STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
-use keswick_base::task;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::task;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, WrapFuture,
 };
-use keswick_base::exit::ActorExitGuard;
 use keswick_base::limits::{MAILBOX_CAPACITY, STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
+use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_keystore::StoreError;
 use keswick_keystore::unavailable::{is_cluster_outage, is_node_starting};
 use tokio::time::Instant;

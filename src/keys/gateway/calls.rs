@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use keswick_base::limits::STORE_CALL_TIMEOUT;
 use keswick_base::name::{KeyName, OwnedKeyName};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::versions::{DeletedPage, StoredKey};

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use keswick_base::limits::STORE_CALL_TIMEOUT;
-use keswick_base::published::Published;
-use keswick_base::redaction::redact_urls;
-use keswick_base::task;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
+use keswick_base::text::redaction::redact_urls;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::migration::{LiveMigration, MigrationView};
 use keswick_keystore::remote::CircuitView;

@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::name::{KeyName, OwnedKeyName};
-use keswick_base::redaction::redact_urls;
+use keswick_base::text::redaction::redact_urls;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::{Change, Deleted};
 use keswick_keystore::unavailable::is_cluster_outage;

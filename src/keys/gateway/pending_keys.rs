@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::name::KeyName;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_keystore::{KeyStore, StoreError};
 
 use super::handle::{KeystoreHandle, SHORT_NAME};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keswick_base::base64::encode;
+use keswick_base::text::base64::encode;
 use keswick_crypto::api_key::ApiKey;
 use keswick_keystore::kes::{KesAuthMethod, KesConfig, KesStore};
 use keswick_keystore::remote::pki::TempCertificateDirectory;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use keswick_base::base64;
 use keswick_base::clock::Timestamp;
+use keswick_base::text::base64;
 use tempfile::TempDir;
 
 use super::*;

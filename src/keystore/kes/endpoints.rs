@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::{HeaderName, Method};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_wire::cluster::CLUSTER_ID_HEADER;
 
 use super::{KesStore, STORE};

@@ -27,8 +27,8 @@ use std::time::Duration;
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
-use keswick_base::published::Published;
 use keswick_base::secret::SecretBytes;
+use keswick_base::tasks::published::Published;
 use keswick_crypto::api_key::ApiKey;
 use tokio::time::Instant;
 

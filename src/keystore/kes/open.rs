@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use keswick_base::identity::Identity;
 use keswick_base::limits::REMOTE_REQUESTS_MAX;
-use keswick_base::published::Published;
-use keswick_base::{os_error, task};
+use keswick_base::os::os_error;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_crypto::{certificate, pem};
 use rustix::process::{Resource, getrlimit};
 use zeroize::Zeroizing;

@@ -26,7 +26,7 @@ use std::time::Duration;
 use keswick_base::limits::LIVE_COPY_TIMEOUT;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, RwLock};
 use tokio::time::timeout;

@@ -6,8 +6,8 @@
 
 use keswick_base::limits::STORE_CALL_TIMEOUT;
 use keswick_base::name::KeyName;
-use keswick_base::redaction::redact_urls;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::redaction::redact_urls;
 use keswick_crypto::random;
 use tokio::time::timeout;
 

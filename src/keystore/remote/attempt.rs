@@ -3,9 +3,10 @@
 
 use http::StatusCode;
 use http::header::LOCATION;
-use keswick_base::http_proxy;
+use keswick_base::os::http_proxy;
+use keswick_base::os::os_error;
+use keswick_base::secret;
 use keswick_base::trace::TRACEPARENT;
-use keswick_base::{os_error, secret};
 use keswick_telemetry::traces::{child_span, context_of};
 use reqwest::{Client, Response, Url};
 use tokio::time::{Instant, timeout_at};

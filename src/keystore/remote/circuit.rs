@@ -7,8 +7,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::backoff::with_jitter;
 use keswick_base::limits::{CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, CIRCUIT_PAUSE_MIN};
+use keswick_base::tasks::backoff::with_jitter;
 use tokio::time::Instant;
 
 use super::error::RemoteError;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use keswick_base::http_proxy;
+use keswick_base::os::http_proxy;
 use reqwest::Client;
 use reqwest::redirect::Policy;
 

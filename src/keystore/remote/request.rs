@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method};
-use keswick_base::base64;
+use keswick_base::text::base64;
 use serde::{Serialize, Serializer};
 use zeroize::Zeroizing;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::RETRY_AFTER;
-use keswick_base::backoff::with_jitter;
+use keswick_base::tasks::backoff::with_jitter;
 
 use super::error::RemoteError;
 use super::request::RetryPolicy;

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use keswick_base::backoff::exponential_backoff;
-use keswick_base::backoff::with_jitter;
 use keswick_base::limits::LOGOUT_TIMEOUT;
 use keswick_base::secret::SecretString;
-use keswick_base::task;
+use keswick_base::tasks::backoff::exponential_backoff;
+use keswick_base::tasks::backoff::with_jitter;
+use keswick_base::tasks::task;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};

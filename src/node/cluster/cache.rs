@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use keswick_access::audit::OwnChangeRecorder;
 use keswick_base::limits::{SHUTDOWN_GRACE, STALENESS_INTERVAL};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_cluster::{ClusterHourDuration, run_key_maintenance};
 use keswick_keys::cache::KeyCache;
 use keswick_keys::gateway::KeystoreHandle;

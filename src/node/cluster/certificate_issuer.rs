@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::secret::Key256;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
 use keswick_machine::State;
 use keswick_raft::{MemberRootKeys, NodeAuthorities, RaftHandle, StartError};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use keswick_base::limits::{KEY_SHARE_RETENTION, STALENESS_INTERVAL};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_cluster::KeyShareCollector;
 use keswick_crypto::at_rest::{Keyring, ShareTransportKey};
 use keswick_raft::{SealedNodePeerClient, Settings};

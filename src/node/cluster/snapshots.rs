@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use keswick_base::published::Published;
-use keswick_base::task;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_cluster::{BackupSchedule, BackupScheduler, RecordSealer};
 use keswick_raft::RaftHandle;
 use keswick_wire::scheduled_snapshots::ScheduledSnapshots;

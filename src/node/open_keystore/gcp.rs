@@ -40,7 +40,7 @@ mod tests {
 
     use aws_lc_rs::encoding::AsDer as _;
     use aws_lc_rs::rsa::{KeyPair, KeySize};
-    use keswick_base::base64;
+    use keswick_base::text::base64;
     use keswick_test_services::server::{FakeResponse, FakeServer};
 
     use crate::config;

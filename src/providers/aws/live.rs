@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::Method;
-use keswick_base::base64;
 use keswick_base::name::KeyName;
-use keswick_base::polling;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::testing::polling;
+use keswick_base::text::base64;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::KeyStore;
 use keswick_keystore::contract::{self, AcceptedValues};

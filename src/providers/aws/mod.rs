@@ -26,10 +26,10 @@ mod wrapping_key;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use keswick_base::backoff::with_jitter;
 use keswick_base::limits::{DELETION_POLL_INTERVAL, REMOTE_LISTING_BYTES_MAX};
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::tasks::backoff::with_jitter;
 use keswick_keystore::remote::{
     HttpClient, RemoteResponse, RemoteStore, Request, RetryPolicy, all_pages,
     resolve_uncertain_create,

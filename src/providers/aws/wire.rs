@@ -1,7 +1,7 @@
 //! The subset of the Secrets Manager protocol (AWS JSON 1.1) that the keystore needs.
 
-use keswick_base::base64;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::base64;
 use keswick_keystore::remote::{RemoteResponse, SecretText, as_base64};
 use serde::{Deserialize, Serialize};
 

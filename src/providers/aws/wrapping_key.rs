@@ -1,7 +1,7 @@
 //! Wraps this server's secrets with an AWS KMS key.
 
-use keswick_base::base64;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::base64;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_keystore::remote::{SecretText, as_base64};
 use keswick_keystore::rest::RestOpenError;
@@ -69,7 +69,7 @@ impl AwsWrappingKey {
         Ok(Self {
             api: Api::new(KMS, &settings)?,
             key: settings.kms_key,
-            required: RequiredRootKeys::new(),
+            required: RequiredRootKeys::default(),
         })
     }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use http::Method;
 use http::header::{CONTENT_TYPE, HeaderName};
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_base::secret::{self, SecretString};
 use keswick_keystore::remote::{RemoteError, Request, RetryPolicy};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -221,7 +221,7 @@ async fn read_federated_token(file: &Path) -> Result<Zeroizing<String>, RemoteEr
     let bytes = tokio::fs::read(file).await.map(Zeroizing::new);
     let bytes =
         bytes.map_err(|error| RemoteError::Unusable(os_error::describe("open", file, &error)))?;
-    match std::str::from_utf8(&keswick_base::text::utf8(&bytes)) {
+    match std::str::from_utf8(&keswick_base::text::decoding::utf8(&bytes)) {
         Ok(text) => Ok(Zeroizing::new(text.trim().to_owned())),
         Err(_) => Err(RemoteError::Unusable(format!(
             "{}: not UTF-8 text",

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
-use keswick_base::backoff::with_jitter;
 use keswick_base::limits::DELETION_POLL_INTERVAL;
 use keswick_base::name::KeyName;
+use keswick_base::tasks::backoff::with_jitter;
 use keswick_keystore::StoreError;
 use keswick_keystore::remote::{RemoteError, RemoteResponse, Request};
 use tokio::time::{Instant, sleep};

@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 
 use http::Method;
 use http::header::HeaderName;
-use keswick_base::base64;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::text::base64;
 use keswick_keystore::remote::{
     HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, RetryPolicy, Session, Token,
     all_pages,

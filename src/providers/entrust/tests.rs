@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use keswick_base::base64;
 use keswick_base::secret::SecretString;
+use keswick_base::text::base64;
 use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
 use keswick_keystore::fault_checks::{self, name};
 use keswick_keystore::{KeyStore, StoreError};

@@ -1,7 +1,7 @@
 //! Test helpers that open the keystore on a fake SDKMS.
 
-use keswick_base::base64;
 use keswick_base::secret::SecretString;
+use keswick_base::text::base64;
 use keswick_test_services::RunningFake;
 pub(super) use keswick_test_services::fortanix::*;
 use serde_json::json;

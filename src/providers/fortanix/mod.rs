@@ -15,10 +15,10 @@ use std::path::PathBuf;
 
 use http::Method;
 use http::header::AUTHORIZATION;
-use keswick_base::base64;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::text::base64;
 use keswick_keystore::remote::{
     HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, all_pages,
 };

@@ -1,7 +1,7 @@
 //! Tests of the keystore against a fake SDKMS.
 
-use keswick_base::base64;
 use keswick_base::secret::SecretString;
+use keswick_base::text::base64;
 use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
 use keswick_keystore::fault_checks::{self, name};
 use keswick_keystore::{KeyStore, StoreError};

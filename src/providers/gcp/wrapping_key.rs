@@ -1,8 +1,8 @@
 //! Wraps this server's secrets with a key in GCP Cloud KMS.
 
 use http::Method;
-use keswick_base::base64;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::base64;
 use keswick_keystore::remote::{Request, RetryPolicy, SecretText, as_base64};
 use keswick_keystore::rest::RestOpenError;
 use keswick_keystore::wrapping::WrappingKey;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use keswick_base::base64;
 use keswick_base::secret::SecretString;
+use keswick_base::text::base64;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
 use serde_json::{Value, json};
 

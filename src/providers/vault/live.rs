@@ -121,7 +121,7 @@ async fn stored_keys_are_interchangeable_with_minio_kes() {
         let store = bao.open(version).await;
         for (number, vector) in vectors.iter().enumerate() {
             let stored = vector["file_base64"].as_str().expect("base64");
-            let stored = keswick_base::base64::decode(stored.as_bytes()).expect("base64");
+            let stored = keswick_base::text::base64::decode(stored.as_bytes()).expect("base64");
             let Ok(text) = String::from_utf8(stored) else {
                 continue;
             };
@@ -437,7 +437,7 @@ fn jwt(name: &str) -> String {
         "kubernetes.io/serviceaccount/service-account.uid": "u-1",
     });
     let part = |value: &Value| {
-        let text = keswick_base::base64::encode(value.to_string().as_bytes());
+        let text = keswick_base::text::base64::encode(value.to_string().as_bytes());
         text.trim_end_matches('=')
             .replace('+', "-")
             .replace('/', "_")

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_base::secret::SecretString;
 use keswick_keystore::remote::{
     Authenticator, HttpClient, IssuedToken, LogInFuture, LogOutFuture, RemoteError, RemoteResponse,
@@ -300,7 +300,7 @@ async fn service_account_token(
     let unusable = |reason: String| RemoteError::Unusable(reason);
     let bytes = tokio::fs::read(path).await.map(Zeroizing::new);
     let bytes = bytes.map_err(|error| unusable(os_error::describe("open", path, &error)))?;
-    match std::str::from_utf8(&keswick_base::text::utf8(&bytes)) {
+    match std::str::from_utf8(&keswick_base::text::decoding::utf8(&bytes)) {
         Ok(text) => Ok(Zeroizing::new(text.trim().to_owned())),
         Err(_) => Err(unusable(format!("{}: not UTF-8 text", path.display()))),
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use http::HeaderMap;
 use http::header::HeaderName;
-use keswick_base::base64;
+use keswick_base::text::base64;
 use keswick_keystore::remote::{RemoteError, Request};
 use serde::{Deserialize, Serialize};
 

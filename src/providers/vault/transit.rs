@@ -1,8 +1,8 @@
 //! Wraps values with a key of Vault's transit engine.
 
 use http::Method;
-use keswick_base::base64;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::text::base64;
 use keswick_keystore::StoreError;
 use keswick_keystore::remote::{RemoteError, RemoteResponse, Request, RetryPolicy};
 use keswick_keystore::wrapping::RequiredRootKeys;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_base::clock::Timestamp;
-use keswick_base::duration::display_seconds;
 use keswick_base::limits::{CLOCK_DIFFERENCE_MAX, DESCRIBE_TIMEOUT};
+use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::ReportScope;
 use tokio::time::{Instant, sleep};
 

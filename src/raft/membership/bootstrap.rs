@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT, VIEW_INTERVAL};
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Member, NodeId};
 use openraft::error::{InitializeError, RaftError};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use keswick_base::limits::{
     DESCRIBE_TIMEOUT, FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
 };
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::{KeyLocation, MinimumRelease};
 use keswick_storage::{LogId, Member, NodeId};

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keswick_base::limits::{BARRIER_TIMEOUT, READ_INDEX_TIMEOUT};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_storage::{DbError, LogId, StorageHandle, WriteDelay};
 use openraft::error::{CheckIsLeaderError, RaftError};
 use tokio::runtime::Handle;

@@ -3,7 +3,7 @@
 use std::future::Future;
 
 use keswick_base::limits::ROUND_WAITERS_MAX;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 

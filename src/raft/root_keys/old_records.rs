@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keswick_base::backoff::random_up_to;
 use keswick_base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
+use keswick_base::tasks::backoff::random_up_to;
 use keswick_crypto::at_rest::Epoch;
 use keswick_machine::State;
 use keswick_storage::{DbError, LogId, OldRecordLocation, RenewalError};

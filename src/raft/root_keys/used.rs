@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::State;
 use keswick_storage::replace_file;

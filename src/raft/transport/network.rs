@@ -16,7 +16,7 @@ use keswick_base::limits::{
     APPEND_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
     CLUSTER_REDIAL_PAUSE_MIN, LEADER_QUORUM_TIMEOUT, RAFT_CALL_TIMEOUT, SNAPSHOT_SEND_TIMEOUT,
 };
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_storage::{
     AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
     StorageHandle, TracedProposals, TypeConfig, Vote, WriteDelay,

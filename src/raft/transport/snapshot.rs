@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keswick_base::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_base::version::VERSION;
 use keswick_storage::{
     BlockingJobs, DbError, LeaderHistory, Snapshot, SnapshotFile, StorageHandle, Vote,

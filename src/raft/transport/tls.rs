@@ -18,7 +18,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::Keyring;
 use keswick_crypto::certificate::not_after;
 use keswick_crypto::random::RandomError;

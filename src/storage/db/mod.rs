@@ -23,7 +23,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use keswick_base::unwritten;
+use keswick_base::os::unwritten;
 
 use self::engine::{Database, Engine, EngineOpenFailure};
 use self::table::Table;

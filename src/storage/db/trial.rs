@@ -5,11 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use keswick_base::free_space::free_bytes;
+use keswick_base::os::free_space::free_bytes;
 
 use super::{Tables, each_file, open_or_repair, wait_until_unlocked};
 use crate::db::engine::Engine;
-use crate::dir::{self, DataDir};
+use crate::dir::DataDir;
 use crate::error::{OpenError, catch_panic};
 use crate::log::mirror::is_mirror_file;
 use crate::repair::working_copy::ScratchDir;

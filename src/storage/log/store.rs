@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keswick_base::limits::APPEND_BYTES_MAX;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::Epoch;
 use keswick_machine::MinimumRelease;
 use openraft::storage::{LogFlushed, RaftLogStorage};

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::backoff::exponential_backoff;
-use keswick_base::published::Published;
+use keswick_base::tasks::backoff::exponential_backoff;
+use keswick_base::tasks::published::Published;
 use openraft::RaftSnapshotBuilder;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use keswick_base::published::Published;
+use keswick_base::tasks::published::Published;
 use keswick_base::version::VERSION;
 use keswick_machine::{
     LoggedCommand, MinimumRelease, Op, PolicyChanges, Proposal, Reply, VersionChanges,

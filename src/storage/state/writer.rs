@@ -14,7 +14,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keswick_base::limits::STATE_WRITE_PAUSE;
-use keswick_base::task;
+use keswick_base::tasks::task;
 
 use crate::db::Tables;
 use crate::db::disk::Disk;

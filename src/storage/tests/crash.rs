@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_machine::{LoggedCommand, State};
 use openraft::StorageHelper;
 

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Mutex;
 
-use keswick_base::disk_reads::{disk_reads, folder_on_disk};
 use keswick_base::limits::ENCODED_BYTES_MAX;
+use keswick_base::testing::disk_reads::{disk_reads, folder_on_disk};
 
 use super::crash::copy_directory;
 use super::*;

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::APPEND_BYTES_MAX;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_machine::{Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};

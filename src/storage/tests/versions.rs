@@ -164,7 +164,7 @@ async fn the_version_file_is_updated_before_newer_data_is_written() {
 #[tokio::test]
 #[cfg(debug_assertions)]
 async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
-    use keswick_base::task;
+    use keswick_base::tasks::task;
     use keswick_machine::LoggedCommand;
     use keswick_machine::level::TEST_ONLY_LEVEL;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::EXPORT_FLUSH_TIMEOUT;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
 use tokio::runtime::Handle;
 use tokio::sync::watch;

@@ -3,8 +3,8 @@
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
-use keswick_base::os_error;
-use keswick_base::watched_files::Reloaded;
+use keswick_base::os::os_error;
+use keswick_base::os::watched_files::Reloaded;
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
 use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsServiceRequest, ExportMetricsServiceResponse,

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use keswick_base::watched_files::Reloaded;
-use keswick_base::{os_error, text};
+use keswick_base::os::os_error;
+use keswick_base::os::watched_files::Reloaded;
+use keswick_base::text::decoding;
 use opentelemetry_otlp::tonic_types::transport::{Certificate, ClientTlsConfig};
 
 use super::{ExportSettings, ExportSettingsError};
@@ -34,7 +35,7 @@ pub(crate) fn renewing_client<T: Clone + 'static>(
 /// Reads the configured CA certificates. Returns `None` if the system's are trusted.
 fn ca_certificates(settings: &ExportSettings) -> Result<Option<Vec<u8>>, String> {
     let read = |path: &PathBuf| match std::fs::read(path) {
-        Ok(pem) => Ok(text::utf8(&pem).to_vec()),
+        Ok(pem) => Ok(decoding::utf8(&pem).to_vec()),
         Err(error) => Err(os_error::describe("open", path, &error)),
     };
     settings.ca.as_ref().map(read).transpose()

@@ -2,8 +2,8 @@
 
 use std::fmt::{Display, Write as _};
 
-use keswick_base::base64;
 use keswick_base::secret::SecretBytes;
+use keswick_base::text::base64;
 use serde::de::MapAccess;
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use keswick_base::duration::GoDuration;
+use keswick_base::text::duration::GoDuration;
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;

@@ -6,8 +6,8 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Mutex;
 
-use keswick_base::exit::ActorExitGuard;
-use keswick_base::polling;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::testing::polling;
 use keswick_telemetry::error_log::testing::run_with_subscriber;
 use keswick_telemetry::metrics::{Format, Metrics, NodeStats};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};

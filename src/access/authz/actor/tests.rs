@@ -5,8 +5,8 @@ use std::sync::Arc;
 use actix::dev::ToEnvelope;
 use actix::{Addr, Message};
 use keswick_base::clock::Timestamp;
-use keswick_base::cpu_time::thread_cpu_time;
 use keswick_base::identity::Identity;
+use keswick_base::testing::cpu_time::thread_cpu_time;
 use tokio::sync::oneshot;
 
 use super::*;

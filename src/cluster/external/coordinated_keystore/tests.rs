@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
 use keswick_base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_keystore::contract;
 use keswick_machine::{Op, Outcome};
 use proptest::prelude::*;

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
-use keswick_base::exit::ActorExitGuard;
-use keswick_base::published::Published;
 use keswick_base::secret::Key256;
-use keswick_base::task;
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKey};
 use keswick_keystore::KeystoreGuarantees;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};

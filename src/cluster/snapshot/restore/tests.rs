@@ -1,6 +1,6 @@
 //! Tests of the idle timeout of uploads.
 
-use keswick_base::task;
+use keswick_base::tasks::task;
 
 use super::*;
 

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileExt;
 
-use keswick_base::free_space::free_bytes;
 use keswick_base::limits::DATA_DISK_RESERVE_BYTES;
 use keswick_base::limits::RESTORE_BYTES_MAX;
+use keswick_base::os::free_space::free_bytes;
 use keswick_machine::RestoreId;
 use tokio::time::Instant;
 

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-use keswick_base::free_space::free_bytes;
 use keswick_base::limits::DATA_DISK_RESERVE_BYTES;
-use keswick_base::os_error;
+use keswick_base::os::free_space::free_bytes;
+use keswick_base::os::os_error;
 use keswick_crypto::at_rest::{ClusterId, Keyring};
 use keswick_machine::State;
 use keswick_storage::NodeId;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keswick_base::limits::KEY_LOADS_MAX;
 use keswick_base::name::{KeyName, OwnedKeyName};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
 use keswick_telemetry::request::with_current_request;

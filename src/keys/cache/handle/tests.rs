@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_LOADS_MAX;
 use keswick_base::secret::SecretBytes;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::cipher::Cipher;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::KeyStore;

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use actix::{Addr, System};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_keystore::fault_store::{FaultStore, Operation};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;

@@ -7,7 +7,7 @@ use http::Method;
 use keswick_base::limits::{
     CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX,
 };
-use keswick_base::polling;
+use keswick_base::testing::polling;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keswick_base::base64;
+use keswick_base::text::base64;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::{KeyStore, StoreError};
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keswick_base::polling;
+use keswick_base::testing::polling;
 use keswick_keystore::{KeyStore, StoreError};
 
 use super::{create, failure, get, name};

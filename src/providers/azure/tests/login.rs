@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use keswick_base::polling;
 use keswick_base::secret::SecretString;
+use keswick_base::testing::polling;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
 
 use super::{create, failure, get};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::AZURE_CREATE_SETTLE_TIME;
-use keswick_base::polling;
+use keswick_base::testing::polling;
 use keswick_keystore::StoreError;
 use keswick_test_services::server::Fault;
 use tokio::task::JoinSet;

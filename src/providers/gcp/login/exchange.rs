@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::Method;
 use http::header::HeaderName;
 use keswick_base::clock::Timestamp;
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_base::secret::SecretString;
 use keswick_keystore::remote::{IssuedToken, RemoteError, SecretText};
 use serde::{Deserialize, Serialize};
@@ -192,7 +192,7 @@ impl ExternalAccount {
                     .body
             }
         };
-        let bytes = keswick_base::text::utf8(&bytes);
+        let bytes = keswick_base::text::decoding::utf8(&bytes);
         let text = match &self.member {
             Some(member) => json_string_field(&bytes, member),
             None => std::str::from_utf8(&bytes)

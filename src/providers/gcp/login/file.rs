@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use keswick_base::os_error;
+use keswick_base::os::os_error;
 use keswick_keystore::remote::SecretText;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -43,7 +43,7 @@ pub(super) fn load(
     let bytes = std::fs::read(path).map(Zeroizing::new);
     let bytes = bytes.map_err(|error| unusable(os_error::describe("open", path, &error)))?;
     let named = |error: CredentialsError| unusable(format!("'{}': {error}", path.display()));
-    parse(&keswick_base::text::utf8(&bytes), scopes).map_err(named)
+    parse(&keswick_base::text::decoding::utf8(&bytes), scopes).map_err(named)
 }
 
 fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), CredentialsError> {

@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ::base64::Engine as _;
+use ::base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use aws_lc_rs::encoding::AsDer as _;
 use aws_lc_rs::rsa::{KeyPair, KeySize};
 use aws_lc_rs::signature::{KeyPair as _, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey};
-use keswick_base::base64;
 use keswick_base::secret::SecretString;
+use keswick_base::text::base64;
 use keswick_keystore::KeyStore as _;
 use keswick_test_services::server::{FakeRequest, FakeResponse, Fault};
 use serde_json::{Value, json};

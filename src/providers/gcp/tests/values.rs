@@ -1,6 +1,6 @@
 //! Tests of the exact stored format, and of secrets that other programs wrote.
 
-use keswick_base::base64;
+use keswick_base::text::base64;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::{KeyStore, StoreError};
 use serde_json::json;

@@ -4,8 +4,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use http::Method;
-use keswick_base::polling;
 use keswick_base::secret::SecretString;
+use keswick_base::testing::polling;
 use keswick_keystore::KeyStore as _;
 use keswick_keystore::remote::{ClientSettings, HttpClient, Request, TlsOptions};
 use reqwest::Url;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keswick_base::polling;
+use keswick_base::testing::polling;
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeRequest, FakeResponse, Fault};
 use serde_json::json;

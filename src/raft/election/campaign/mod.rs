@@ -16,10 +16,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::backoff::random_up_to;
 use keswick_base::clock::{SystemClock, Timestamp};
 use keswick_base::limits::{LEADER_QUORUM_TIMEOUT, PAUSE_MIN};
 use keswick_base::recent_events::RecentEvents;
+use keswick_base::tasks::backoff::random_up_to;
 use keswick_storage::{LogId, Member, NodeId, Vote, WriteDelay};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, RaftMetrics, ServerState};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use keswick_base::exit::ActorExitGuard;
 use keswick_base::limits::PROPOSE_TIMEOUT;
+use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_machine::{Command, Op, Outcome, Proposal};
 use keswick_storage::test_voter::FakeVoter;
 use keswick_storage::{DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storage, Vote};

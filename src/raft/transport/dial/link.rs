@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;

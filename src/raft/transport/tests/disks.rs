@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use keswick_base::limits::PROPOSE_TIMEOUT;
-use keswick_base::polling;
+use keswick_base::testing::polling;
 use keswick_storage::{DiskFile, DiskHooks};
 
 use super::harness::{Node, config, form_cluster, within_test_timeout};

@@ -1,6 +1,6 @@
 //! Tests of when nodes campaign, vote and step down.
 
-use keswick_base::polling;
+use keswick_base::testing::polling;
 use keswick_storage::NodeId;
 
 use super::harness::{Node, form_cluster, within_test_timeout};

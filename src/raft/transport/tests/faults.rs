@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use keswick_base::limits::{CLUSTER_HANDSHAKES_MAX, SHUTDOWN_GRACE};
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_machine::Command;
 use keswick_storage::{TypeConfig, Vote};
 use openraft::error::RPCError;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use keswick_base::secret::Key256;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::{Command, Op, Proposal};
 use keswick_storage::{

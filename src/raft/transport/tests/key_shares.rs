@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_storage::{Member, NoopDiskHooks};
 use tokio::net::TcpListener;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_machine::Command;
 use keswick_storage::{TypeConfig, Vote};
 use openraft::error::{RPCError, Unreachable};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use keswick_base::polling;
+use keswick_base::testing::polling;
 use keswick_storage::test_voter::FakeVoter;
 use keswick_storage::{Entry, LogId, Member, NoopDiskHooks, Storage, Vote};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keswick_base::secret::Key256;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_crypto::api_key::ApiKey;
 use keswick_storage::NodeId;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use keswick_base::task;
+use keswick_base::tasks::task;
 
 use super::*;
 use crate::db::SledEngine;

@@ -1,7 +1,7 @@
 //! Tests of migrations between a simulated cluster and its simulated external keystore. Some tests add clients,
 //! crashes, lost responses and delayed writes.
 
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition, RestoreMode};
 use keswick_keystore::memory::Rotate as _;
 use keswick_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};

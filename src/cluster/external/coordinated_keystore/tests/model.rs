@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::{
     KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,

@@ -1,6 +1,6 @@
 //! Tests of keys with several versions.
 
-use keswick_base::task;
+use keswick_base::tasks::task;
 use keswick_keystore::memory::Rotate as _;
 use keswick_keystore::versions::{StoredKey, VersionState};
 

@@ -1,6 +1,6 @@
 //! Cleans up values that users type or paste. `docker run --env-file` keeps quotes, and pasting adds whitespace.
 
-use crate::printable::is_deceptive;
+use crate::text::printable::is_deceptive;
 
 /// Trims whitespace, quotes and invisible characters from both ends of `text`.
 pub fn trim_input(text: &str) -> &str {

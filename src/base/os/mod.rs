@@ -1,0 +1,9 @@
+//! Files, disks and settings of the operating system.
+
+pub mod free_space;
+pub mod http_proxy;
+pub mod input_file;
+pub mod os_error;
+pub mod output_file;
+pub mod unwritten;
+pub mod watched_files;

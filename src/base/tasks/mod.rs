@@ -1,0 +1,8 @@
+//! Starts tasks and threads, watches them, and shares values between them.
+
+pub mod background;
+pub mod backoff;
+pub mod exit;
+pub mod published;
+pub mod pulse;
+pub mod task;

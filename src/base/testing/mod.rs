@@ -1,0 +1,7 @@
+//! Helpers for the tests of all crates.
+
+#![allow(clippy::expect_used, reason = "all of this is test code")]
+
+pub mod cpu_time;
+pub mod disk_reads;
+pub mod polling;

@@ -1,0 +1,8 @@
+//! Parses and formats text.
+
+pub mod base64;
+pub mod decoding;
+pub mod duration;
+pub mod printable;
+pub mod redaction;
+pub mod user_input;
