@@ -19,6 +19,6 @@ run() { # TARGET FILTER [ARGUMENT...]
 }
 
 step "keystores against real servers"
-run lib "live::$filter"
+run lib "live_tests::$filter"
 step "kes in front of real servers"
 run cluster "external_stores::$filter" --test-threads=2

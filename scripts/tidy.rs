@@ -99,8 +99,8 @@ const ENVIRONMENT: &[&str] = &[
     "config/env.rs",
     "cli/",
     "telemetry/",
-    "live.rs",
-    "crypto/system_roots.rs",
+    "live_tests.rs",
+    "crypto/tls/system_roots.rs",
 ];
 
 /// The only files with `unsafe` code. They replace functions of the C library, and the second is not part of `kes`.

@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use crate::audit::recorder::CapturingAuditSink;
+use crate::audit::test_recorder::CapturingAuditSink;
 use crate::audit::{AuditLogUnwritable, Overloaded};
 use crate::authz::policy::Policy;
 use crate::authz::policy_set::{Origin, PolicyDefinition, PolicySet};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use keswick_access::audit::recorder::CapturingAuditSink;
+use keswick_access::audit::test_recorder::CapturingAuditSink;
 use keswick_access::authz::Authorizer;
 use keswick_access::authz::policy_set::PolicySet;
 use keswick_access::{AuthenticationError, Peer};

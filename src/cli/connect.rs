@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use keswick_base::text::user_input;
 use keswick_client::{Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates};
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
-use keswick_crypto::certificate::{self, CertificateError};
-use keswick_crypto::pem::{self, PemError};
 use keswick_crypto::random::RandomError;
+use keswick_crypto::tls::certificate::{self, CertificateError};
+use keswick_crypto::tls::pem::{self, PemError};
 
 use super::args::InsecureFlag;
 use super::dev_trust;

@@ -11,7 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::SecretBytes;
-use keswick_crypto::pem;
+use keswick_crypto::tls::pem;
 use rustls_pki_types::CertificateDer;
 
 use super::files;

@@ -13,9 +13,9 @@ use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::redaction::API_KEY_PREFIX;
 use keswick_base::text::{decoding, user_input};
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
-use keswick_crypto::certificate::{self, CertificateError, CertificateRequest};
-use keswick_crypto::pem::{self, PemError};
 use keswick_crypto::random::RandomError;
+use keswick_crypto::tls::certificate::{self, CertificateError, CertificateRequest};
+use keswick_crypto::tls::pem::{self, PemError};
 use rustls_pki_types::CertificateDer;
 
 use super::args::{IdentityArgs, IdentityCommand, IdentityNewArgs};

@@ -5,7 +5,7 @@ use std::io;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::os::http_proxy;
-use keswick_crypto::system_roots;
+use keswick_crypto::tls::system_roots;
 use reqwest::Method;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use keswick_base::identity::Identity;
 use keswick_base::tasks::task;
 use keswick_crypto::api_key::ApiKey;
-use keswick_crypto::certificate::{self, CertificateRequest};
+use keswick_crypto::tls::certificate::{self, CertificateRequest};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};

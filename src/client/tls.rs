@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::os::watched_files::Reloaded;
-use keswick_crypto::certificate::{self, CertificateRequest};
-use keswick_crypto::pem::PemError;
-use keswick_crypto::server_verifier::TrustedServerVerifier;
-use keswick_crypto::system_roots::{system_root_paths, system_roots};
+use keswick_crypto::tls::certificate::{self, CertificateRequest};
+use keswick_crypto::tls::pem::PemError;
+use keswick_crypto::tls::server_verifier::TrustedServerVerifier;
+use keswick_crypto::tls::system_roots::{system_root_paths, system_roots};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};

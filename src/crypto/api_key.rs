@@ -164,11 +164,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::vectors::{self, Vector};
+    use crate::test_vectors::{self, Vector};
 
     #[test]
     fn keys_match_the_vectors() {
-        let vectors = vectors::load(include_str!("testdata/api_keys.json"));
+        let vectors = test_vectors::load(include_str!("testdata/api_keys.json"));
         assert!(!vectors.is_empty());
         for vector in vectors {
             let note = vector.text("note");

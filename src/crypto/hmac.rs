@@ -73,11 +73,11 @@ impl KeyedState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::vectors::{self, Vector};
+    use crate::test_vectors::{self, Vector};
 
     #[test]
     fn sums_match_the_vectors() {
-        let vectors = vectors::load(include_str!("testdata/hmac.json"));
+        let vectors = test_vectors::load(include_str!("testdata/hmac.json"));
         assert!(!vectors.is_empty());
         for vector in vectors {
             let key = HmacKey::new(vector.key("hmac_key"));

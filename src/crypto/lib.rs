@@ -9,8 +9,6 @@
 pub mod api_key;
 pub mod at_rest;
 pub mod aws_secret_record;
-pub mod certificate;
-pub mod chain;
 pub mod child_token;
 pub mod cipher;
 mod der;
@@ -18,15 +16,12 @@ pub mod hmac;
 mod json;
 pub mod key_version;
 mod legacy;
-pub mod pem;
 pub mod random;
 mod secret_sharing;
-pub mod server_verifier;
 pub mod signature;
 pub mod signing_secret;
-pub mod system_roots;
+#[cfg(test)]
+mod test_vectors;
+pub mod tls;
 pub mod version_mark;
 pub mod versioned_key;
-
-#[cfg(test)]
-mod vectors;

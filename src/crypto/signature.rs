@@ -4,8 +4,8 @@ use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use keswick_base::secret::SecretString;
 
 use crate::api_key::ApiKey;
-use crate::pem::{self, PemError};
 use crate::random::RandomError;
+use crate::tls::pem::{self, PemError};
 
 /// Length of a signature.
 pub const SIGNATURE_BYTES: usize = 64;

@@ -13,7 +13,7 @@ mod versions;
 use std::sync::Arc;
 use std::time::Instant;
 
-use keswick_access::audit::recorder::CapturingAuditSink;
+use keswick_access::audit::test_recorder::CapturingAuditSink;
 use keswick_access::authz::Authorizer;
 use keswick_access::authz::policy_set::PolicySet;
 use keswick_access::{
@@ -27,7 +27,7 @@ use keswick_base::tasks::published::Published;
 use keswick_base::trace::RequestTrace;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::KeyStore;
-use keswick_keystore::fault_store::FaultStore;
+use keswick_keystore::testing::fault_store::FaultStore;
 use keswick_telemetry::metrics::{Format, Metrics, NodeStats};
 use keswick_telemetry::process::Uptime;
 use keswick_wire::key::KeyDescription;

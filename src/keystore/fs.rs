@@ -289,7 +289,7 @@ impl AsyncDirectory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::contract;
+    use crate::testing::contract;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn keeps_the_contract() {

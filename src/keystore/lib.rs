@@ -10,25 +10,19 @@ pub mod attempts;
 pub mod command;
 pub mod comparison;
 pub mod connecting;
-#[cfg(any(test, feature = "test-util"))]
-pub mod contract;
 mod directory;
 pub mod encrypted_fs;
-#[cfg(any(test, feature = "test-util"))]
-pub mod fault_checks;
-#[cfg(any(test, feature = "test-util"))]
-pub mod fault_store;
 pub mod fs;
 pub mod kes;
 pub mod listing;
-#[cfg(any(test, feature = "test-util"))]
-pub mod memory;
 pub mod migration;
 pub mod proof_entry;
 pub mod recent_uses;
 pub mod remote;
 pub mod replacement;
 pub mod rest;
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
 pub mod unavailable;
 pub mod versions;
 pub mod wrapping;

@@ -289,8 +289,8 @@ mod tests {
     use keswick_base::secret::SecretBytes;
 
     use super::*;
-    use crate::fault_store::FaultStore;
-    use crate::memory::MemoryStore;
+    use crate::testing::fault_store::FaultStore;
+    use crate::testing::memory::MemoryStore;
 
     fn name(name: &str) -> KeyName<'_> {
         KeyName::parse(name).expect("a name")

@@ -12,10 +12,10 @@ use keswick_crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
 
 use crate::codec;
 use crate::command::{Command, Op, Proposal, RequestId, RestoreId};
-use crate::deleted_keys::{DeletedKey, DeletedVersion};
-use crate::key_attributes::KeyAttributes;
-use crate::key_settings::{KeySettings, SettingChange};
-use crate::key_uses::LastUse;
+use crate::keys::attributes::KeyAttributes;
+use crate::keys::deleted_keys::{DeletedKey, DeletedVersion};
+use crate::keys::settings::{KeySettings, SettingChange};
+use crate::keys::uses::LastUse;
 use crate::level::Level;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{

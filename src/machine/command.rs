@@ -7,17 +7,17 @@ use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{ClusterId, Epoch};
 use serde::{Deserialize, Serialize};
 
-use crate::deleted_keys::DeletedKey;
-use crate::key_attributes::{KeyAttributes, KeyEdit};
-use crate::key_settings::{KeySettings, SettingChange};
-use crate::key_uses::KeyUse;
+use crate::keys::attributes::{KeyAttributes, KeyEdit};
+use crate::keys::deleted_keys::DeletedKey;
+use crate::keys::merge::MergedKey;
+use crate::keys::settings::{KeySettings, SettingChange};
+use crate::keys::uses::KeyUse;
+use crate::keys::versions::VersionChange;
 use crate::level::Level;
-use crate::merge::MergedKey;
 use crate::record::{
     AssignmentRecord, Digest32, KeyRecord, PolicyRecord, Reservation, RootKeyInfo, Sealed,
     SealedVersion, StoredTimestamp, VersionRecord,
 };
-use crate::versions::VersionChange;
 
 /// Random ID of a request. A retry reuses the ID.
 pub type RequestId = u128;

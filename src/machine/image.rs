@@ -22,7 +22,7 @@ use keswick_base::limits::{
 use sha2::{Digest, Sha256};
 
 use crate::codec::CodecError;
-use crate::key_attributes::KeyAttributes;
+use crate::keys::attributes::KeyAttributes;
 use crate::record::{Digest32, RecordId, RecordKind};
 use crate::state::{Record as _, RecordCounts, State};
 

@@ -7,42 +7,35 @@
 //! A [`Command`] carries operations ([`Op`]), and applying it to the [`State`] gives an [`Outcome`] for each. Start with
 //! `command.rs`, then read `apply.rs`.
 
-mod added_keys;
-mod aliases;
 mod apply;
 pub mod codec;
 mod command;
-mod deleted_keys;
-mod id_stem;
 pub mod image;
-mod key_attributes;
-mod key_settings;
-mod key_uses;
+mod keys;
 pub mod level;
 mod logged;
-mod merge;
 mod migration;
 mod op_properties;
 mod outcome;
 mod recent_changes;
 mod record;
 mod reservations;
-#[cfg(test)]
-mod samples;
 mod state;
-mod versions;
-mod whole_key;
+#[cfg(test)]
+mod test_samples;
 
-pub use added_keys::KEY_PREDECESSORS_MAX;
-pub use aliases::AliasTarget;
 pub use command::{Command, Op, Proposal, RequestId, RestoreId};
-pub use deleted_keys::{DeletedKey, DeletedStage, deleted_id, deleted_version_id};
-pub use key_attributes::{KeyAttributes, KeyEdit};
-pub use key_settings::{KeySettings, Schedule, SettingChange};
-pub use key_uses::{KeyUse, LastUse};
+pub use keys::added_keys::KEY_PREDECESSORS_MAX;
+pub use keys::aliases::AliasTarget;
+pub use keys::attributes::{KeyAttributes, KeyEdit};
+pub use keys::deleted_keys::{DeletedKey, DeletedStage, deleted_id, deleted_version_id};
+pub use keys::merge::{MergedKey, MergedRecord};
+pub use keys::settings::{KeySettings, Schedule, SettingChange};
+pub use keys::uses::{KeyUse, LastUse};
+pub use keys::versions::{VersionChange, version_id};
+pub use keys::whole_key::{NamedKeys, RemovedKey, WholeKey};
 pub use level::{Level, MinimumRelease};
 pub use logged::LoggedCommand;
-pub use merge::{MergedKey, MergedRecord};
 pub use outcome::{Outcome, Rejection, Reply};
 pub use recent_changes::{PolicyChanges, VersionChanges};
 pub use record::{
@@ -51,5 +44,3 @@ pub use record::{
     VersionRecord, VersionStage,
 };
 pub use state::{Change, RecordCounts, State};
-pub use versions::{VersionChange, version_id};
-pub use whole_key::{NamedKeys, RemovedKey, WholeKey};

@@ -9,8 +9,8 @@ use keswick_base::limits::CLUSTER_DELETED_MAX;
 
 use crate::apply::Batch;
 use crate::command::{Op, RequestId};
-use crate::key_settings::KeySettings;
-use crate::key_uses::LastUse;
+use crate::keys::settings::KeySettings;
+use crate::keys::uses::LastUse;
 use crate::level::KEPT_AFTER_MIGRATION_LEVEL;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{Header, KeyLocation, KeyRecord, Migration, MigrationStep};

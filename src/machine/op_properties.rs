@@ -3,13 +3,13 @@
 //! The matches have no wildcards, so a new operation doesn't compile until it is listed here.
 
 use crate::command::{Op, RequestId};
+use crate::keys::merge::MergedKey;
 #[cfg(debug_assertions)]
 use crate::level::TEST_ONLY_LEVEL;
 use crate::level::{
     KEPT_AFTER_MIGRATION_LEVEL, KEY_ATTRIBUTES_LEVEL, KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level,
     REMOVED_KEY_RULES_LEVEL, level_of_name,
 };
-use crate::merge::MergedKey;
 use crate::record::{Sealed, SealedVersion};
 
 impl Op {

@@ -14,11 +14,11 @@ use sha2::{Digest, Sha256};
 
 use crate::codec::{self, CodecError};
 use crate::command::{RequestId, RestoreId};
-use crate::deleted_keys::{parse_deleted_id, parse_deleted_version_id};
-use crate::id_stem::split_id;
+use crate::keys::deleted_keys::{parse_deleted_id, parse_deleted_version_id};
+use crate::keys::id_stem::split_id;
+use crate::keys::versions::parse_version_id;
 use crate::level::Level;
 use crate::outcome::Outcome;
-use crate::versions::parse_version_id;
 
 /// A SHA-256 digest.
 pub type Digest32 = [u8; 32];
@@ -555,8 +555,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::deleted_keys::{deleted_id, deleted_version_id};
-    use crate::versions::version_id;
+    use crate::keys::deleted_keys::{deleted_id, deleted_version_id};
+    use crate::keys::versions::version_id;
 
     #[test]
     fn ids_are_a_kind_and_a_name() {

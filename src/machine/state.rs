@@ -18,11 +18,11 @@ use sha2::{Digest, Sha256};
 
 use crate::codec::{self, CodecError};
 use crate::command::{RequestId, RestoreId};
-use crate::deleted_keys::{DeletedKey, DeletedVersion};
 use crate::image;
-use crate::key_attributes::KeyAttributes;
-use crate::key_settings::KeySettings;
-use crate::key_uses::LastUse;
+use crate::keys::attributes::KeyAttributes;
+use crate::keys::deleted_keys::{DeletedKey, DeletedVersion};
+use crate::keys::settings::KeySettings;
+use crate::keys::uses::LastUse;
 use crate::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
 use crate::record::{
     AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,

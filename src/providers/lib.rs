@@ -6,16 +6,16 @@
 #[cfg(feature = "aws")]
 pub mod aws;
 pub mod azure;
+#[cfg(test)]
+pub(crate) mod compatibility_tests;
 pub mod entrust;
 pub mod fortanix;
-#[cfg(test)]
-mod free_port;
 #[cfg(feature = "gcp")]
 pub mod gcp;
 pub mod keysecure;
-#[cfg(test)]
-pub(crate) mod minio_compatibility;
 #[cfg(feature = "pkcs11")]
 pub mod pkcs11;
 pub mod rejected_credentials;
+#[cfg(test)]
+mod test_port;
 pub mod vault;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use keswick_base::limits::{AUDIT_BUFFER_BYTES_MAX, AUDIT_UNAWAITED_BYTES_MAX};
 use tokio::sync::oneshot;
 
-use super::line::{self, TimestampFormatter};
+use super::format::line::{self, TimestampFormatter};
 use super::record::{RequestRecord, ResponseDelivery};
 use super::slot::{Slot, SlotGuard};
 

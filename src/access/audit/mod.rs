@@ -7,41 +7,33 @@
 //! Neither events nor records ever contain key material, plaintext or ciphertext.
 
 pub mod actor;
-mod archive;
 mod audit_log;
-mod chain;
-mod check;
-mod envelope;
 mod error;
 mod event;
+mod file;
+mod format;
 mod handle;
-mod head;
 mod intake;
-mod key;
-mod line;
-mod log_file;
 mod own_changes;
-mod preallocation;
 mod rate_limit;
 mod record;
-#[cfg(any(test, feature = "test-util"))]
-pub mod recorder;
-mod recovery;
 mod settings;
 mod slot;
 mod syslog;
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_recorder;
 #[cfg(test)]
 mod tests;
 pub mod verify;
 pub mod writer;
 
-pub use archive::log_files_in;
 pub use audit_log::{AuditLog, PendingWrite};
-pub use check::check;
 pub use error::{AuditLogError, AuditLogUnwritable};
 pub use event::AuditEvent;
+pub use file::archive::log_files_in;
+pub use file::check::check;
+pub use file::key::load_key;
 pub use handle::{AuditSink, Overloaded};
-pub use key::load_key;
 pub use own_changes::{OwnChange, OwnChangeRecorder};
 pub use record::{CLIENT_CLOSED_REQUEST, Detail, RequestOutcome, RequestRecord, ResponseDelivery};
 pub use settings::{

@@ -16,18 +16,18 @@ use keswick_telemetry::process::Uptime;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::archive::RotatedFileArchiver;
 use super::audit_log::AuditLog;
-use super::chain::Chain;
-use super::check::check;
 use super::error::{AuditLogError, AuditLogUnwritable};
-use super::head::head_path;
-use super::key::KeyFile;
-use super::line::{self, TimestampFormatter};
-use super::log_file::LogFile;
+use super::file::archive::RotatedFileArchiver;
+use super::file::check::check;
+use super::file::head::head_path;
+use super::file::key::KeyFile;
+use super::file::log_file::LogFile;
+use super::format::chain::Chain;
+use super::format::line::{self, TimestampFormatter};
 use super::record::{RequestOutcome, RequestRecord, ResponseDelivery};
-use super::recorder::audit_log_settings;
 use super::settings::{AuditLogSettings, FileSettings, Mode, SyncPolicy};
+use super::test_recorder::audit_log_settings;
 use super::verify::{Options, Problem, Report, VerificationFailure, verify};
 use super::writer;
 

@@ -8,9 +8,9 @@ mod source;
 
 use std::path::{Path, PathBuf};
 
-use super::envelope::{ChainedLine, hash};
-use super::head::{Head, head_path};
-use super::line::{Hash, LineType, from_hex, hex};
+use super::file::head::{Head, head_path};
+use super::format::envelope::{ChainedLine, hash};
+use super::format::line::{Hash, LineType, from_hex, hex};
 use source::{Line, Source};
 
 /// Options for verifying an audit log.

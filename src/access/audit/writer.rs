@@ -12,14 +12,14 @@ use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_telemetry::audit::AuditMetrics;
 use tokio::sync::oneshot;
 
-use super::archive::RotatedFileArchiver;
 use super::audit_log::{AuditLog, AuditLogState, StopRequest, UnrecordedRequestCounts};
-use super::chain::Chain;
 use super::error::AuditLogError;
+use super::file::archive::RotatedFileArchiver;
+use super::file::key::KeyFile;
+use super::file::log_file::LogFile;
+use super::format::chain::Chain;
+use super::format::line::{self, LineType};
 use super::intake::RecordBatch;
-use super::key::KeyFile;
-use super::line::{self, LineType};
-use super::log_file::LogFile;
 use super::settings::{AuditLogSettings, Mode, SyncPolicy};
 use super::syslog::Syslog;
 

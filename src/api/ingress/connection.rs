@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use keswick_access::{AuthenticationError, Peer};
 use keswick_base::identity::Identity;
-use keswick_crypto::certificate::{identity_of, is_ca};
+use keswick_crypto::tls::certificate::{identity_of, is_ca};
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::tls::TlsState;

@@ -7,7 +7,7 @@ use keswick_access::{ClientProblem, Peer};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::truncate;
-use keswick_crypto::certificate::{identity_of, not_after, subject_of};
+use keswick_crypto::tls::certificate::{identity_of, not_after, subject_of};
 use keswick_wire::diagnosis::ClientProblemKind;
 use rustls::pki_types::CertificateDer;
 

@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use keswick_access::{AuthenticationError, Peer};
 use keswick_base::text::base64;
-use keswick_crypto::certificate::identity_of;
-use keswick_crypto::pem;
+use keswick_crypto::tls::certificate::identity_of;
+use keswick_crypto::tls::pem;
 use percent_encoding::percent_decode;
 use rustls::pki_types::{CertificateDer, UnixTime};
 

@@ -1,6 +1,6 @@
 //! Tests of which clients can sign AWS KMS requests.
 
-use keswick_keystore::memory::MemoryStore;
+use keswick_keystore::testing::memory::MemoryStore;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use keswick_base::name::KeyName;
 use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
 use keswick_keys::gateway::{KeyCreationSettings, ensure_keys};
-use keswick_keystore::memory::MemoryStore;
+use keswick_keystore::testing::memory::MemoryStore;
 
 use super::*;
 

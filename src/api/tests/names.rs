@@ -1,7 +1,7 @@
 //! Tests of key names in a case-insensitive keystore.
 
-use keswick_keystore::fault_store::FaultStore;
-use keswick_keystore::memory::MemoryStore;
+use keswick_keystore::testing::fault_store::FaultStore;
+use keswick_keystore::testing::memory::MemoryStore;
 
 use super::*;
 

@@ -15,8 +15,8 @@ use keswick_base::os::os_error;
 use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::RootKey;
-use keswick_crypto::certificate::{self, CertificateRequest};
-use keswick_crypto::pem;
+use keswick_crypto::tls::certificate::{self, CertificateRequest};
+use keswick_crypto::tls::pem;
 
 use self::layout::PlannedNode;
 use super::args::InitArgs;

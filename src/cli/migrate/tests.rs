@@ -2,8 +2,8 @@
 
 use keswick_crypto::key_version::encoded_test_key;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
-use keswick_keystore::fault_store::FaultStore;
-use keswick_keystore::memory::MemoryStore;
+use keswick_keystore::testing::fault_store::FaultStore;
+use keswick_keystore::testing::memory::MemoryStore;
 use keswick_keystore::{KeystoreGuarantees, Page, StoreDescription, StoreFuture};
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use keswick_base::os::os_error;
-use keswick_crypto::pem;
+use keswick_crypto::tls::pem;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 

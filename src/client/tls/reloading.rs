@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keswick_base::os::watched_files::Reloaded;
-use keswick_crypto::server_verifier::TrustedServerVerifier;
+use keswick_crypto::tls::server_verifier::TrustedServerVerifier;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

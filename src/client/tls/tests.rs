@@ -1,6 +1,6 @@
 //! Tests of the client certificate.
 
-use keswick_crypto::pem;
+use keswick_crypto::tls::pem;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
 
 use super::*;

@@ -15,10 +15,11 @@ use keswick_crypto::cipher::Cipher;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::random;
 use keswick_crypto::versioned_key::VersionedKey;
+use keswick_keystore::StoreError;
 use keswick_keystore::command::{Change, Deleted, KeyOrigin, PurgePrecondition, RestoreMode};
-use keswick_keystore::memory::Rotate as _;
+use keswick_keystore::testing::contract;
+use keswick_keystore::testing::memory::Rotate as _;
 use keswick_keystore::versions::VersionState;
-use keswick_keystore::{StoreError, contract};
 use keswick_machine::image;
 use proptest::prelude::*;
 

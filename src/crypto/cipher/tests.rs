@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::random;
-use crate::vectors::{self, Vector, counting, hex};
+use crate::test_vectors::{self, Vector, counting, hex};
 
 const CIPHERS: [Cipher; 2] = [Cipher::Aes256, Cipher::ChaCha20];
 
@@ -29,7 +29,7 @@ fn key_of(vector: &Value) -> SecretKey {
 
 #[test]
 fn ciphertexts_match_the_vectors() {
-    let vectors = vectors::load(include_str!("../testdata/ciphertexts.json"));
+    let vectors = test_vectors::load(include_str!("../testdata/ciphertexts.json"));
     assert!(!vectors.is_empty());
     for vector in vectors {
         let note = vector.text("note");
@@ -43,7 +43,7 @@ fn ciphertexts_match_the_vectors() {
 
 #[test]
 fn sealing_matches_the_vectors() {
-    let vectors = vectors::load(include_str!("../testdata/ciphertexts.json"));
+    let vectors = test_vectors::load(include_str!("../testdata/ciphertexts.json"));
     let mut sealed = 0;
     for vector in vectors {
         if vector.text("format") != "raw" || !vector.is("ok") || vector.text("iv").is_empty() {

@@ -3,10 +3,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::vectors::{self, Vector, hex};
+use crate::test_vectors::{self, Vector, hex};
 
 fn counting(first: u8) -> Key256 {
-    Key256::new(vectors::counting(first))
+    Key256::new(test_vectors::counting(first))
 }
 
 fn counting_version(cipher: Cipher, nanos: u32, created_by: &str) -> KeyVersion {
@@ -29,7 +29,7 @@ const LAST_SECOND: Timestamp = Timestamp {
 
 #[test]
 fn stored_keys_match_the_vectors() {
-    let vectors = vectors::load(include_str!("../testdata/stored_keys.json"));
+    let vectors = test_vectors::load(include_str!("../testdata/stored_keys.json"));
     assert!(!vectors.is_empty());
     for vector in vectors {
         let note = vector.text("note");
@@ -66,7 +66,7 @@ fn stored_keys_match_the_vectors() {
 /// Error messages match those of MinIO KES, except that they show the invalid number where MinIO KES always prints 0.
 #[test]
 fn errors_say_what_is_wrong() {
-    let vectors = vectors::load(include_str!("../testdata/stored_keys.json"));
+    let vectors = test_vectors::load(include_str!("../testdata/stored_keys.json"));
     let mut compared = 0;
     for vector in vectors {
         let expected = vector.text("error");

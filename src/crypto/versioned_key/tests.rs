@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::cipher::Cipher;
 use crate::random;
-use crate::vectors::{self, Vector};
+use crate::test_vectors::{self, Vector};
 
 fn version(cipher: Cipher) -> KeyVersion {
     KeyVersion::generate(cipher, Timestamp::ZERO, "amy").expect("random bytes")
@@ -34,7 +34,7 @@ fn seal(key: &VersionedKey, plaintext: &[u8], context: &[u8]) -> Vec<u8> {
 /// The vectors were computed with Python's `cryptography` package.
 #[test]
 fn ciphertexts_match_the_vectors() {
-    let vectors = vectors::load(include_str!("../testdata/versioned_ciphertexts.json"));
+    let vectors = test_vectors::load(include_str!("../testdata/versioned_ciphertexts.json"));
     assert!(!vectors.is_empty());
     for vector in vectors {
         let number = vector["version"].as_u64().expect("a number");

@@ -68,7 +68,7 @@ impl KeystoreHandle {
 
 #[cfg(test)]
 mod tests {
-    use keswick_keystore::fault_store::FaultStore;
+    use keswick_keystore::testing::fault_store::FaultStore;
     use tokio::runtime::Handle;
 
     use super::*;

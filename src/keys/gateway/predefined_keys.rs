@@ -208,8 +208,8 @@ async fn ensure_key(
 
 #[cfg(test)]
 mod tests {
-    use keswick_keystore::fault_store::{FaultStore, Operation};
-    use keswick_keystore::memory::MemoryStore;
+    use keswick_keystore::testing::fault_store::{FaultStore, Operation};
+    use keswick_keystore::testing::memory::MemoryStore;
 
     use super::*;
 

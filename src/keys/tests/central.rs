@@ -5,7 +5,7 @@ use std::sync::Arc;
 use keswick_base::text::base64::encode;
 use keswick_crypto::api_key::ApiKey;
 use keswick_keystore::kes::{KesAuthMethod, KesConfig, KesStore};
-use keswick_keystore::remote::pki::TempCertificateDirectory;
+use keswick_keystore::testing::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
 use keswick_wire::key::KeyDescription;
 use serde_json::{Value, json};

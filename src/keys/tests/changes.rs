@@ -5,7 +5,7 @@ use std::sync::Arc;
 use keswick_access::Access;
 use keswick_crypto::cipher::Cipher;
 use keswick_crypto::key_version::encoded_test_key;
-use keswick_keystore::fault_store::{FaultStore, Operation};
+use keswick_keystore::testing::fault_store::{FaultStore, Operation};
 use keswick_keystore::{KeyStore as _, StoreError};
 use keswick_wire::key::KeyDescription;
 

@@ -3,7 +3,7 @@
 use keswick_base::limits::LIST_RESPONSE_BYTES_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::KeyStore;
-use keswick_keystore::fault_store::Operation;
+use keswick_keystore::testing::fault_store::Operation;
 
 use super::{TestFrontEnd, name, refused};
 use crate::Listing;

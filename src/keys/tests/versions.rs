@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keswick_crypto::version_mark::version_of;
 use keswick_keystore::KeyStore as _;
-use keswick_keystore::memory::MemoryStore;
+use keswick_keystore::testing::memory::MemoryStore;
 
 use super::{TestFrontEnd, name, refused};
 

@@ -9,8 +9,8 @@ use keswick_base::text::base64;
 use tempfile::TempDir;
 
 use super::*;
-use crate::contract;
 use crate::fs::FsStore;
+use crate::testing::contract;
 
 /// Creates a directory whose file `mk` holds a master key of the bytes 0x64 to 0x83.
 fn root() -> (TempDir, PathBuf) {

@@ -11,7 +11,7 @@ use keswick_base::limits::REMOTE_REQUESTS_MAX;
 use keswick_base::os::os_error;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
-use keswick_crypto::{certificate, pem};
+use keswick_crypto::tls::{certificate, pem};
 use rustix::process::{Resource, getrlimit};
 use zeroize::Zeroizing;
 

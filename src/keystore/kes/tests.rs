@@ -13,8 +13,8 @@ use serde_json::json;
 
 use super::{KesAuthMethod, KesConfig, KesStore, KesWrappingKey};
 use crate::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
-use crate::fault_checks::name;
-use crate::remote::pki::TempCertificateDirectory;
+use crate::testing::fault_checks::name;
+use crate::testing::pki::TempCertificateDirectory;
 use crate::wrapping::WrappingKey as _;
 use crate::{KeyStore, StoreError};
 

@@ -128,8 +128,8 @@ impl KeyStore for UncheckedKeyStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fault_store::FaultStore;
     use crate::migration::mark_incomplete;
+    use crate::testing::fault_store::FaultStore;
 
     fn key() -> (KeyName<'static>, SecretBytes) {
         (

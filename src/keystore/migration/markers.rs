@@ -372,8 +372,8 @@ pub async fn mark_complete(store: &dyn KeyStore) -> Result<(), StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fault_store::FaultStore;
-    use crate::memory::MemoryStore;
+    use crate::testing::fault_store::FaultStore;
+    use crate::testing::memory::MemoryStore;
 
     #[tokio::test]
     async fn a_marked_keystore_is_served_only_if_missing_keys_are_allowed() {

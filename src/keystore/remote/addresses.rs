@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const NO_ADDRESS: usize = usize::MAX;
 
 /// The addresses of one service, in the configured order.
-pub(super) struct Addresses {
+pub(crate) struct Addresses {
     /// Short name of the keystore, for logs.
     store: &'static str,
     /// At least one address.
@@ -27,7 +27,7 @@ pub(super) struct Addresses {
 
 impl Addresses {
     /// Returns `None` if `urls` is empty.
-    pub(super) fn new(store: &'static str, urls: Vec<Url>) -> Option<Self> {
+    pub(crate) fn new(store: &'static str, urls: Vec<Url>) -> Option<Self> {
         (!urls.is_empty()).then(|| Self {
             store,
             urls,
@@ -38,23 +38,23 @@ impl Addresses {
         })
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.urls.len()
     }
 
     /// Returns the address at `index`, which wraps around at the end of the list.
-    pub(super) fn get(&self, index: usize) -> &Url {
+    pub(crate) fn get(&self, index: usize) -> &Url {
         &self.urls[index % self.urls.len()]
     }
 
     /// Returns the index of the address that requests try first.
-    pub(super) fn preferred(&self) -> usize {
+    pub(crate) fn preferred(&self) -> usize {
         self.preferred.load(Ordering::Relaxed)
     }
 
     /// Returns the index of the address that a change tries first. A failed change is not repeated, so the next change
     /// goes to the next address instead.
-    pub(super) fn first_for_change(&self) -> usize {
+    pub(crate) fn first_for_change(&self) -> usize {
         match self.failed_change.load(Ordering::Relaxed) {
             NO_ADDRESS => self.preferred(),
             failed => failed + 1,
@@ -62,13 +62,13 @@ impl Addresses {
     }
 
     /// Records that a change has failed at a server that may still serve reads.
-    pub(super) fn record_failed_change(&self, index: usize) {
+    pub(crate) fn record_failed_change(&self, index: usize) {
         self.failed_change
             .store(index % self.count(), Ordering::Relaxed);
     }
 
     /// Prefers the address at `next` to the one at `failed`. Does nothing if another request has already switched.
-    pub(super) fn fail_over(&self, failed: usize, next: usize) {
+    pub(crate) fn fail_over(&self, failed: usize, next: usize) {
         let (failed, next) = (failed % self.count(), next % self.count());
         if failed == next || !self.switch(failed, next) {
             return;
@@ -88,7 +88,7 @@ impl Addresses {
     }
 
     /// Prefers the address at `earlier` again, which has recovered, to the one at `current`.
-    pub(super) fn fail_back(&self, current: usize, earlier: usize) {
+    pub(crate) fn fail_back(&self, current: usize, earlier: usize) {
         if self.switch(current, earlier) {
             tracing::info!(
                 store = self.store,
@@ -99,7 +99,7 @@ impl Addresses {
     }
 
     /// Records that an address has served a request, so that the next failover is logged.
-    pub(super) fn record_success(&self, is_read: bool) {
+    pub(crate) fn record_success(&self, is_read: bool) {
         if !is_read {
             self.failed_change.store(NO_ADDRESS, Ordering::Relaxed);
         }
@@ -108,7 +108,7 @@ impl Addresses {
 
     /// Returns whether the caller should test the addresses before the preferred one now. Returns `true` at most once
     /// within `interval`.
-    pub(super) fn begin_fail_back(&self, interval: Duration) -> bool {
+    pub(crate) fn begin_fail_back(&self, interval: Duration) -> bool {
         if self.preferred() == 0 {
             return false;
         }
@@ -132,6 +132,6 @@ impl Addresses {
 }
 
 /// Returns the scheme, host and port of `url`, for messages. Omits the rest, which may contain a password.
-pub(super) fn origin(url: &Url) -> String {
+pub(crate) fn origin(url: &Url) -> String {
     url.origin().ascii_serialization()
 }

@@ -25,7 +25,7 @@ const CAPACITY: usize = 4096;
 
 impl HttpClient {
     /// Sends `request` to `address` once. If `is_fresh` is set, uses a new connection.
-    pub(super) async fn attempt(
+    pub(crate) async fn attempt(
         &self,
         request: &Request,
         address: &Url,

@@ -45,7 +45,7 @@ pub struct CircuitView {
 }
 
 /// Circuit breaker for one service.
-pub(super) struct Circuit {
+pub(crate) struct Circuit {
     store: &'static str,
     state: Mutex<State>,
 }
@@ -66,14 +66,14 @@ enum Phase {
 }
 
 /// Permission to send one request. Dropping it without reporting a result counts as neither success nor failure.
-pub(super) struct Permit<'a> {
+pub(crate) struct Permit<'a> {
     circuit: &'a Circuit,
     is_probe: bool,
 }
 
 impl Circuit {
     /// Creates a closed circuit breaker. `store` is the keystore's name for log messages.
-    pub(super) fn new(store: &'static str) -> Self {
+    pub(crate) fn new(store: &'static str) -> Self {
         let state = State {
             phase: Phase::Closed,
             failures: 0,
@@ -92,7 +92,7 @@ impl Circuit {
     /// # Errors
     ///
     /// [`RemoteError::CircuitOpen`] if the circuit is open or a probe request is already in flight.
-    pub(super) fn enter(&self) -> Result<Permit<'_>, RemoteError> {
+    pub(crate) fn enter(&self) -> Result<Permit<'_>, RemoteError> {
         let mut state = self.state();
         let is_probe = match state.phase {
             Phase::Closed => false,
@@ -109,7 +109,7 @@ impl Circuit {
     }
 
     /// Returns a snapshot of the current state.
-    pub(super) fn view(&self) -> CircuitView {
+    pub(crate) fn view(&self) -> CircuitView {
         let state = self.state();
         CircuitView {
             phase: match state.phase {
@@ -153,7 +153,7 @@ impl State {
 
 impl Permit<'_> {
     /// Returns whether this request is the probe of a half-open circuit. A probe needs only one attempt per address.
-    pub(super) fn is_probe(&self) -> bool {
+    pub(crate) fn is_probe(&self) -> bool {
         self.is_probe
     }
 
@@ -174,7 +174,7 @@ impl Permit<'_> {
     }
 
     /// Reports that the request failed, which may open the circuit.
-    pub(super) fn fail(mut self, error: &RemoteError) {
+    pub(crate) fn fail(mut self, error: &RemoteError) {
         let is_probe = std::mem::take(&mut self.is_probe);
         let mut state = self.circuit.state();
         state.failures = state.failures.saturating_add(1);

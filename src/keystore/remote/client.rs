@@ -80,8 +80,8 @@ impl ClientSettings {
 
 /// HTTP client for one service, which may have several addresses.
 pub struct HttpClient {
-    pub(super) settings: ClientSettings,
-    pub(super) connections: Connections,
+    pub(crate) settings: ClientSettings,
+    pub(crate) connections: Connections,
     addresses: Addresses,
     /// Number of retries so far.
     retries: AtomicU64,

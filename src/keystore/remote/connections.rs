@@ -15,7 +15,7 @@ use super::tls::SetUpError;
 const REMOTE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The HTTP clients for one service.
-pub(super) struct Connections {
+pub(crate) struct Connections {
     tls: rustls::ClientConfig,
     /// Client that reuses connections.
     pooled: ArcSwap<Client>,
@@ -24,7 +24,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn new(
+    pub(crate) fn new(
         settings: &ClientSettings,
         tls: rustls::ClientConfig,
     ) -> Result<Self, SetUpError> {
@@ -36,7 +36,7 @@ impl Connections {
     }
 
     /// Returns the client that reuses connections, or the one that doesn't if `is_fresh` is set.
-    pub(super) fn client(&self, is_fresh: bool) -> Arc<Client> {
+    pub(crate) fn client(&self, is_fresh: bool) -> Arc<Client> {
         match is_fresh {
             true => Arc::clone(&self.fresh),
             false => self.pooled.load_full(),
@@ -46,7 +46,7 @@ impl Connections {
     /// Closes all idle connections of the pool `failed`, unless it has been replaced already.
     ///
     /// What has broken one connection, such as the failover of a firewall, has usually broken the other ones too.
-    pub(super) fn discard_pool(&self, failed: &Arc<Client>, settings: &ClientSettings) {
+    pub(crate) fn discard_pool(&self, failed: &Arc<Client>, settings: &ClientSettings) {
         // Keep the pool if no new one can be built. Its connections expire after some time.
         if Arc::ptr_eq(failed, &self.pooled.load())
             && let Ok(pool) = build_client(settings, &self.tls, settings.requests_max)

@@ -119,7 +119,7 @@ impl RemoteError {
 
     /// Adjusts the error from a request's last attempt. If an earlier attempt may have taken effect, `Connect` becomes
     /// `Broken`, because `Connect` implies that nothing was sent.
-    pub(super) fn after_earlier_attempts(self, may_have_been_done: bool) -> Self {
+    pub(crate) fn after_earlier_attempts(self, may_have_been_done: bool) -> Self {
         match self {
             Self::Connect { origin, reason } if may_have_been_done => Self::Broken {
                 origin,
@@ -157,7 +157,7 @@ impl RemoteError {
 }
 
 /// Returns whether `status` means that the service is temporarily unavailable.
-pub(super) fn is_unavailable(status: u16) -> bool {
+pub(crate) fn is_unavailable(status: u16) -> bool {
     matches!(status, 429 | 502..=504)
 }
 

@@ -27,8 +27,6 @@ mod create;
 mod deleted_names;
 mod error;
 mod pages;
-#[cfg(any(test, feature = "test-util"))]
-pub mod pki;
 mod request;
 mod response;
 mod retry;

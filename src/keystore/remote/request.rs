@@ -25,16 +25,16 @@ pub enum RetryPolicy {
 /// An HTTP request. Must not implement `Debug`, because it may contain secrets. Clones share the body.
 #[derive(Clone)]
 pub struct Request {
-    pub(super) method: Method,
+    pub(crate) method: Method,
     /// Percent-encoded path, including any query.
-    pub(super) path: String,
-    pub(super) headers: HeaderMap,
+    pub(crate) path: String,
+    pub(crate) headers: HeaderMap,
     /// Request body. Wiped when the last clone is dropped.
-    pub(super) body: Option<Bytes>,
-    pub(super) repeat: RetryPolicy,
-    pub(super) answer_bytes_max: usize,
+    pub(crate) body: Option<Bytes>,
+    pub(crate) repeat: RetryPolicy,
+    pub(crate) answer_bytes_max: usize,
     /// Whether a single attempt may use the whole request timeout.
-    pub(super) takes_long: bool,
+    pub(crate) takes_long: bool,
     /// Whether the request changes nothing.
     is_read: bool,
 }
@@ -165,7 +165,7 @@ impl Request {
     }
 
     /// Returns the method and the path without its query, for messages.
-    pub(super) fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         let path = self.path.split('?').next().unwrap_or_default();
         format!("{} {path}", self.method)
     }

@@ -35,7 +35,7 @@ impl FailureScope {
 }
 
 /// Returns whether a retry may succeed: after a transport error, a 429 or a server error. A 501 is permanent.
-pub(super) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool {
+pub(crate) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
         Ok(answer) => matches!(answer.status, 429 | 500 | 502..=504),
         Err(error) => error.is_transport_error(),
@@ -43,7 +43,7 @@ pub(super) fn is_retryable(result: &Result<RemoteResponse, RemoteError>) -> bool
 }
 
 /// Returns whether the attempt may have taken effect. A rate-limited request (429) has not.
-pub(super) fn may_have_been_done(result: &Result<RemoteResponse, RemoteError>) -> bool {
+pub(crate) fn may_have_been_done(result: &Result<RemoteResponse, RemoteError>) -> bool {
     match result {
         Ok(answer) => answer.status >= 500,
         Err(error) => error.may_have_been_done(),
@@ -51,7 +51,7 @@ pub(super) fn may_have_been_done(result: &Result<RemoteResponse, RemoteError>) -
 }
 
 /// Returns whether the retry policy allows another attempt after `result`.
-pub(super) fn is_retry_allowed(
+pub(crate) fn is_retry_allowed(
     repeat: RetryPolicy,
     result: &Result<RemoteResponse, RemoteError>,
 ) -> bool {
@@ -60,7 +60,7 @@ pub(super) fn is_retry_allowed(
 
 /// Returns the delay before the next retry, given the number of attempts made so far. Returns `None` if `Retry-After`
 /// demands too long a wait.
-pub(super) fn pause(made: usize, result: &Result<RemoteResponse, RemoteError>) -> Option<Duration> {
+pub(crate) fn pause(made: usize, result: &Result<RemoteResponse, RemoteError>) -> Option<Duration> {
     let factor = if made > 1 { 4 } else { 1 };
     let own = with_jitter(REMOTE_RETRY_PAUSE * factor, 0.5);
     let asked = result

@@ -32,14 +32,14 @@ pub struct TlsOptions {
 pub struct SetUpError(String);
 
 impl SetUpError {
-    pub(super) fn new(problem: impl ToString) -> Self {
+    pub(crate) fn new(problem: impl ToString) -> Self {
         Self(problem.to_string())
     }
 }
 
 impl TlsOptions {
     /// Reads the CA and certificate files, and builds the TLS config. Each new connection reads changed files again.
-    pub(super) fn load(&self) -> Result<rustls::ClientConfig, SetUpError> {
+    pub(crate) fn load(&self) -> Result<rustls::ClientConfig, SetUpError> {
         let credentials = match &self.client_certificate {
             None => Credentials::None,
             Some((chain, key)) => Credentials::Files {
@@ -51,7 +51,7 @@ impl TlsOptions {
     }
 
     /// Builds the TLS config with `credentials` instead of the configured client certificate.
-    pub(super) fn load_with_credentials(
+    pub(crate) fn load_with_credentials(
         &self,
         credentials: Credentials,
     ) -> Result<rustls::ClientConfig, SetUpError> {

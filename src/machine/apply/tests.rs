@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::samples::{command, proposals};
+use crate::test_samples::{command, proposals};
 use model::Model;
 
 /// Applies `proposal` as a command of its own.

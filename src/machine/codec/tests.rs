@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::record::{Header, StoredRequestOutcome};
-use crate::samples::{
+use crate::test_samples::{
     CLUSTER, assignment, claim, command, key, policy, proposal, proposals, reservation, root,
     sealed, version,
 };

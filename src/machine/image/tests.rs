@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use serde::Deserialize;
 
 use super::*;
-use crate::samples::{
+use crate::test_samples::{
     CLUSTER, assignment, command, founding_proposal, key, policy, proposal, proposals, put_claim,
     raise_level_proposal, reservation, version,
 };

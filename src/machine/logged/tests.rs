@@ -1,7 +1,7 @@
 //! Tests that commands survive a round trip, and that commands of a newer release are preserved unchanged.
 
 use super::*;
-use crate::samples::{key, reservation, sealed};
+use crate::test_samples::{key, reservation, sealed};
 
 fn command(ops: Vec<Op>) -> Command {
     let proposals = (7..).zip(ops);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Op;
-use crate::samples::{command, founding_proposal, founding_proposal_with, key, proposal};
+use crate::test_samples::{command, founding_proposal, founding_proposal_with, key, proposal};
 
 fn with_keys(names: &[&str]) -> State {
     let mut proposals = vec![founding_proposal()];

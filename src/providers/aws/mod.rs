@@ -12,12 +12,12 @@
 mod api;
 mod credentials;
 #[cfg(test)]
-mod fake;
-#[cfg(test)]
-mod live;
+mod live_tests;
 mod open;
 mod sdk_http;
 mod sign;
+#[cfg(test)]
+mod test_service;
 #[cfg(test)]
 mod tests;
 mod wire;

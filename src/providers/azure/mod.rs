@@ -15,12 +15,12 @@ mod api;
 mod challenge;
 mod config;
 mod credential;
-#[cfg(test)]
-mod fake;
 mod login;
 mod open;
 mod purges;
 mod remove;
+#[cfg(test)]
+mod test_service;
 #[cfg(test)]
 mod tests;
 mod versions;

@@ -6,11 +6,11 @@ mod login;
 mod race;
 mod values;
 
-use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
-use keswick_keystore::fault_checks::{create, failure, get, name};
+use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
+use keswick_keystore::testing::fault_checks::{create, failure, get, name};
 use keswick_keystore::{KeyStore, StoreError};
 
-use super::fake::{FakeVault, VALUE_BYTES_MAX};
+use super::test_service::{FakeVault, VALUE_BYTES_MAX};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passes_the_contract_tests() {

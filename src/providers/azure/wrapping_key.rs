@@ -173,8 +173,8 @@ impl WrappingKey for AzureWrappingKey {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::{FakeVault, KEY_VERSION};
     use super::*;
+    use crate::azure::test_service::{FakeVault, KEY_VERSION};
 
     fn key(vault: &FakeVault, name: &str) -> AzureWrappingKey {
         let key = AzureWrappingKey::with_settings(vault.config(), name, &vault.internal_settings());

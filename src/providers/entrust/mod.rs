@@ -3,10 +3,10 @@
 //! The layout matches MinIO KES: each secret is named after its key, and holds the encoded key in base64. KeyControl
 //! refuses to create a name that already exists.
 
-#[cfg(test)]
-mod fake;
 mod login;
 mod open;
+#[cfg(test)]
+mod test_service;
 #[cfg(test)]
 mod tests;
 mod wire;

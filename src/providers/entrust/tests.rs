@@ -4,15 +4,15 @@ use std::time::{Duration, Instant};
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
-use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
-use keswick_keystore::fault_checks::{self, name};
+use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
+use keswick_keystore::testing::fault_checks::{self, name};
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, Fault};
 use serde_json::json;
 
-use super::fake::{FakeKeyControl, error_response};
+use super::test_service::{FakeKeyControl, error_response};
 use super::{EntrustConfig, EntrustStore};
-use crate::minio_compatibility;
+use crate::compatibility_tests;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_the_contract() {
@@ -38,7 +38,7 @@ async fn stored_values_match_minio_kes() {
         let bytes = base64::decode(control.state().secrets[key].as_bytes());
         String::from_utf8(bytes.expect("base64")).expect("a text")
     };
-    minio_compatibility::check(&store, put, stored).await;
+    compatibility_tests::check(&store, put, stored).await;
     assert_eq!(store.describe().kind, "Entrust KeyControl");
 }
 

@@ -4,9 +4,9 @@
 //! (base64 in the API). SDKMS refuses to create a name that already exists. There is no session: every request carries
 //! the API key.
 
-#[cfg(test)]
-mod fake;
 mod open;
+#[cfg(test)]
+mod test_service;
 #[cfg(test)]
 mod tests;
 mod wire;

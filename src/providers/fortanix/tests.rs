@@ -2,15 +2,15 @@
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
-use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
-use keswick_keystore::fault_checks::{self, name};
+use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
+use keswick_keystore::testing::fault_checks::{self, name};
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 use serde_json::json;
 
-use super::fake::{API_KEY, FakeSdkms, error_response};
+use super::test_service::{API_KEY, FakeSdkms, error_response};
 use super::{FortanixConfig, FortanixStore};
-use crate::minio_compatibility;
+use crate::compatibility_tests;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_the_contract() {
@@ -37,7 +37,7 @@ async fn stored_values_match_minio_kes() {
         let bytes = base64::decode(object["value"].as_str().expect("a text").as_bytes());
         String::from_utf8(bytes.expect("base64")).expect("a text")
     };
-    minio_compatibility::check(&store, put, stored).await;
+    compatibility_tests::check(&store, put, stored).await;
 }
 
 #[tokio::test]

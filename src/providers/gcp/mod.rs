@@ -8,10 +8,10 @@
 //! it. Only the create that adds version 1 succeeds.
 
 mod api;
-#[cfg(test)]
-mod fake;
 mod login;
 mod open;
+#[cfg(test)]
+mod test_service;
 #[cfg(test)]
 mod tests;
 mod wire;

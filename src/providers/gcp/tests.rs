@@ -6,10 +6,10 @@ mod start;
 mod values;
 
 use keswick_keystore::KeyStore;
-use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
-use keswick_keystore::fault_checks::{create, failure, get, name};
+use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
+use keswick_keystore::testing::fault_checks::{create, failure, get, name};
 
-use super::fake::FakeGcp;
+use super::test_service::FakeGcp;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_the_contract() {

@@ -134,8 +134,8 @@ impl WrappingKey for GcpWrappingKey {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fake::FakeGcp;
     use super::*;
+    use crate::gcp::test_service::FakeGcp;
 
     const KEY: &str = "projects/p/locations/global/keyRings/r/cryptoKeys/k";
 

@@ -3,9 +3,9 @@
 //! The layout matches MinIO KES: each key is a secret of type `seed` with the key's name, whose material is the encoded
 //! key. CipherTrust Manager refuses to create a name that already exists.
 
-#[cfg(test)]
-mod fake;
 mod login;
+#[cfg(test)]
+mod test_service;
 #[cfg(test)]
 mod tests;
 mod wire;

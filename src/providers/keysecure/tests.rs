@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use keswick_base::secret::SecretString;
-use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
-use keswick_keystore::fault_checks::{self, name};
+use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
+use keswick_keystore::testing::fault_checks::{self, name};
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 use serde_json::json;
 
-use super::fake::{FakeManager, REFRESH_TOKEN, error_response};
+use super::test_service::{FakeManager, REFRESH_TOKEN, error_response};
 use super::{KeySecureConfig, KeySecureStore};
-use crate::minio_compatibility;
+use crate::compatibility_tests;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keeps_the_contract() {
@@ -37,7 +37,7 @@ async fn stored_values_match_minio_kes() {
         let secret = manager.state().secrets[key].clone();
         secret["material"].as_str().expect("a text").to_owned()
     };
-    minio_compatibility::check(&store, put, stored).await;
+    compatibility_tests::check(&store, put, stored).await;
 }
 
 #[tokio::test]

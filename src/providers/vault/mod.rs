@@ -15,15 +15,15 @@ mod api;
 mod config;
 mod engine;
 #[cfg(test)]
-mod fake;
-#[cfg(test)]
-mod live;
+mod live_tests;
 mod login;
 mod open;
 mod path;
 mod progress;
 mod read;
 mod rights;
+#[cfg(test)]
+mod test_service;
 #[cfg(test)]
 mod tests;
 mod transit;

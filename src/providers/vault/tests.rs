@@ -7,12 +7,12 @@ mod start;
 mod values;
 
 use keswick_keystore::KeyStore;
-use keswick_keystore::contract::{self, AcceptedNames, AcceptedValues};
-use keswick_keystore::fault_checks::{create, failure, get, name};
+use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
+use keswick_keystore::testing::fault_checks::{create, failure, get, name};
 
 use super::VaultStore;
 use super::config::VaultTransit;
-use super::fake::FakeVault;
+use super::test_service::FakeVault;
 
 const VALUES: AcceptedValues = AcceptedValues {
     large: contract::LARGE,

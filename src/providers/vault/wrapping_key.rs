@@ -33,7 +33,7 @@ impl VaultWrappingKey {
         Ok(Self {
             api: Api::new(config)?,
             transit,
-            required: RequiredRootKeys::new(),
+            required: RequiredRootKeys::default(),
         })
     }
 }
@@ -73,8 +73,8 @@ mod tests {
     use keswick_keystore::StoreError;
 
     use super::super::config::VaultTransit;
-    use super::super::fake::FakeVault;
     use super::*;
+    use crate::vault::test_service::FakeVault;
 
     fn key(vault: &FakeVault, name: &str) -> VaultWrappingKey {
         let mut config = vault.config("v1");

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::Keyring;
-use keswick_crypto::certificate::not_after;
 use keswick_crypto::random::RandomError;
+use keswick_crypto::tls::certificate::not_after;
 use keswick_storage::NodeId;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};

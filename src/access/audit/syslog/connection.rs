@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::secret::SecretBytes;
-use keswick_crypto::pem;
-use keswick_crypto::server_verifier::TrustedServerVerifier;
-use keswick_crypto::system_roots::system_roots;
+use keswick_crypto::tls::pem;
+use keswick_crypto::tls::server_verifier::TrustedServerVerifier;
+use keswick_crypto::tls::system_roots::system_roots;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 use socket2::{SockRef, TcpKeepalive};

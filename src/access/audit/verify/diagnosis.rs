@@ -4,8 +4,8 @@ use std::io;
 
 use super::source::Source;
 use super::{Position, Problem, ValidLine, VerificationFailure, finding};
-use crate::audit::envelope::ChainedLine;
-use crate::audit::line::Hash;
+use crate::audit::format::envelope::ChainedLine;
+use crate::audit::format::line::Hash;
 
 /// Evidence about a break in the hash chain, gathered from the lines after the break.
 struct BreakEvidence {

@@ -7,8 +7,8 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use keswick_crypto::certificate::spki_of;
-use keswick_crypto::chain::{FallbackVerifier, Purpose};
+use keswick_crypto::tls::certificate::spki_of;
+use keswick_crypto::tls::chain::{FallbackVerifier, Purpose};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
@@ -128,7 +128,7 @@ fn spki<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoD
 
 #[cfg(test)]
 mod tests {
-    use keswick_crypto::pem;
+    use keswick_crypto::tls::pem;
     use rustls::RootCertStore;
 
     use super::super::{ClientAuth, client_verifier, provider};

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicU64;
 
 use keswick_base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use keswick_base::tasks::task;
-use keswick_keystore::contract;
+use keswick_keystore::testing::contract;
 use keswick_machine::{Op, Outcome};
 use proptest::prelude::*;
 use tokio::task::JoinHandle;

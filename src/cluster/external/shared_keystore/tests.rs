@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::AtomicU32;
 
-use keswick_keystore::fault_store::{FaultStore, Operation};
 use keswick_keystore::fs::FsStore;
-use keswick_keystore::memory::MemoryStore;
+use keswick_keystore::testing::fault_store::{FaultStore, Operation};
+use keswick_keystore::testing::memory::MemoryStore;
 
 use super::*;
 

@@ -14,7 +14,7 @@ use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKey};
 use keswick_keystore::KeystoreGuarantees;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
-use keswick_keystore::contract;
+use keswick_keystore::testing::contract;
 use keswick_raft::{ClusterNode, NodeEnvironment, RaftNodeParts, Settings};
 use keswick_storage::{DiskFile, DiskHooks, NoopDiskHooks, Storage};
 use tokio::runtime::Handle;

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::at_rest::RootKey;
-use crate::vectors::{self, Vector as _};
+use crate::test_vectors::{self, Vector as _};
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 const RANDOM: [u8; BACKUP_RANDOM_BYTES] = [9; BACKUP_RANDOM_BYTES];
@@ -60,7 +60,7 @@ fn plaintext(length: usize) -> Vec<u8> {
 /// AES-GCM.
 #[test]
 fn the_format_does_not_change() {
-    for vector in vectors::load(include_str!("../../testdata/backups.json")) {
+    for vector in test_vectors::load(include_str!("../../testdata/backups.json")) {
         let plaintext = vector.hex("plaintext");
         assert_eq!(seal(&plaintext), vector.hex("backup"));
         assert_eq!(open(&vector.hex("backup")).expect("opened"), plaintext);

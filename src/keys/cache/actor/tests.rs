@@ -8,7 +8,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
 use keswick_crypto::cipher::Cipher;
 use keswick_crypto::key_version::KeyVersion;
-use keswick_keystore::fault_store::{FaultStore, Operation};
+use keswick_keystore::testing::fault_store::{FaultStore, Operation};
 use keswick_keystore::{KeyStore, StoreError};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;

@@ -10,8 +10,8 @@ use keswick_crypto::cipher::Cipher;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::KeyStore;
 use keswick_keystore::command::KeyOrigin;
-use keswick_keystore::fault_store::{FaultStore, Operation};
-use keswick_keystore::memory::{MemoryStore, Rotate as _};
+use keswick_keystore::testing::fault_store::{FaultStore, Operation};
+use keswick_keystore::testing::memory::{MemoryStore, Rotate as _};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actix::{Addr, System};
 use keswick_base::tasks::task;
-use keswick_keystore::fault_store::{FaultStore, Operation};
+use keswick_keystore::testing::fault_store::{FaultStore, Operation};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 

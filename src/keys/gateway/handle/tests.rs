@@ -3,7 +3,7 @@
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
-use keswick_keystore::fault_store::{FaultStore, Operation};
+use keswick_keystore::testing::fault_store::{FaultStore, Operation};
 use keswick_keystore::versions::StoredKey;
 
 use super::*;

@@ -11,9 +11,9 @@ use keswick_crypto::key_version::encoded_test_key;
 use tokio::runtime::Handle;
 
 use super::{CutOverError, LiveMigration, MigrationStartError, ensure_distinct, ensure_pair};
-use crate::fault_store::{FaultStore, Operation};
 use crate::fs::FsStore;
 use crate::migration::markers::{KeystoreUnusable, check_in_use, ensure_in_use};
+use crate::testing::fault_store::{FaultStore, Operation};
 use crate::{KeyStore, StoreError};
 
 struct LiveMigrationFixture {

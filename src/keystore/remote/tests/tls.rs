@@ -3,8 +3,8 @@
 use keswick_test_services::server::FakeServer;
 
 use super::{get, respond_ok, settings};
-use crate::remote::pki::TempCertificateDirectory;
 use crate::remote::{HttpClient, RemoteError, Roots, TlsOptions};
+use crate::testing::pki::TempCertificateDirectory;
 
 /// Sends a request to a TLS server with a certificate from `pki`, and returns the status.
 async fn status(

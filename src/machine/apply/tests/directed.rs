@@ -9,7 +9,7 @@ use super::apply_one;
 use crate::apply::CLUSTER_ROOTS_MAX;
 use crate::codec;
 use crate::level::FINAL_REJECTIONS_LEVEL;
-use crate::samples::{
+use crate::test_samples::{
     CLUSTER, assignment, claim, command, founding_proposal, founding_proposal_with, key, policy,
     proposal, put_claim, reservation, root, sealed,
 };

@@ -6,7 +6,7 @@ use keswick_base::limits::KEY_DELETED_MAX;
 
 use super::versions::{add, create, rejected, retire, run, with_key};
 use crate::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use crate::samples::{key, proposal};
+use crate::test_samples::{key, proposal};
 use crate::{Level, Op, Outcome, Proposal, Rejection, RequestId, State};
 
 const LEVELS: [(Level, bool); 2] = [(KEY_VERSIONS_LEVEL, false), (REMOVED_KEY_RULES_LEVEL, true)];

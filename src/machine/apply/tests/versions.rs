@@ -5,7 +5,7 @@ use keswick_base::limits::{KEY_DELETED_MAX, KEY_VERSIONS_MAX};
 use keswick_crypto::at_rest::ClusterId;
 
 use super::apply_one;
-use crate::samples::{
+use crate::test_samples::{
     command, founding_proposal, key, proposal, raise_level_proposal, root, sealed, version,
 };
 use crate::{

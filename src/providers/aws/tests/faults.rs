@@ -1,13 +1,13 @@
 //! Tests of the AWS keystore with network and service failures.
 
-use keswick_keystore::fault_checks;
 use keswick_keystore::remote::CircuitPhase;
+use keswick_keystore::testing::fault_checks;
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, Fault};
 use serde_json::json;
 
 use super::{create, failure, get, name};
-use crate::aws::fake::{FakeAws, error, is_for};
+use crate::aws::test_service::{FakeAws, error, is_for};
 
 #[tokio::test]
 async fn faults_are_classified_correctly() {

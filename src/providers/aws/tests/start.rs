@@ -5,7 +5,7 @@ use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 use serde_json::json;
 
 use super::{create, failure, get};
-use crate::aws::fake::{FakeAws, SECRET, error};
+use crate::aws::test_service::{FakeAws, SECRET, error};
 use crate::aws::{AwsSettings, AwsStore, StaticCredentials};
 
 async fn problem(settings: AwsSettings) -> String {
@@ -86,7 +86,7 @@ async fn wrong_credentials_and_regions_are_reported_without_leaking_secrets() {
     );
     let text = problem(with_credentials(
         &aws,
-        super::super::fake::ACCESS,
+        crate::aws::test_service::ACCESS,
         "geheim",
         "",
     ))
@@ -112,7 +112,7 @@ async fn wrong_credentials_and_regions_are_reported_without_leaking_secrets() {
 async fn the_session_token_is_sent_to_the_service() {
     let aws = FakeAws::start();
     aws.state().session_token = Some("session");
-    let settings = with_credentials(&aws, super::super::fake::ACCESS, SECRET, "session");
+    let settings = with_credentials(&aws, crate::aws::test_service::ACCESS, SECRET, "session");
     let store = AwsStore::open(settings).await.expect("open");
     create(&store, "key", "value").await.expect("created");
     let text = problem(aws.settings()).await;

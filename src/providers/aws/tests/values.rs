@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{create, failure, get, name};
 use crate::aws::AwsStore;
-use crate::aws::fake::FakeAws;
+use crate::aws::test_service::FakeAws;
 
 #[tokio::test]
 async fn a_secret_is_named_like_the_key_and_has_the_value_as_its_text() {

@@ -7,7 +7,7 @@ use keswick_keystore::{KeyStore, StoreError};
 
 use super::{create, failure, get, name};
 use crate::azure::AzureStore;
-use crate::azure::fake::FakeVault;
+use crate::azure::test_service::FakeVault;
 
 #[tokio::test]
 async fn a_deleted_key_is_purged() {

@@ -7,7 +7,7 @@ use keswick_test_services::server::{FakeResponse, Fault};
 use serde_json::json;
 
 use super::{create, failure, get};
-use crate::azure::fake::{FakeVault, error_response};
+use crate::azure::test_service::{FakeVault, error_response};
 
 #[tokio::test]
 async fn no_fault_is_reported_as_a_missing_key() {

@@ -8,7 +8,7 @@ use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault
 
 use super::{create, failure, get};
 use crate::azure::config::AzureInternalSettings;
-use crate::azure::fake::{CLIENT_SECRET, FakeVault};
+use crate::azure::test_service::{CLIENT_SECRET, FakeVault};
 use crate::azure::{AzureAuthMethod, AzureConfig, AzureEnvironment, AzureStore};
 
 async fn open(

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::{create, get};
 use crate::azure::AzureStore;
-use crate::azure::fake::FakeVault;
+use crate::azure::test_service::FakeVault;
 
 async fn open_with_real_create_delay(vault: &FakeVault) -> Arc<AzureStore> {
     let mut circumstances = vault.internal_settings();

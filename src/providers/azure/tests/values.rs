@@ -5,8 +5,8 @@ use keswick_keystore::{KeyStore, StoreError};
 use serde_json::json;
 
 use super::{create, failure, get, name};
-use crate::azure::fake::FakeVault;
-use crate::minio_compatibility;
+use crate::azure::test_service::FakeVault;
+use crate::compatibility_tests;
 
 #[tokio::test]
 async fn stored_values_are_compatible_with_minio_kes() {
@@ -21,7 +21,7 @@ async fn stored_values_are_compatible_with_minio_kes() {
             .collect();
         versions.concat()
     };
-    minio_compatibility::check(&store, put, stored).await;
+    compatibility_tests::check(&store, put, stored).await;
 }
 
 #[tokio::test]

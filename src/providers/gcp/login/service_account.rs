@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretString;
-use keswick_crypto::pem;
+use keswick_crypto::tls::pem;
 use keswick_keystore::remote::{IssuedToken, RemoteError};
 use rustls_pki_types::PrivateKeyDer;
 use serde::Serialize;

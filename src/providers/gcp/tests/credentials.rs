@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{create, failure, get};
-use crate::gcp::fake::{FakeGcp, error, is_api_call};
+use crate::gcp::test_service::{FakeGcp, error, is_api_call};
 use crate::gcp::{GcpSettings, GcpStore, ServiceAccount};
 
 fn new_key() -> (KeyPair, String) {

@@ -1,12 +1,12 @@
 //! Tests of the keystore under network and service failures.
 
-use keswick_keystore::fault_checks;
+use keswick_keystore::testing::fault_checks;
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeRequest, FakeResponse, Fault};
 use serde_json::json;
 
 use super::{create, failure, get, name};
-use crate::gcp::fake::{FakeGcp, adds_version, creates_secret, error, is_api_call};
+use crate::gcp::test_service::{FakeGcp, adds_version, creates_secret, error, is_api_call};
 
 const CONNECTION_FAULTS: [Fault; 3] = [Fault::ResetAfter, Fault::Truncate, Fault::Reset];
 

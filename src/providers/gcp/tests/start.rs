@@ -4,7 +4,7 @@ use keswick_test_services::server::{FakeResponse, FakeServer};
 use serde_json::json;
 
 use super::create;
-use crate::gcp::fake::FakeGcp;
+use crate::gcp::test_service::FakeGcp;
 use crate::gcp::{GcpSettings, GcpStore};
 
 async fn open_error(settings: GcpSettings) -> String {

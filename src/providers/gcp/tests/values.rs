@@ -6,7 +6,7 @@ use keswick_keystore::{KeyStore, StoreError};
 use serde_json::json;
 
 use super::{create, failure, get, name};
-use crate::gcp::fake::{FakeGcp, LONG_AGO, Secret};
+use crate::gcp::test_service::{FakeGcp, LONG_AGO, Secret};
 
 #[tokio::test]
 async fn version_1_of_a_secret_holds_the_value() {

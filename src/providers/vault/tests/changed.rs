@@ -5,7 +5,7 @@ use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, Fault};
 
 use super::{create, failure, get};
-use crate::vault::fake::FakeVault;
+use crate::vault::test_service::FakeVault;
 
 #[tokio::test]
 async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{create, failure, get};
 use crate::vault::VaultStore;
-use crate::vault::fake::{FakeVault, error};
+use crate::vault::test_service::{FakeVault, error};
 
 /// If a create takes effect but its response is lost, it succeeds instead of reporting that the key exists.
 #[tokio::test]

@@ -9,7 +9,7 @@ use keswick_test_services::server::{FakeRequest, FakeResponse, Fault};
 
 use super::{create, failure, get};
 use crate::vault::config::{KubernetesTokenSource, VaultAuthMethod};
-use crate::vault::fake::{FakeVault, error};
+use crate::vault::test_service::{FakeVault, error};
 use crate::vault::{VaultConfig, VaultStore};
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use keswick_test_services::server::{FakeResponse, FakeServer};
 use serde_json::json;
 
 use crate::vault::config::{KubernetesTokenSource, VaultAuthMethod};
-use crate::vault::fake::FakeVault;
+use crate::vault::test_service::FakeVault;
 use crate::vault::{VaultConfig, VaultStore};
 
 async fn error(config: VaultConfig) -> String {

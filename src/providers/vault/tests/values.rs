@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{create, failure, get};
 use crate::vault::config::VaultTransit;
-use crate::vault::fake::FakeVault;
+use crate::vault::test_service::FakeVault;
 use crate::vault::{VaultConfig, VaultStore};
 
 fn with_transit(mut config: VaultConfig, key: &str) -> VaultConfig {

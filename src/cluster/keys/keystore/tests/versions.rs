@@ -1,7 +1,7 @@
 //! Tests of keys with several versions.
 
 use keswick_base::tasks::task;
-use keswick_keystore::memory::Rotate as _;
+use keswick_keystore::testing::memory::Rotate as _;
 use keswick_keystore::versions::{StoredKey, VersionState};
 
 use super::*;

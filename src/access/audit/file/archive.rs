@@ -1,0 +1,221 @@
+//! Compresses rotated audit files and deletes the oldest ones when there are too many. Runs in a low-priority
+//! background thread.
+
+use std::ffi::OsString;
+use std::fs::{DirEntry, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use keswick_base::tasks::background;
+use zstd::bulk::Compressor;
+
+use crate::audit::settings::FileSettings;
+
+/// zstd compression level. Level 1 is fast and compresses almost as well as level 2.
+const COMPRESSION_LEVEL: i32 = 1;
+
+/// Input size per zstd frame. Compressing whole frames takes 20% less time than streaming, and the output is barely
+/// larger.
+const FRAME_BYTES: u64 = 128 << 10;
+
+/// Compresses and deletes rotated audit files.
+pub(in crate::audit) struct RotatedFileArchiver {
+    path: PathBuf,
+    compress: bool,
+    keep_files: usize,
+    keep_bytes: u64,
+    is_busy: Arc<AtomicBool>,
+}
+
+/// A rotated audit file.
+struct RotatedFile {
+    path: PathBuf,
+    bytes: u64,
+    is_compressed: bool,
+}
+
+impl RotatedFileArchiver {
+    pub(in crate::audit) fn new(settings: &FileSettings) -> Self {
+        Self {
+            path: settings.path.clone(),
+            compress: settings.compress,
+            keep_files: settings.keep_files,
+            keep_bytes: settings.keep_bytes,
+            is_busy: Arc::new(AtomicBool::new(false)),
+        }
+    }
+
+    /// Starts compressing and deleting rotated files in the background. Does nothing if a cleanup is already running;
+    /// the next cleanup handles any remaining files.
+    pub(in crate::audit) fn start_cleanup(&self) {
+        if self.is_busy.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (path, compress) = (self.path.clone(), self.compress);
+        let (keep_files, keep_bytes) = (self.keep_files, self.keep_bytes);
+        let is_busy = Arc::clone(&self.is_busy);
+        let started = background::spawn("audit-archive", move || {
+            let tidied = compress_and_prune(&path, compress, keep_files, keep_bytes);
+            is_busy.store(false, Ordering::Relaxed);
+            if let Err(error) = tidied {
+                tracing::warn!("failed to compress or delete rotated audit files: {error}");
+            }
+        });
+        if started.is_err() {
+            self.is_busy.store(false, Ordering::Relaxed);
+        }
+    }
+}
+
+fn compress_and_prune(
+    path: &Path,
+    compress: bool,
+    keep_files: usize,
+    keep_bytes: u64,
+) -> io::Result<()> {
+    // Delete excess files first, because the disk may be too full to compress anything.
+    remove_oldest(path, keep_files, keep_bytes)?;
+    if compress {
+        for file in rotated_files(path)? {
+            if !file.is_compressed {
+                compress_file(&file.path)?;
+            }
+        }
+        remove_oldest(path, keep_files, keep_bytes)?;
+    }
+    Ok(())
+}
+
+fn remove_oldest(path: &Path, keep_files: usize, keep_bytes: u64) -> io::Result<()> {
+    let files = rotated_files(path)?;
+    let mut bytes: u64 = files.iter().map(|file| file.bytes).sum();
+    let mut count = files.len();
+    for file in files {
+        if count <= keep_files && bytes <= keep_bytes {
+            break;
+        }
+        std::fs::remove_file(&file.path)?;
+        tracing::info!(file = %file.path.display(), "deleted a rotated audit file");
+        count -= 1;
+        bytes = bytes.saturating_sub(file.bytes);
+    }
+    Ok(())
+}
+
+/// Lists the files of the audit log in `directory`, oldest first. The name of the head file identifies the log.
+///
+/// # Errors
+///
+/// [`io::Error`] if the directory can't be read, or doesn't have exactly one head file.
+pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
+    let mut heads = entries.collect::<io::Result<Vec<_>>>()?;
+    heads.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "head")
+    });
+    let [head] = heads.as_slice() else {
+        return Err(io::Error::other(format!(
+            "expected one file '*.head', found {}; name the files of the audit log instead",
+            heads.len()
+        )));
+    };
+    let current = head.with_extension("");
+    let rotated = rotated_files(&current)?.into_iter().map(|file| file.path);
+    Ok(rotated.chain([current]).collect())
+}
+
+/// Returns the highest number in the names of the rotated files of the audit log at `path`, or `None` if there are no
+/// such files.
+pub(in crate::audit) fn highest_rotated_number(path: &Path) -> io::Result<Option<u64>> {
+    let number = |(entry, _): &(DirEntry, bool)| -> Option<u64> {
+        let name = entry.file_name();
+        let (_, digits) = name.to_str()?.trim_end_matches(".zst").rsplit_once('.')?;
+        digits.parse().ok()
+    };
+    Ok(rotated_entries(path)?.iter().filter_map(number).max())
+}
+
+/// Lists the rotated files of the audit log at `path`, oldest first.
+fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
+    let mut files = Vec::new();
+    for (entry, is_compressed) in rotated_entries(path)? {
+        files.push(RotatedFile {
+            path: entry.path(),
+            bytes: entry.metadata()?.len(),
+            is_compressed,
+        });
+    }
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(files)
+}
+
+/// Returns the directory entry of each rotated file of the audit log at `path`, and whether the file is compressed.
+fn rotated_entries(path: &Path) -> io::Result<Vec<(DirEntry, bool)>> {
+    let directory = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    let mut prefix = path.file_name().unwrap_or_default().to_owned();
+    prefix.push(".");
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if let Some(is_compressed) = rotated_file_is_compressed(&entry.file_name(), &prefix) {
+            files.push((entry, is_compressed));
+        }
+    }
+    Ok(files)
+}
+
+/// Returns whether the rotated file `name` is compressed, or `None` if `name` is not a rotated file.
+fn rotated_file_is_compressed(name: &OsString, prefix: &OsString) -> Option<bool> {
+    let number = name.to_str()?.strip_prefix(prefix.to_str()?)?;
+    let (number, is_compressed) = match number.strip_suffix(".zst") {
+        Some(number) => (number, true),
+        None => (number, false),
+    };
+    let is_number = number.len() >= 16 && number.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then_some(is_compressed)
+}
+
+/// Replaces a file with its compressed version.
+fn compress_file(path: &Path) -> io::Result<()> {
+    let named = |ending: &str| {
+        let mut name = path.as_os_str().to_owned();
+        name.push(ending);
+        PathBuf::from(name)
+    };
+    let (temporary, target) = (named(".zst.new"), named(".zst"));
+    let mut source = File::open(path)?;
+    let out = std::fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o640)
+        .open(&temporary)?;
+    let copied = compress(&mut source, &out).and_then(|()| out.sync_all());
+    if let Err(error) = copied {
+        // Remove the partial file to free disk space.
+        let _ = std::fs::remove_file(&temporary);
+        return Err(error);
+    }
+    std::fs::rename(&temporary, &target)?;
+    std::fs::remove_file(path)
+}
+
+/// Compresses `source` into a sequence of zstd frames (RFC 8878).
+fn compress(source: &mut File, mut out: &File) -> io::Result<()> {
+    let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
+    let mut text = Vec::new();
+    loop {
+        text.clear();
+        if source.take(FRAME_BYTES).read_to_end(&mut text)? == 0 {
+            return Ok(());
+        }
+        out.write_all(&compressor.compress(&text)?)?;
+    }
+}

@@ -1,0 +1,79 @@
+//! The head file, a small file next to the audit log. It identifies the last log line so that truncation can be
+//! detected.
+//!
+//! The head file is updated only after that line is on disk. A crash between the two writes leaves the head file behind
+//! the log, which is harmless. If the head file is ahead of the log, records were lost.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::audit::format::envelope::is_line_signed_by;
+use crate::audit::format::line::{Hash, from_hex};
+
+/// Content of a head file: the chain ID, and the sequence number and hash of the last line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::audit) struct Head {
+    pub(in crate::audit) chain: [u8; 16],
+    pub(in crate::audit) seq: u64,
+    pub(in crate::audit) hash: Hash,
+}
+
+/// Returns the path of the head file for the audit log at `path`.
+pub(in crate::audit) fn head_path(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".head");
+    PathBuf::from(name)
+}
+
+impl Head {
+    /// Parses a head file. Returns `None` if it is malformed or its signature doesn't match `public_key`.
+    pub(in crate::audit) fn parse(text: &[u8], public_key: &[u8; 32]) -> Option<Self> {
+        let line = text.strip_suffix(b"\n")?;
+        if !line.starts_with(b"{\"type\":\"head\",") || !is_line_signed_by(line, public_key) {
+            return None;
+        }
+        let fields: serde_json::Map<String, serde_json::Value> =
+            serde_json::from_slice(line).ok()?;
+        let text = |name: &str| fields.get(name)?.as_str().map(str::as_bytes);
+        let (mut chain, mut hash) = ([0; 16], [0; 32]);
+        from_hex(text("chain")?, &mut chain)?;
+        from_hex(text("hash")?, &mut hash)?;
+        let seq = fields.get("seq")?.as_u64()?;
+        Some(Self { chain, seq, hash })
+    }
+}
+
+/// Atomically replaces the head file of the audit log at `path`. Syncs it to disk if `is_synced` is set.
+pub(in crate::audit) fn replace(path: &Path, line: &[u8], is_synced: bool) -> io::Result<()> {
+    let target = head_path(path);
+    let mut name = target.clone().into_os_string();
+    name.push(".new");
+    let temporary = PathBuf::from(name);
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o640)
+        .open(&temporary)?;
+    file.write_all(line)?;
+    file.write_all(b"\n")?;
+    if is_synced {
+        file.sync_data()?;
+    }
+    std::fs::rename(&temporary, &target)?;
+    if is_synced {
+        sync_directory(path)?;
+    }
+    Ok(())
+}
+
+/// Syncs the directory that contains `path`, so that its entries survive a crash.
+pub(in crate::audit) fn sync_directory(path: &Path) -> io::Result<()> {
+    let directory = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    File::open(directory)?.sync_all()
+}

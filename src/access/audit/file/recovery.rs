@@ -1,0 +1,205 @@
+//! Inspects an existing audit log at startup to find the end of its hash chain and detect an unclean shutdown.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
+use std::path::Path;
+
+use super::head::{Head, head_path};
+use crate::audit::error::AuditLogError;
+use crate::audit::format::chain::ChainPosition;
+use crate::audit::format::envelope::ChainedLine;
+use crate::audit::format::line::{LineType, from_hex};
+
+/// Result of inspecting the audit log at startup.
+pub(in crate::audit) struct ExistingLog {
+    pub(in crate::audit) chain: Option<[u8; 16]>,
+    /// Position at which the hash chain continues.
+    pub(in crate::audit) place: ChainPosition,
+    /// The current log file, or `None` if it is missing or has no complete header.
+    pub(in crate::audit) file: Option<ExistingFile>,
+    /// Inclusive range of sequence numbers that are missing from the audit log, according to the head file.
+    pub(in crate::audit) missing: Option<(u64, u64)>,
+    /// Result of comparing the head file with the audit log.
+    pub(in crate::audit) head: HeadFileState,
+}
+
+/// Result of comparing the audit log with its head file, which identifies the last log line.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::audit) enum HeadFileState {
+    /// The head file exists and doesn't contradict the log.
+    Agrees,
+    /// The head file doesn't exist.
+    Missing,
+    /// The head file is malformed or signed with another key.
+    Invalid,
+    /// The head file belongs to another hash chain, or its hash doesn't match the corresponding log line.
+    Contradicts,
+}
+
+/// The file that was found at the audit log's path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::audit) struct ExistingFile {
+    /// Sequence number of the file's header.
+    pub(in crate::audit) first: u64,
+    /// Length in bytes of the file prefix that forms a valid hash chain.
+    pub(in crate::audit) good_bytes: u64,
+    /// What follows the valid part of the file.
+    pub(in crate::audit) end: FileEnding,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::audit) enum FileEnding {
+    /// The file ends with its `close` line.
+    Closed,
+    /// The file ends after a complete line other than `close`, because the node was killed.
+    Open,
+    /// The file ends with an incomplete line of this many bytes.
+    Torn(u64),
+    /// The file has lines that don't continue the hash chain.
+    Damaged,
+}
+
+/// Inspects the audit log at `path` and its head file.
+pub(in crate::audit) fn inspect_log(
+    path: &Path,
+    public_key: &[u8; 32],
+) -> Result<ExistingLog, AuditLogError> {
+    let head_file = head_path(path);
+    let (head, mut found_head) = match std::fs::read(&head_file) {
+        Ok(text) => match Head::parse(&text, public_key) {
+            Some(head) => (Some(head), HeadFileState::Agrees),
+            None => (None, HeadFileState::Invalid),
+        },
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (None, HeadFileState::Missing),
+        Err(error) => return Err(AuditLogError::io("read", &head_file, error)),
+    };
+    let scan = match File::open(path) {
+        Ok(file) => scan(path, file, public_key, head.as_ref())?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => return Err(AuditLogError::io("open", path, error)),
+    };
+    let mut found = ExistingLog {
+        chain: None,
+        place: ChainPosition::START,
+        file: None,
+        missing: None,
+        head: found_head,
+    };
+    if let Some(scan) = scan {
+        found.chain = Some(scan.chain);
+        found.place = scan.place;
+        found.file = Some(scan.file);
+        if scan.contradicts {
+            found_head = HeadFileState::Contradicts;
+        }
+    }
+    let Some(head) = head else { return Ok(found) };
+    found.head = found_head;
+    // The chain IDs can differ if an earlier audit log was moved away without its head file.
+    if found.chain.is_some_and(|chain| chain != head.chain) {
+        found.head = HeadFileState::Contradicts;
+        return Ok(found);
+    }
+    if head.seq >= found.place.next {
+        if found.chain.is_some() {
+            found.missing = Some((found.place.next, head.seq));
+            found.place.next = head.seq + 1;
+        } else {
+            found.place.next = head.seq + 1;
+            found.place.last = head.hash;
+        }
+        found.chain = Some(head.chain);
+    }
+    Ok(found)
+}
+
+struct Scan {
+    chain: [u8; 16],
+    place: ChainPosition,
+    file: ExistingFile,
+    contradicts: bool,
+}
+
+/// Follows a file's hash chain from the header to the last valid line. Returns `None` if the file has no complete line.
+fn scan(
+    path: &Path,
+    file: File,
+    public_key: &[u8; 32],
+    head: Option<&Head>,
+) -> Result<Option<Scan>, AuditLogError> {
+    let failed = |source| AuditLogError::io("read", path, source);
+    let mut reader = BufReader::with_capacity(1 << 18, file);
+    let mut line = Vec::new();
+    let mut read_line = |line: &mut Vec<u8>| {
+        line.clear();
+        reader.read_until(b'\n', line).map_err(failed)
+    };
+    if read_line(&mut line)? == 0 {
+        return Ok(None);
+    }
+    if !line.ends_with(b"\n") && line.starts_with(b"{\"seq\":") {
+        // The first write was interrupted, so treat the file as empty.
+        return Ok(None);
+    }
+    let not_a_log = || AuditLogError::NotALog(path.to_owned());
+    let header = line.strip_suffix(b"\n").ok_or_else(not_a_log)?;
+    let header = ChainedLine::parse(header).ok_or_else(not_a_log)?;
+    if header.kind != LineType::Header {
+        return Err(not_a_log());
+    }
+    if !header.is_signed_by(public_key) {
+        return Err(AuditLogError::OtherKey(path.to_owned()));
+    }
+    let mut chain = [0; 16];
+    let fields = header.fields().ok_or_else(not_a_log)?;
+    let id = fields.get("chain").and_then(|id| id.as_str());
+    from_hex(id.unwrap_or_default().as_bytes(), &mut chain).ok_or_else(not_a_log)?;
+    let mut scan = Scan {
+        chain,
+        place: ChainPosition {
+            next: header.seq + 1,
+            last: header.hash(),
+            unsealed: 0,
+        },
+        file: ExistingFile {
+            first: header.seq,
+            good_bytes: length(&line),
+            end: FileEnding::Open,
+        },
+        contradicts: false,
+    };
+    let differs = |seq: u64, hash| head.is_some_and(|head| head.seq == seq && head.hash != hash);
+    scan.contradicts = differs(header.seq, scan.place.last);
+    loop {
+        if read_line(&mut line)? == 0 {
+            return Ok(Some(scan));
+        }
+        let Some(text) = line.strip_suffix(b"\n") else {
+            scan.file.end = FileEnding::Torn(length(&line));
+            return Ok(Some(scan));
+        };
+        let next = ChainedLine::parse(text).filter(|next| {
+            let follows = next.seq == scan.place.next && next.previous == scan.place.last;
+            follows && scan.file.end == FileEnding::Open
+        });
+        let Some(next) = next else {
+            scan.file.end = FileEnding::Damaged;
+            return Ok(Some(scan));
+        };
+        scan.place.next += 1;
+        scan.place.last = next.hash();
+        scan.place.unsealed = match next.kind.is_signed() {
+            true => 0,
+            false => scan.place.unsealed + 1,
+        };
+        scan.contradicts |= differs(next.seq, scan.place.last);
+        scan.file.good_bytes += length(&line);
+        if next.kind == LineType::Close {
+            scan.file.end = FileEnding::Closed;
+        }
+    }
+}
+
+fn length(bytes: &[u8]) -> u64 {
+    u64::try_from(bytes.len()).unwrap_or(u64::MAX)
+}

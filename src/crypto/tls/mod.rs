@@ -1,0 +1,7 @@
+//! Certificates and private keys for TLS.
+
+pub mod certificate;
+pub mod chain;
+pub mod pem;
+pub mod server_verifier;
+pub mod system_roots;

@@ -1,0 +1,131 @@
+//! Verifies server certificates. Verification must be at least as strict as in Go's TLS library, except for pinned
+//! certificates.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+use crate::tls::chain::{FallbackVerifier, Purpose, check_trusted};
+
+/// Accepts a server whose certificate chains to a trusted root, is itself a trusted root, or is pinned.
+#[derive(Debug)]
+pub struct TrustedServerVerifier {
+    /// The webpki verifier, or `None` if there are no roots.
+    by_roots: Option<Arc<WebPkiServerVerifier>>,
+    /// Fallback for version 1 and CA certificates, which webpki always rejects.
+    issuers: FallbackVerifier,
+    roots: Vec<CertificateDer<'static>>,
+    pinned: Vec<CertificateDer<'static>>,
+    provider: Arc<CryptoProvider>,
+}
+
+impl TrustedServerVerifier {
+    /// Creates a verifier. `pinned` certificates are accepted without any check, not even of the server name.
+    ///
+    /// # Errors
+    ///
+    /// [`VerifierBuilderError`] if rustls rejects the roots.
+    pub fn new(
+        roots: Vec<CertificateDer<'static>>,
+        pinned: Vec<CertificateDer<'static>>,
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Self, VerifierBuilderError> {
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(roots.iter().cloned());
+        let issuers = FallbackVerifier::new(&store, provider);
+        let by_roots = match store.is_empty() {
+            true => None,
+            false => {
+                let builder = WebPkiServerVerifier::builder_with_provider(
+                    Arc::new(store),
+                    Arc::clone(provider),
+                );
+                Some(builder.build()?)
+            }
+        };
+        Ok(Self {
+            by_roots,
+            issuers,
+            roots,
+            pinned,
+            provider: Arc::clone(provider),
+        })
+    }
+}
+
+impl ServerCertVerifier for TrustedServerVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.pinned.iter().any(|pinned| pinned == end_entity) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        if self.roots.iter().any(|root| root == end_entity) {
+            return verify_root_as_server(end_entity, server_name, now);
+        }
+        let Some(by_roots) = &self.by_roots else {
+            return Err(CertificateError::UnknownIssuer.into());
+        };
+        let verified =
+            by_roots.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        verified.or_else(|refusal| {
+            let purpose = Purpose::Server;
+            self.issuers
+                .verify_rejected(refusal, end_entity, intermediates, purpose, now)?;
+            verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+            Ok(ServerCertVerified::assertion())
+        })
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
+    }
+}
+
+/// Checks the name, validity period and purpose of a server certificate that is itself a trusted root.
+///
+/// Common tools mark self-signed certificates as a CA. Go accepts them for a server, but `webpki` doesn't.
+fn verify_root_as_server(
+    certificate: &CertificateDer<'_>,
+    server_name: &ServerName<'_>,
+    now: UnixTime,
+) -> Result<ServerCertVerified, Error> {
+    check_trusted(certificate, Purpose::Server, now)?;
+    verify_server_name(&ParsedCertificate::try_from(certificate)?, server_name)?;
+    Ok(ServerCertVerified::assertion())
+}
+
+#[cfg(test)]
+mod tests;

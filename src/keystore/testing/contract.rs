@@ -1,0 +1,356 @@
+//! The test suite that every keystore must pass.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_base::tasks::task;
+use keswick_base::testing::polling;
+
+use crate::{KeyStore, StoreError, StoreFuture};
+
+/// Maximum value size that most keystores must accept. A real key takes about 500 bytes.
+pub const LARGE: usize = 64 << 10;
+
+/// The values that a keystore must accept.
+#[derive(Clone, Copy)]
+pub struct AcceptedValues {
+    /// Size of the largest value in bytes.
+    pub large: usize,
+    /// Whether the keystore only accepts text. Real keys are stored as text.
+    pub text_only: bool,
+}
+
+/// Runs all contract tests with values of up to `large` bytes. `make` must return an empty keystore on each call.
+pub async fn check<S: KeyStore>(large: usize, make: impl Fn() -> Arc<S>) {
+    let values = AcceptedValues {
+        large,
+        text_only: false,
+    };
+    check_with(values, async || make()).await;
+}
+
+/// The key names that a keystore must accept.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AcceptedNames {
+    All,
+    /// The keystore rejects names that contain `_`.
+    WithoutUnderscore,
+}
+
+impl AcceptedNames {
+    fn allow(self, name: &str) -> bool {
+        self == Self::All || !name.contains('_')
+    }
+}
+
+/// Runs all contract tests on a keystore that is opened asynchronously.
+pub async fn check_with<S: KeyStore>(values: AcceptedValues, make: impl AsyncFn() -> Arc<S>) {
+    check_names(values, AcceptedNames::All, make).await;
+}
+
+/// Runs all contract tests on a remote keystore. `start` starts a server, and `open` connects to it.
+pub async fn check_remote<F: 'static, S: KeyStore>(
+    values: AcceptedValues,
+    names: AcceptedNames,
+    start: impl Fn() -> F,
+    open: impl AsyncFn(&'static F) -> S,
+) {
+    check_names(values, names, async || {
+        // Leak the server, because it must outlive the keystore.
+        Arc::new(open(Box::leak(Box::new(start()))).await)
+    })
+    .await;
+}
+
+/// Runs all contract tests, using only key names that the keystore accepts.
+pub(crate) async fn check_names<S: KeyStore>(
+    values: AcceptedValues,
+    names: AcceptedNames,
+    make: impl AsyncFn() -> Arc<S>,
+) {
+    get_returns_the_stored_value(&*make().await, values).await;
+    an_entry_is_never_replaced(&*make().await).await;
+    absent_entries_are_not_found(&*make().await).await;
+    a_deleted_name_can_be_used_again(&*make().await).await;
+    listings_are_sorted_and_complete(&*make().await, names).await;
+    pages_continue_where_they_ended(&*make().await).await;
+    names_with_dots_are_separate_keys(&*make().await).await;
+    exactly_one_concurrent_create_succeeds(make().await).await;
+    a_cancelled_create_is_atomic(&*make().await).await;
+    let store = make().await;
+    store.status().await.expect("the store is up");
+    store.close().await.expect("closed");
+}
+
+/// Checks that keys survive reopening the keystore. Each call of `open` must open the same keystore, which is initially
+/// empty.
+pub async fn check_durable<S: KeyStore>(open: impl Fn() -> Arc<S>) {
+    let store = open();
+    store
+        .create(name("kept"), value(b"v"))
+        .await
+        .expect("created");
+    store
+        .create(name("gone"), value(b"v"))
+        .await
+        .expect("created");
+    store.delete(name("gone")).await.expect("deleted");
+    store.close().await.expect("closed");
+    drop(store);
+    let store = open();
+    assert_eq!(get(&*store, "kept").await, b"v");
+    assert_absent(&*store, "gone").await;
+    let created = store.create(name("kept"), value(b"w")).await;
+    assert!(matches!(created, Err(StoreError::Exists)));
+}
+
+async fn get_returns_the_stored_value(store: &impl KeyStore, values: AcceptedValues) {
+    let every_byte: Vec<u8> = match values.text_only {
+        true => (0..=127).collect(),
+        false => (0..=255).collect(),
+    };
+    let large = every_byte.iter().copied().cycle();
+    let large: Vec<u8> = large.take(values.large).collect();
+    let longest = "k".repeat(80);
+    let cases: [(&str, &[u8]); 6] = [
+        ("text", b"CiQKIAABAgMEBQY="),
+        ("binary", &every_byte),
+        ("large", &large),
+        ("A", b"upper"),
+        ("a", b"lower"),
+        (&longest, b"long"),
+    ];
+    for (key, stored) in cases {
+        store.create(name(key), value(stored)).await.expect(key);
+    }
+    for (key, stored) in cases {
+        assert!(get(store, key).await == stored, "{key}");
+    }
+}
+
+async fn names_with_dots_are_separate_keys(store: &impl KeyStore) {
+    let keys = ["a-b-c", "a-b.c", "a.b-c"];
+    for key in keys {
+        store
+            .create(name(key), value(key.as_bytes()))
+            .await
+            .expect(key);
+    }
+    assert_eq!(list(store, "a", None, 10).await.0, keys);
+    store.delete(name("a-b.c")).await.expect("deleted");
+    assert_absent(store, "a-b.c").await;
+    for key in ["a-b-c", "a.b-c"] {
+        assert_eq!(get(store, key).await, key.as_bytes());
+    }
+}
+
+async fn an_entry_is_never_replaced(store: &impl KeyStore) {
+    store
+        .create(name("key"), value(b"first"))
+        .await
+        .expect("created");
+    for other in [&b"second"[..], b"first"] {
+        let created = store.create(name("key"), value(other)).await;
+        assert!(matches!(created, Err(StoreError::Exists)));
+        assert_eq!(get(store, "key").await, b"first");
+    }
+}
+
+async fn absent_entries_are_not_found(store: &impl KeyStore) {
+    store
+        .create(name("key"), value(b"v"))
+        .await
+        .expect("created");
+    for key in ["ke", "key-", "KEY", "other"] {
+        let Some(key) = KeyName::parse(key) else {
+            continue;
+        };
+        assert_absent(store, key.as_str()).await;
+        // A keystore that can't detect a missing key may report a successful delete.
+        let deleted = store.delete(key).await;
+        assert!(matches!(deleted, Ok(()) | Err(StoreError::NotFound)));
+    }
+    assert_eq!(get(store, "key").await, b"v");
+}
+
+async fn a_deleted_name_can_be_used_again(store: &impl KeyStore) {
+    store
+        .create(name("key"), value(b"first"))
+        .await
+        .expect("created");
+    store
+        .create(name("key2"), value(b"other"))
+        .await
+        .expect("created");
+    store.delete(name("key")).await.expect("deleted");
+    assert_absent(store, "key").await;
+    assert_eq!(list(store, "", None, 10).await.0, ["key2"]);
+    store
+        .create(name("key"), value(b"second"))
+        .await
+        .expect("created");
+    assert_eq!(get(store, "key").await, b"second");
+    assert_eq!(get(store, "key2").await, b"other");
+}
+
+async fn listings_are_sorted_and_complete(store: &impl KeyStore, names: AcceptedNames) {
+    assert_eq!(list(store, "", None, 10).await, (vec![], None));
+    for key in [
+        "my-key", "b", "_a", "my", "B", "my_key", "a", "zz", "my-key2",
+    ] {
+        let created = store.create(name(key), value(b"v")).await;
+        match names.allow(key) {
+            true => created.expect(key),
+            false => assert!(matches!(created, Err(StoreError::InvalidName { .. }))),
+        }
+    }
+    let all = [
+        "B", "_a", "a", "b", "my", "my-key", "my-key2", "my_key", "zz",
+    ];
+    let allowed = |part: &[&str]| -> Vec<String> {
+        let part = part.iter().filter(|name| names.allow(name));
+        part.map(|name| (*name).to_owned()).collect()
+    };
+    let everything = allowed(&all);
+    let count = everything.len();
+    assert_eq!(list(store, "", None, usize::MAX).await.0, everything);
+    assert_eq!(list(store, "", None, count).await, (everything, None));
+    assert_eq!(list(store, "my", None, 100).await.0, allowed(&all[4..8]));
+    assert_eq!(list(store, "my-", None, 100).await.0, all[5..7]);
+    assert_eq!(list(store, "my*", None, 100).await.0, [""; 0]);
+    assert_eq!(list(store, "zzz", None, 100).await, (vec![], None));
+    let from = list(store, "", Some("my-key"), 100).await.0;
+    assert_eq!(from, allowed(&all[5..]));
+    let from = list(store, "my", Some("my-key1"), 100).await.0;
+    assert_eq!(from, allowed(&all[6..8]));
+    // The start name doesn't have to exist, and may sort after all existing names.
+    let from = list(store, "my", Some("a"), 100).await.0;
+    assert_eq!(from, allowed(&all[4..8]));
+    assert_eq!(list(store, "my", Some("x"), 100).await, (vec![], None));
+}
+
+async fn pages_continue_where_they_ended(store: &impl KeyStore) {
+    let names: Vec<String> = (0..25).map(|n| format!("key-{n:02}")).collect();
+    for key in &names {
+        store.create(name(key), value(b"v")).await.expect(key);
+    }
+    store
+        .create(name("zz"), value(b"v"))
+        .await
+        .expect("created");
+    for limit in [1, 7, 24, 25, 26] {
+        let mut seen = Vec::new();
+        let mut start = None;
+        loop {
+            let (page, next) = list(store, "key-", start.as_deref(), limit).await;
+            assert!(page.len() <= limit);
+            assert!(next.is_none() || page.len() == limit, "a full page");
+            seen.extend(page);
+            match next {
+                Some(next) => start = Some(next),
+                None => break,
+            }
+        }
+        assert_eq!(seen, names, "pages of {limit}");
+    }
+}
+
+/// Within one process, exactly one create succeeds, even without [`crate::KeystoreGuarantees::has_atomic_create`].
+async fn exactly_one_concurrent_create_succeeds<S: KeyStore>(store: Arc<S>) {
+    let mut tasks = Vec::new();
+    for writer in 0..64_u8 {
+        let store = Arc::clone(&store);
+        tasks.push(task::spawn(async move {
+            let (mut attempts, deadline) = (0, Instant::now() + Duration::from_secs(120));
+            loop {
+                attempts += 1;
+                match store.create(name("key"), value(&[writer; 1000])).await {
+                    // A real server on a busy machine can time out. The circuit breaker then rejects calls for a while.
+                    Err(StoreError::Unreachable { .. }) if Instant::now() < deadline => {
+                        for _ in 0..50 {
+                            polling::pause().await;
+                        }
+                    }
+                    created => return (writer, created, attempts > 1),
+                }
+            }
+        }));
+    }
+    let (mut winners, mut unsure) = (Vec::new(), Vec::new());
+    for task in tasks {
+        match task.await.expect("no panic") {
+            (writer, Ok(()), _) => winners.push(writer),
+            // The key may exist because of this writer's earlier attempt, whose response was lost.
+            (writer, Err(StoreError::Exists), true) => unsure.push(writer),
+            (_, Err(StoreError::Exists), false) => {}
+            (writer, Err(error), _) => panic!("writer {writer}: {error}"),
+        }
+    }
+    let stored = get(&*store, "key").await;
+    if winners.is_empty() {
+        unsure.retain(|writer| stored.first() == Some(writer));
+        winners = unsure;
+    }
+    assert_eq!(winners.len(), 1);
+    assert_eq!(stored, [winners[0]; 1000]);
+    assert_eq!(list(&*store, "", None, 10).await.0, ["key"]);
+}
+
+async fn a_cancelled_create_is_atomic(store: &impl KeyStore) {
+    let content = vec![9; 32 << 10];
+    for polls in 0..4 {
+        let key = format!("key-{polls}");
+        let mut create = store.create(name(&key), value(&content));
+        for _ in 0..polls {
+            if is_ready(&mut create).await {
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+        drop(create);
+        match store.get(name(&key)).await {
+            Ok(stored) => assert!(stored.expose() == content),
+            Err(StoreError::NotFound) => {}
+            Err(error) => panic!("after {polls} polls: {error}"),
+        }
+    }
+}
+
+/// Polls `future` once and returns whether it is ready.
+pub async fn is_ready<T>(future: &mut StoreFuture<'_, T>) -> bool {
+    poll_fn(|context| Poll::Ready(future.as_mut().poll(context).is_ready())).await
+}
+
+fn name(name: &str) -> KeyName<'_> {
+    KeyName::parse(name).expect("a valid name")
+}
+
+fn value(bytes: &[u8]) -> SecretBytes {
+    SecretBytes::new(bytes.to_vec())
+}
+
+async fn get(store: &impl KeyStore, key: &str) -> Vec<u8> {
+    match store.get(name(key)).await {
+        Ok(stored) => stored.expose().to_vec(),
+        Err(error) => panic!("{key}: {error}"),
+    }
+}
+
+async fn assert_absent(store: &impl KeyStore, key: &str) {
+    let found = store.get(name(key)).await;
+    assert!(matches!(found, Err(StoreError::NotFound)), "{key}");
+}
+
+async fn list(
+    store: &impl KeyStore,
+    prefix: &str,
+    start: Option<&str>,
+    limit: usize,
+) -> (Vec<String>, Option<String>) {
+    let page = store.list(prefix, start, limit).await.expect("a page");
+    (page.names, page.next)
+}

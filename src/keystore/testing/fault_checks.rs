@@ -1,0 +1,237 @@
+//! Shared fault-handling tests for REST-based keystores.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_base::testing::polling;
+use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
+
+use crate::remote::CircuitPhase;
+use crate::testing::pki::TempCertificateDirectory;
+use crate::{KeyStore, StoreError};
+
+pub fn name(name: &str) -> KeyName<'_> {
+    KeyName::parse(name).expect("a name")
+}
+
+pub async fn create(store: &impl KeyStore, key: &str, value: &str) -> Result<(), StoreError> {
+    let value = SecretBytes::new(value.as_bytes().to_vec());
+    store.create(name(key), value).await
+}
+
+pub async fn get(store: &impl KeyStore, key: &str) -> Result<String, StoreError> {
+    let value = store.get(name(key)).await?;
+    Ok(String::from_utf8(value.expose().to_vec()).expect("a text"))
+}
+
+/// Returns the error text of `result`. Panics on success, `Exists` or `NotFound`.
+pub fn failure<T>(result: Result<T, StoreError>) -> String {
+    match result.err().expect("an error") {
+        StoreError::Exists | StoreError::NotFound => panic!("an answer of the store"),
+        error => error.to_string(),
+    }
+}
+
+/// Checks that a fault is never reported as "not found", and that a retried create doesn't conflict with its own first
+/// attempt.
+///
+/// `open` opens a keystore on `server`, which must be empty. `odd` lists service-specific invalid responses to inject.
+pub async fn check<S: KeyStore>(
+    server: &FakeServer,
+    odd: &[FakeResponse],
+    open: impl AsyncFn() -> S,
+) {
+    let store = open().await;
+    create(&store, "there", "value").await.expect("created");
+    check_reads(server, odd, &store, &open).await;
+    check_retried_creates(server, &open).await;
+}
+
+/// Checks how reads handle faults. Also suitable for keystores whose create takes several requests. `store` must
+/// contain a key named `there`.
+pub async fn check_reads<S: KeyStore>(
+    server: &FakeServer,
+    odd: &[FakeResponse],
+    store: &S,
+    open: &impl AsyncFn() -> S,
+) {
+    check_faults_are_not_missing_keys(server, odd, open).await;
+    check_transient_faults_are_retried(server, store).await;
+    check_timeouts(server, &open().await).await;
+}
+
+/// Checks that the circuit breaker opens when the service keeps failing, and closes when it recovers.
+pub async fn check_circuit(server: &FakeServer, store: &impl KeyStore, short_name: &str) {
+    create(store, "circuit", "value").await.expect("created");
+    for _ in 0..8 {
+        server.inject(&Fault::Reset, 3);
+        let gone = get(store, "circuit").await;
+        assert!(matches!(gone, Err(StoreError::Unreachable { .. })));
+    }
+    assert_eq!(
+        store.circuit().map(|circuit| circuit.phase),
+        Some(CircuitPhase::Open)
+    );
+    let began = Instant::now();
+    let expected = format!("{short_name}keystore unreachable: circuit breaker open");
+    loop {
+        let asked = Instant::now();
+        let text = failure(get(store, "circuit").await);
+        if text.starts_with(&expected) && asked.elapsed() < Duration::from_millis(500) {
+            break;
+        }
+        // The circuit breaker lets a trial request through after a pause, which may already have passed on a slow
+        // machine.
+        assert!(began.elapsed() < Duration::from_secs(5), "{text}");
+        server.inject(&Fault::Reset, 3);
+    }
+    server.clear_faults();
+    store.status().await.expect("the circuit does not stop it");
+    while get(store, "circuit").await.is_err() {
+        assert!(began.elapsed() < Duration::from_secs(5), "not noticed");
+        polling::pause().await;
+    }
+}
+
+async fn check_faults_are_not_missing_keys<S: KeyStore>(
+    server: &FakeServer,
+    odd: &[FakeResponse],
+    open: &impl AsyncFn() -> S,
+) {
+    let common = [429, 500, 502, 503, 302, 410].map(FakeResponse::empty);
+    let answers = odd.iter().chain(&common).cloned().map(Fault::Answer);
+    for fault in answers.chain([Fault::Reset, Fault::Truncate]) {
+        // Open a new keystore for each fault, so that an open circuit breaker doesn't hide the fault.
+        let store = open().await;
+        // Inject the fault once for each of the three attempts.
+        server.inject(&fault, 3);
+        let read = store.get(name("absent")).await;
+        let text = failure(read);
+        server.clear_faults();
+        server.inject(&fault, 3);
+        failure(store.list("", None, 10).await);
+        server.clear_faults();
+        let absent = store.get(name("absent")).await;
+        assert!(
+            matches!(absent, Err(StoreError::NotFound)),
+            "{fault:?}: {text}"
+        );
+        assert_eq!(get(&store, "there").await.expect("a value"), "value");
+    }
+}
+
+async fn check_transient_faults_are_retried(server: &FakeServer, store: &impl KeyStore) {
+    let answers = [429, 500, 503].map(|status| Fault::Answer(FakeResponse::empty(status)));
+    let ways = [
+        Fault::Reset,
+        Fault::Truncate,
+        Fault::Delay(Duration::from_millis(100)),
+    ];
+    for fault in answers.into_iter().chain(ways) {
+        server.inject(&fault, 1);
+        let value = get(store, "there").await;
+        assert_eq!(
+            value.unwrap_or_else(|error| panic!("{fault:?}: {error}")),
+            "value"
+        );
+    }
+}
+
+async fn check_retried_creates<S: KeyStore>(server: &FakeServer, open: &impl AsyncFn() -> S) {
+    let store = open().await;
+    for (index, (fault, times)) in [
+        (Fault::ResetAfter, 1),
+        (Fault::ResetAfter, 3),
+        (Fault::Truncate, 1),
+        (Fault::Reset, 1),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let key = format!("mine-{index}");
+        server.inject(&fault, times);
+        let created = create(&store, &key, "mine").await;
+        created.unwrap_or_else(|error| panic!("{fault:?} {times}: {error}"));
+        server.clear_faults();
+        assert_eq!(get(&store, &key).await.expect("a value"), "mine");
+        let again = create(&store, &key, "mine").await;
+        assert!(matches!(again, Err(StoreError::Exists)));
+        server.inject(&fault, times);
+        let other = create(&store, &key, "another").await;
+        server.clear_faults();
+        assert!(
+            matches!(other, Err(StoreError::Exists)),
+            "{fault:?} {times}"
+        );
+        assert_eq!(get(&store, &key).await.expect("a value"), "mine");
+    }
+    // The first attempt succeeds without a response, and the retry is refused for another reason.
+    let store = open().await;
+    server.inject(&Fault::ResetAfter, 1);
+    server.inject(&Fault::Answer(FakeResponse::empty(418)), 1);
+    create(&store, "refused", "mine")
+        .await
+        .expect("it is there");
+    server.clear_faults();
+    // No attempt reaches the service, so the create must not report success.
+    let store = open().await;
+    server.inject(&Fault::Reset, 3);
+    let unknown = create(&store, "nobody", "value").await;
+    server.clear_faults();
+    assert!(matches!(unknown, Err(StoreError::Unreachable { .. })));
+    let absent = store.get(name("nobody")).await;
+    assert!(matches!(absent, Err(StoreError::NotFound)));
+}
+
+/// Checks that requests time out when the connection stays open but no response arrives.
+async fn check_timeouts(server: &FakeServer, store: &impl KeyStore) {
+    server.inject(&Fault::Hang, 1);
+    let began = Instant::now();
+    assert_eq!(get(store, "there").await.expect("a value"), "value");
+    assert!(began.elapsed() < Duration::from_secs(10), "one attempt");
+    server.inject(&Fault::Hang, 3);
+    let began = Instant::now();
+    let silent = store.get(name("there")).await;
+    assert!(matches!(silent, Err(StoreError::Unreachable { .. })));
+    assert!(began.elapsed() < Duration::from_secs(13));
+    server.clear_faults();
+    assert_eq!(get(store, "there").await.expect("a value"), "value");
+}
+
+/// Checks that all operations fail as unreachable once the server has stopped, and that the errors name the keystore.
+pub async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
+    let outcomes = [
+        store.get(name("key")).await.err(),
+        create(store, "key", "value").await.err(),
+        store.list("", None, 10).await.err(),
+        store.delete(name("key")).await.err(),
+        store.status().await.err(),
+    ];
+    for error in outcomes {
+        let error = error.expect("an error");
+        assert!(matches!(error, StoreError::Unreachable { .. }), "{error}");
+        assert!(error.to_string().starts_with(short_name), "{error}");
+    }
+}
+
+/// Checks that the keystore honors `tls.ca` and sends no request to a server with an unknown CA. `open` tries to open
+/// the keystore at the given URL and returns the error text.
+pub async fn check_ca_verification(open: impl AsyncFn(String, Option<PathBuf>) -> String) {
+    let pki = TempCertificateDirectory::new();
+    let server = FakeServer::start_tls(pki.server(false), |_| FakeResponse::empty(418));
+    let unknown = open(server.url(), None).await;
+    assert!(
+        unknown.contains(".endpoint: ") && unknown.contains("UnknownIssuer"),
+        "{unknown}"
+    );
+    assert!(server.log().is_empty());
+    let known = open(server.url(), Some(pki.path("ca.pem"))).await;
+    assert!(known.contains("418"), "{known}");
+    let missing = open(server.url(), Some(pki.path("missing.pem"))).await;
+    assert!(
+        missing.contains(".tls.ca: ") && missing.contains("missing.pem"),
+        "{missing}"
+    );
+}

@@ -1,0 +1,189 @@
+//! Added keys: removed keys that have become part of another key with the same name, which then decrypts their
+//! ciphertexts.
+//!
+//! Parts don't nest. When a key is added to another one, its own parts become parts of that key, too.
+
+use keswick_crypto::version_mark::FIRST_VERSION;
+
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::keys::deleted_keys::{
+    DeletedKey, DeletedStage, DeletedVersion, deleted_id, deleted_version_id,
+};
+use crate::level::REMOVED_KEY_RULES_LEVEL;
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{Sealed, SealedVersion, VersionRecord, VersionStage};
+use crate::state::State;
+
+/// Maximum number of removed keys that can become part of one key. Each one slows down failed decryptions.
+pub const KEY_PREDECESSORS_MAX: usize = 4;
+
+impl State {
+    /// Looks up the record for a version of the removed key `key`, if that key is part of another key. The first version
+    /// only has a record if it is disabled, removed or erased.
+    pub fn added_version(&self, name: &str, key: RequestId, number: u32) -> Option<&VersionRecord> {
+        self.deleted_key(name, key)?.stage.added_to()?;
+        let version = self
+            .deleted_versions
+            .get(&deleted_version_id(name, key, number));
+        version.map(|version| &version.0)
+    }
+
+    /// Returns the ID of the key whose HMAC key the removed key `key` used at the time of its removal.
+    fn hmac_source(&self, name: &str, key: RequestId, stage: DeletedStage) -> RequestId {
+        let source = match stage {
+            DeletedStage::Kept { .. } => {
+                let mut parts = self.predecessors(name, key);
+                parts.find_map(|(id, part)| part.provides_hmac_key().then_some(id))
+            }
+            DeletedStage::Added { .. } => None,
+            // A merge may have left the other key out.
+            DeletedStage::AddedWithHmacOf { to, hmac_of } => {
+                let source = self.deleted_key(name, hmac_of);
+                source
+                    .is_some_and(|source| source.is_added_to(to))
+                    .then_some(hmac_of)
+            }
+        };
+        source.unwrap_or(key)
+    }
+}
+
+impl Batch<'_> {
+    pub(crate) fn add_deleted_key(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        to: RequestId,
+        gives_hmac: bool,
+    ) -> Result<Outcome, Rejection> {
+        self.check_key(name, to)?;
+        let deleted = self.state.deleted_key(name, key);
+        let stage = deleted.ok_or(Rejection::NotFound)?.stage;
+        match stage.added_to() {
+            None => {}
+            // A repeated request without `gives_hmac` must not revert the HMAC key.
+            Some(known) if known == to && !gives_hmac => return Ok(Outcome::Done),
+            Some(known) if known == to => {}
+            Some(_) => return Err(Rejection::Changed),
+        }
+        let parts = self.state.deleted_keys_of(name);
+        let parts =
+            parts.filter(|(id, one)| *id == key || one.is_added_to(key) || one.is_added_to(to));
+        let parts: Vec<_> = parts.map(|(id, one)| (id, one.clone())).collect();
+        if parts.len() > KEY_PREDECESSORS_MAX {
+            return Err(Rejection::TooMany);
+        }
+        let hmac_of = self.state.hmac_source(name, key, stage);
+        // Record whose HMAC key the removed key used, so that a repeated request selects the same one.
+        let records_source = hmac_of != key && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
+        for (id, part) in parts {
+            let is_hmac_key = match gives_hmac {
+                true => id == hmac_of,
+                false => part.is_added_to(to) && part.provides_hmac_key(),
+            };
+            let stage = match id == key && records_source {
+                true => DeletedStage::AddedWithHmacOf { to, hmac_of },
+                false => part.stage.as_part_of(to, is_hmac_key),
+            };
+            self.put(&deleted_id(name, id), DeletedKey { stage, ..part })?;
+        }
+        // Enable the disabled versions, because the key is added in order to decrypt its ciphertexts.
+        let versions = self.state.deleted_versions_of(name, key);
+        let disabled = versions.filter(|(_, version)| version.stage == VersionStage::Disabled);
+        for number in disabled.map(|(number, _)| number).collect::<Vec<_>>() {
+            self.restore_added_version(name, key, number)?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn move_deleted_keys(
+        &mut self,
+        request_id: RequestId,
+        name: &str,
+        key: RequestId,
+        to: &str,
+        sealed: &[(RequestId, Vec<SealedVersion>)],
+    ) -> Result<Outcome, Rejection> {
+        self.restorable_key(name, key)?;
+        let secrets_of = |id: RequestId| {
+            let found = sealed.iter().find(|(known, _)| *known == id);
+            found
+                .map(|(_, secrets)| secrets)
+                .ok_or(Rejection::InvalidRecord)
+        };
+        let parts = self.state.predecessors(name, key);
+        let parts = parts.filter_map(|(id, _)| self.state.removed_key(name, id));
+        let parts: Vec<_> = parts.collect();
+        self.atomically(|batch| {
+            for mut part in parts {
+                let id = part.key.id();
+                if batch.state.deleted_key(to, id).is_some() && to != name {
+                    return Err(Rejection::Exists);
+                }
+                part.key = batch.with_secrets(part.key, secrets_of(id)?)?;
+                part.stage = part.stage.as_part_of(request_id, part.stage.gives_hmac());
+                batch.remove_deleted(name, id)?;
+                batch.put_removed(to, part)?;
+            }
+            let moved = batch.move_deleted_key(request_id, name, key, to, secrets_of(key)?);
+            moved.map(drop)
+        })?;
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn restore_added_version(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+    ) -> Result<Outcome, Rejection> {
+        let deleted = self.state.deleted_key(name, key);
+        let owner = deleted.and_then(|deleted| deleted.stage.added_to());
+        owner.ok_or(Rejection::NotFound)?;
+        let id = deleted_version_id(name, key, number);
+        match self.state.added_version(name, key, number).cloned() {
+            None if number == FIRST_VERSION => {}
+            None => return Err(Rejection::NotFound),
+            Some(version) if version.stage == VersionStage::Erased => {
+                return Err(Rejection::NotFound);
+            }
+            Some(_) if number == FIRST_VERSION => self.remove::<DeletedVersion>(&id)?,
+            Some(version) => {
+                let stage = VersionStage::Used;
+                self.put(&id, DeletedVersion(VersionRecord { stage, ..version }))?;
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn erase_added_version(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+        first: Option<&Sealed>,
+        wipes: bool,
+    ) -> Result<Outcome, Rejection> {
+        let deleted = self.state.deleted_key(name, key);
+        let mut deleted = deleted.ok_or(Rejection::NotFound)?.clone();
+        let version = match self.state.added_version(name, key, number) {
+            Some(version) => version.clone(),
+            None if number == FIRST_VERSION => return Err(Rejection::NotRemoved),
+            None => return Err(Rejection::NotFound),
+        };
+        if !self.needs_erasing(version.stage, wipes)? {
+            return Ok(Outcome::Done);
+        }
+        if number == FIRST_VERSION {
+            self.replace_first_secret(&mut deleted.key, first)?;
+            self.put(&deleted_id(name, key), deleted)?;
+        }
+        let id = deleted_version_id(name, key, number);
+        self.put(&id, DeletedVersion(version.erased()))?;
+        if wipes {
+            self.count_purge();
+        }
+        Ok(Outcome::Done)
+    }
+}

@@ -1,0 +1,104 @@
+//! Aliases of keys in the AWS KMS API. They are stored in the attributes of their keys, and require feature level 3.
+//!
+//! Without a stored alias, `alias/NAME` refers to the key `NAME`. An alias therefore can't take the name of a key. A key
+//! can take the name of an alias, which keeps its meaning.
+
+use std::cmp::Reverse;
+use std::ops::Bound;
+
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::keys::deleted_keys::parse_deleted_id;
+use crate::outcome::{Outcome, Rejection};
+use crate::state::State;
+
+/// The key that an alias refers to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AliasTarget {
+    /// Name of the key, which may be removed.
+    pub name: String,
+    /// Whether the key is removed and its name selects an unrelated key: a current one, or one that was removed later. The alias
+    /// must not be used for that other key.
+    pub is_replaced: bool,
+}
+
+impl State {
+    /// Returns the key that `alias` refers to, or `None` if no such alias is stored.
+    pub fn alias_target(&self, alias: &str) -> Option<AliasTarget> {
+        let (name, key) = self.alias_owner(alias)?;
+        let is_part_of = |current| {
+            self.deleted_key(name, key)
+                .is_some_and(|removed| removed.is_added_to(current))
+        };
+        let current = self.key(name).map(|current| current.request_id);
+        let current = current.or_else(|| self.last_removed_key(name));
+        Some(AliasTarget {
+            name: name.to_owned(),
+            is_replaced: current.is_some_and(|current| current != key && !is_part_of(current)),
+        })
+    }
+
+    /// Iterates over the stored aliases in bytewise order, from `start` (inclusive).
+    pub fn aliases_from<'a>(
+        &'a self,
+        start: &'a str,
+    ) -> impl Iterator<Item = (&'a str, AliasTarget)> {
+        let aliases = self
+            .aliases
+            .range::<str, _>((Bound::Included(start), Bound::Unbounded));
+        aliases.filter_map(|(alias, _)| Some((alias.as_str(), self.alias_target(alias)?)))
+    }
+
+    /// Returns whether `alias` is stored, or is the name of a current or removed key.
+    pub fn is_alias_taken(&self, alias: &str) -> bool {
+        self.aliases.contains_key(alias)
+            || self.key(alias).is_some()
+            || self.deleted_keys_of(alias).next().is_some()
+    }
+
+    /// Returns the ID of the restorable key `name` that was removed last, if there is one.
+    fn last_removed_key(&self, name: &str) -> Option<RequestId> {
+        let restorable = self
+            .deleted_keys_of(name)
+            .filter(|(_, key)| key.stage.added_to().is_none());
+        restorable
+            .min_by_key(|(_, key)| Reverse(key.deleted_at))
+            .map(|(id, _)| id)
+    }
+
+    fn alias_owner(&self, alias: &str) -> Option<(&str, RequestId)> {
+        parse_deleted_id(self.aliases.get(alias)?)
+    }
+}
+
+impl Batch<'_> {
+    pub(crate) fn change_alias(
+        &mut self,
+        alias: &str,
+        from: Option<&str>,
+        to: Option<&(String, RequestId)>,
+    ) -> Result<Outcome, Rejection> {
+        let former = match (from, self.state.alias_owner(alias)) {
+            (None, _) if self.state.is_alias_taken(alias) => return Err(Rejection::Exists),
+            (None, _) => None,
+            (Some(_), None) => return Err(Rejection::NotFound),
+            (Some(expected), Some((name, key))) if name == expected => Some((expected, key)),
+            (Some(_), Some(_)) => return Err(Rejection::Changed),
+        };
+        self.atomically(|batch| {
+            if let Some((name, key)) = former {
+                batch.update_attributes(name, key, |mut attributes| {
+                    attributes.aliases.remove(alias);
+                    attributes
+                })?;
+            }
+            let Some((name, key)) = to else { return Ok(()) };
+            batch.check_key(name, *key)?;
+            batch.update_attributes(name, *key, |mut attributes| {
+                attributes.aliases.insert(alias.to_owned());
+                attributes
+            })
+        })?;
+        Ok(Outcome::Done)
+    }
+}

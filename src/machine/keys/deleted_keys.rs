@@ -1,0 +1,513 @@
+//! Removed keys: deleted keys that can still be restored.
+//!
+//! A removed key is kept with all its versions until its retention period ends. It can also be added to the current key
+//! of the same name, which can then decrypt the removed key's ciphertexts.
+//!
+//! ```text
+//! id of the key       its stem (`super::id_stem`) ‖ "." ‖ id of the request that created it, in 32 hex digits
+//! id of its version   id of the key ‖ "." ‖ number in 8 hex digits
+//! ```
+
+use std::ops::Bound;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::{CLUSTER_DELETED_RESERVE, KEY_DELETED_MAX};
+use keswick_crypto::version_mark::FIRST_VERSION;
+use serde::{Deserialize, Serialize};
+
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::keys::id_stem::{Stem, id_prefixes, split_id};
+use crate::keys::settings::KeySettings;
+use crate::keys::versions::parse_number;
+use crate::keys::whole_key::{RemovedKey, WholeKey};
+use crate::level::{KEY_VERSIONS_LEVEL, Level, REMOVED_KEY_RULES_LEVEL};
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{Digest32, KeyRecord, Sealed, SealedVersion, StoredTimestamp, VersionRecord};
+use crate::state::{Record, State};
+
+/// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by ID.
+const KEY_DIGITS: usize = 32;
+
+/// A removed key, which can still be restored.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DeletedKey {
+    /// The key's record at the time of its removal.
+    pub key: KeyRecord,
+    /// The key's settings at the time of its removal.
+    pub settings: KeySettings,
+    /// When the removal was requested, by the clock of the node that received the request. From level 3 on, it is later
+    /// than that of all other removed keys of the name.
+    #[serde(with = "StoredTimestamp")]
+    pub deleted_at: Timestamp,
+    /// Whether the key is waiting to be purged or has become part of another key.
+    pub stage: DeletedStage,
+}
+
+/// Lifecycle stage of a removed key. New variants go at the end and need a new feature level.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DeletedStage {
+    /// The key is kept until the cluster clock ([`State::hours`]) reaches `until`.
+    Kept {
+        /// Earliest time at which the key may be purged, in hours on the cluster clock.
+        until: u64,
+    },
+    /// The key has become part of another key with the same name, which can now decrypt its ciphertexts.
+    Added {
+        /// Request ID that created the key to which this removed key now belongs.
+        to: RequestId,
+        /// Whether the key to which this removed key now belongs uses its HMAC key.
+        gives_hmac: bool,
+    },
+    /// Like [`Self::Added`], for a key that did not use its own HMAC key when it was removed. Requires level 3.
+    AddedWithHmacOf {
+        /// Request ID that created the key to which this removed key now belongs.
+        to: RequestId,
+        /// Request ID that created the removed key whose HMAC key this key used.
+        hmac_of: RequestId,
+    },
+}
+
+impl DeletedStage {
+    /// Returns the ID of the key that this removed key has become part of, if any.
+    pub fn added_to(self) -> Option<RequestId> {
+        match self {
+            Self::Kept { .. } => None,
+            Self::Added { to, .. } | Self::AddedWithHmacOf { to, .. } => Some(to),
+        }
+    }
+
+    /// Returns this stage for a key that is now part of the key `to`. `gives_hmac` is whether `to` uses its HMAC key.
+    pub fn as_part_of(self, to: RequestId, gives_hmac: bool) -> Self {
+        match self {
+            Self::Kept { .. } | Self::Added { .. } => Self::Added { to, gives_hmac },
+            Self::AddedWithHmacOf { hmac_of, .. } => Self::AddedWithHmacOf { to, hmac_of },
+        }
+    }
+
+    /// Returns whether the key that this removed key has become part of uses its HMAC key.
+    pub fn gives_hmac(self) -> bool {
+        matches!(self, Self::Added { gives_hmac, .. } if gives_hmac)
+    }
+
+    /// Returns the feature level that a node must support to read this stage.
+    pub fn level(self) -> Level {
+        match self {
+            Self::Kept { .. } | Self::Added { .. } => KEY_VERSIONS_LEVEL,
+            Self::AddedWithHmacOf { .. } => REMOVED_KEY_RULES_LEVEL,
+        }
+    }
+}
+
+/// A [`VersionRecord`] that belongs to a removed key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct DeletedVersion(pub(crate) VersionRecord);
+
+/// Returns the record name for a removed key, built from its name and the request ID that created it.
+pub fn deleted_id(name: &str, key: RequestId) -> String {
+    format!("{}.{key:0KEY_DIGITS$x}", Stem(name))
+}
+
+/// Returns the record name for one version of a removed key.
+pub fn deleted_version_id(name: &str, key: RequestId, number: u32) -> String {
+    format!("{}.{key:0KEY_DIGITS$x}.{number:08x}", Stem(name))
+}
+
+/// Splits a [`deleted_id`] into key name and request ID. Returns `None` if it is malformed.
+pub(crate) fn parse_deleted_id(id: &str) -> Option<(&str, RequestId)> {
+    let (name, digits) = split_id(id)?;
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    let is_canonical = digits.len() == KEY_DIGITS && digits.bytes().all(is_digit);
+    let key = RequestId::from_str_radix(digits, 16).ok()?;
+    is_canonical.then_some((name, key))
+}
+
+/// Splits a [`deleted_version_id`] into key name, request ID and version number. Returns `None` if it is malformed.
+pub(crate) fn parse_deleted_version_id(id: &str) -> Option<(&str, RequestId, u32)> {
+    let (key, digits) = id.rsplit_once('.')?;
+    let (name, key) = parse_deleted_id(key)?;
+    Some((name, key, parse_number(digits)?))
+}
+
+impl State {
+    /// Looks up a removed key by its name and the request ID that created it.
+    pub fn deleted_key(&self, name: &str, key: RequestId) -> Option<&DeletedKey> {
+        self.deleted.get(&deleted_id(name, key))
+    }
+
+    /// Iterates over the removed keys in ID order, starting at the record name `start`. Yields each key with its name
+    /// and request ID.
+    pub fn deleted_keys_from<'a>(
+        &'a self,
+        start: &'a str,
+    ) -> impl Iterator<Item = (&'a str, RequestId, &'a DeletedKey)> {
+        let range = (Bound::Included(start), Bound::Unbounded);
+        let found = self.deleted.range::<str, _>(range);
+        found.filter_map(|(id, deleted)| {
+            let (name, key) = parse_deleted_id(id)?;
+            Some((name, key, deleted))
+        })
+    }
+
+    /// Iterates over the names of the removed keys that start with `prefix`, in ID order and from the name `start` on. A
+    /// name is repeated for each of its removed keys.
+    pub fn deleted_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
+        let start = start.map_or_else(String::new, |name| deleted_id(name, 0));
+        let ids = id_prefixes(prefix).into_iter().flat_map(move |prefix| {
+            let first = Ord::max(&prefix, &start).clone();
+            let found = self.deleted.range::<String, _>(first..);
+            found.take_while(move |(id, _)| id.starts_with(&prefix))
+        });
+        ids.filter_map(|(id, _)| Some(split_id(id)?.0))
+    }
+
+    /// Returns all removed keys named `name`, each with its request ID.
+    pub fn deleted_keys_of<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = (RequestId, &'a DeletedKey)> + use<'a> {
+        let (first, last) = (deleted_id(name, 0), deleted_id(name, RequestId::MAX));
+        let range = (Bound::Included(first), Bound::Included(last));
+        let found = self.deleted.range::<String, _>(range);
+        found.filter_map(|(id, deleted)| Some((parse_deleted_id(id)?.1, deleted)))
+    }
+
+    /// Returns the removed keys that have become part of the given key, which is identified by name and request ID.
+    pub fn predecessors<'a>(
+        &'a self,
+        name: &str,
+        key: RequestId,
+    ) -> impl Iterator<Item = (RequestId, &'a DeletedKey)> + use<'a> {
+        let of_name = self.deleted_keys_of(name);
+        of_name.filter(move |(_, deleted)| deleted.is_added_to(key))
+    }
+
+    /// Returns the version records of a removed key in ascending order. The first version only has a record if it is
+    /// disabled, removed or erased.
+    pub fn deleted_versions_of<'a>(
+        &'a self,
+        name: &str,
+        key: RequestId,
+    ) -> impl Iterator<Item = (u32, &'a VersionRecord)> + use<'a> {
+        let first = Bound::Included(deleted_version_id(name, key, FIRST_VERSION));
+        let last = Bound::Included(deleted_version_id(name, key, u32::MAX));
+        let found = self.deleted_versions.range::<String, _>((first, last));
+        found.filter_map(|(id, version)| Some((parse_deleted_version_id(id)?.2, &version.0)))
+    }
+
+    /// Returns whether there is space to keep the key `name` and all its versions after deletion. If not, deleting the
+    /// key is permanent.
+    pub fn can_keep_deleted(&self, name: &str) -> bool {
+        let keys = self.deleted.size() + CLUSTER_DELETED_RESERVE;
+        let versions = self.deleted_versions.size() + CLUSTER_DELETED_RESERVE;
+        keys < DeletedKey::COUNT_MAX
+            && versions + self.version_records_of(name).count() <= DeletedVersion::COUNT_MAX
+    }
+
+    /// Iterates over the versions of all removed keys, starting at the record name `start`.
+    pub fn deleted_versions_from<'a>(
+        &'a self,
+        start: &'a str,
+    ) -> impl Iterator<Item = (&'a str, RequestId, u32, &'a VersionRecord)> {
+        let range = (Bound::Included(start), Bound::Unbounded);
+        let found = self.deleted_versions.range::<str, _>(range);
+        found.filter_map(|(id, version)| {
+            let (name, key, number) = parse_deleted_version_id(id)?;
+            Some((name, key, number, &version.0))
+        })
+    }
+}
+
+impl DeletedKey {
+    /// Returns for how long the key existed. The two times may come from different clocks.
+    fn lifetime_nanos(&self) -> i128 {
+        let nanos =
+            |time: Timestamp| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos);
+        nanos(self.deleted_at) - nanos(self.key.created_at)
+    }
+
+    /// Returns whether this removed key supplies the HMAC key for the key that it has become part of.
+    pub fn provides_hmac_key(&self) -> bool {
+        self.stage.gives_hmac()
+    }
+
+    /// Returns whether this removed key has become part of the key created by the request `key`.
+    pub fn is_added_to(&self, key: RequestId) -> bool {
+        self.stage.added_to() == Some(key)
+    }
+}
+
+impl Batch<'_> {
+    pub(crate) fn retire_key(
+        &mut self,
+        name: &str,
+        deleted_at: Timestamp,
+        hours: u32,
+    ) -> Result<Outcome, Rejection> {
+        self.check_deletion_allowed(name)?;
+        match self.keep_as_removed(name, deleted_at, hours) {
+            // Delete the key permanently, because a deletion must not fail for lack of space.
+            Err(Rejection::TooMany) => self.delete_key(name),
+            kept => kept.and_then(|()| self.remove_key(name)),
+        }
+    }
+
+    /// Stores every current key as a removed key. The caller must remove the current keys.
+    pub(crate) fn keep_all_keys_as_removed(&mut self, now: Timestamp, hours: u32) {
+        for (name, key) in &self.state.keys.clone() {
+            // Ignore the error: space is lacking only if the operator has forced the cut-over.
+            let _ = self.keep_as_removed(name, now.max(key.created_at), hours);
+        }
+    }
+
+    /// Stores the current key `name` as a removed key. The caller must remove the current key.
+    fn keep_as_removed(
+        &mut self,
+        name: &str,
+        deleted_at: Timestamp,
+        hours: u32,
+    ) -> Result<(), Rejection> {
+        let key = self.state.whole_key(name).ok_or(Rejection::NotFound)?;
+        let deleted_at = self.time_of_removal(name, deleted_at);
+        self.purge_one_if_full(name)?;
+        check_capacity::<DeletedKey>(self.state, 1)?;
+        check_capacity::<DeletedVersion>(self.state, key.versions.len())?;
+        let until = self.state.hour_after(hours);
+        let removed = RemovedKey {
+            key,
+            removed_at: deleted_at,
+            stage: DeletedStage::Kept { until },
+        };
+        self.put_removed(name, removed)
+    }
+
+    pub(crate) fn retire_key_restorably(
+        &mut self,
+        name: &str,
+        deleted_at: Timestamp,
+        hours: u32,
+    ) -> Result<Outcome, Rejection> {
+        self.state.key(name).ok_or(Rejection::NotFound)?;
+        if hours == 0 {
+            return Err(Rejection::InvalidRecord);
+        }
+        let versions = self.state.version_records_of(name).count();
+        check_capacity::<DeletedKey>(self.state, 1)?;
+        check_capacity::<DeletedVersion>(self.state, versions)?;
+        let removed = self.state.deleted_keys_of(name);
+        let kept = removed.filter(|(_, deleted)| deleted.stage.added_to().is_none());
+        match kept.count() < KEY_DELETED_MAX {
+            true => self.retire_key(name, deleted_at, hours),
+            false => Err(Rejection::TooMany),
+        }
+    }
+
+    /// Returns the time to record for a removal that was `requested` at that time by the proposer's clock. The times of
+    /// one name increase, so that they show the order of the removals even if a clock was wrong.
+    fn time_of_removal(&self, name: &str, requested: Timestamp) -> Timestamp {
+        let earlier = self.state.deleted_keys_of(name);
+        match earlier.map(|(_, deleted)| deleted.deleted_at).max() {
+            Some(last) if last >= requested && self.state.level() >= REMOVED_KEY_RULES_LEVEL => {
+                Timestamp {
+                    seconds: last.seconds.saturating_add(1),
+                    nanos: 0,
+                }
+            }
+            _ => requested,
+        }
+    }
+
+    /// Purges one removed key named `name` if their limit is reached: the one that existed for the shortest time. A
+    /// client that creates and deletes the name again and again then displaces only its own keys.
+    ///
+    /// Below level 3 the key that expires first is purged, because all members must choose the same key.
+    fn purge_one_if_full(&mut self, name: &str) -> Result<(), Rejection> {
+        let counts_lifetime = self.state.level() >= REMOVED_KEY_RULES_LEVEL;
+        let kept = self.state.deleted_keys_of(name);
+        let kept = kept.filter_map(|(id, deleted)| {
+            let DeletedStage::Kept { until } = deleted.stage else {
+                return None;
+            };
+            let lifetime = counts_lifetime.then(|| deleted.lifetime_nanos());
+            Some((lifetime, until, deleted.deleted_at, id))
+        });
+        let kept: Vec<_> = kept.collect();
+        match kept.iter().min().filter(|_| kept.len() >= KEY_DELETED_MAX) {
+            Some((_, _, _, id)) => {
+                self.remove_deleted(name, *id)?;
+                self.remove_predecessors(name, *id)
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn revive_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
+        let deleted = self.restorable_key(name, key)?;
+        if self.state.key(name).is_some() {
+            return Err(Rejection::Exists);
+        }
+        check_capacity::<VersionRecord>(self.state, deleted.key.versions.len())?;
+        self.put_key(name, deleted.key)?;
+        self.remove_deleted(name, key)?;
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn move_deleted_key(
+        &mut self,
+        request_id: RequestId,
+        name: &str,
+        key: RequestId,
+        to: &str,
+        sealed: &[SealedVersion],
+    ) -> Result<Outcome, Rejection> {
+        let moved = self.restorable_key(name, key)?.key;
+        if self.state.key(to).is_some() {
+            return Err(Rejection::Exists);
+        }
+        if self.state.predecessors(name, key).next().is_some() {
+            return Err(Rejection::HasPredecessors);
+        }
+        check_capacity::<VersionRecord>(self.state, moved.versions.len())?;
+        let mut moved = self.with_secrets(moved, sealed)?;
+        moved.record.request_id = request_id;
+        self.put_key(to, moved)?;
+        self.remove_deleted(name, key)?;
+        Ok(Outcome::Done)
+    }
+
+    /// Returns `key` with its secrets replaced by `sealed`, which must have them all in ascending version order.
+    pub(crate) fn with_secrets(
+        &self,
+        mut key: WholeKey,
+        sealed: &[SealedVersion],
+    ) -> Result<WholeKey, Rejection> {
+        let mut sealed = sealed.iter();
+        for (number, secret) in key.secrets_mut() {
+            let new = sealed.next().filter(|new| new.version == number);
+            *secret = new.ok_or(Rejection::InvalidRecord)?.sealed.clone();
+            self.check_sealed(secret)?;
+        }
+        Ok(key)
+    }
+
+    pub(crate) fn purge_key(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        wipes: bool,
+    ) -> Result<Outcome, Rejection> {
+        let deleted = self.restorable_key(name, key)?;
+        let now = self.state.hours();
+        // The retention period has restarted: the key was restored and removed again after this purge was proposed.
+        if !wipes && matches!(deleted.stage, DeletedStage::Kept { until } if until > now) {
+            return Err(Rejection::Changed);
+        }
+        self.remove_deleted(name, key)?;
+        self.remove_predecessors(name, key)?;
+        if wipes {
+            self.count_purge();
+        }
+        Ok(Outcome::Deleted)
+    }
+
+    pub(crate) fn reseal_deleted(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+        expected: &Digest32,
+        sealed: &Sealed,
+    ) -> Result<Outcome, Rejection> {
+        let deleted = self.state.deleted_key(name, key);
+        let mut deleted = deleted.ok_or(Rejection::NotFound)?.clone();
+        let mut versions = deleted.key.versions.iter_mut();
+        if let Some(version) = versions.find(|version| version.version == number) {
+            if self.check_resealed(&version.sealed, expected, sealed)? {
+                version.sealed = sealed.clone();
+                self.put(&deleted_id(name, key), deleted)?;
+            }
+            return Ok(Outcome::Done);
+        }
+        let id = deleted_version_id(name, key, number);
+        let known = self.state.deleted_versions.get(&id);
+        let known = known.ok_or(Rejection::NotFound)?.0.clone();
+        if self.check_resealed(&known.sealed, expected, sealed)? {
+            let sealed = sealed.clone();
+            self.put(&id, DeletedVersion(VersionRecord { sealed, ..known }))?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn restore_deleted(
+        &mut self,
+        name: &str,
+        deleted: &DeletedKey,
+    ) -> Result<Outcome, Rejection> {
+        self.check_versions(&deleted.key.versions)?;
+        let id = deleted_id(name, deleted.key.request_id);
+        self.put(&id, deleted.clone())?;
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn restore_deleted_version(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+        version: &VersionRecord,
+    ) -> Result<Outcome, Rejection> {
+        let deleted = self.state.deleted_key(name, key);
+        deleted.ok_or(Rejection::NotFound)?;
+        self.check_version(number, version)?;
+        let id = deleted_version_id(name, key, number);
+        self.put(&id, DeletedVersion(version.clone()))?;
+        Ok(Outcome::Done)
+    }
+
+    /// Purges the removed keys that are part of the key created by the request `key`.
+    pub(crate) fn remove_predecessors(
+        &mut self,
+        name: &str,
+        key: RequestId,
+    ) -> Result<(), Rejection> {
+        let added = self.state.predecessors(name, key).map(|(id, _)| id);
+        for id in added.collect::<Vec<_>>() {
+            self.remove_deleted(name, id)?;
+        }
+        Ok(())
+    }
+
+    /// Looks up a removed key in order to restore it. Fails with `Changed` if it has become part of another key.
+    pub(crate) fn restorable_key(
+        &self,
+        name: &str,
+        key: RequestId,
+    ) -> Result<RemovedKey, Rejection> {
+        let deleted = self.state.removed_key(name, key);
+        let deleted = deleted.ok_or(Rejection::NotFound)?;
+        match deleted.stage {
+            DeletedStage::Kept { .. } => Ok(deleted),
+            DeletedStage::Added { .. } | DeletedStage::AddedWithHmacOf { .. } => {
+                Err(Rejection::Changed)
+            }
+        }
+    }
+
+    pub(crate) fn remove_deleted(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
+        self.remove::<DeletedKey>(&deleted_id(name, key))?;
+        self.drop_orphaned_attributes(name, key);
+        let numbers = self.state.deleted_versions_of(name, key);
+        for number in numbers.map(|(number, _)| number).collect::<Vec<_>>() {
+            self.remove::<DeletedVersion>(&deleted_version_id(name, key, number))?;
+        }
+        Ok(())
+    }
+}
+
+/// Checks that there is space for `count` more records of type `T`.
+fn check_capacity<T: Record>(state: &mut State, count: usize) -> Result<(), Rejection> {
+    match T::map(state).size() + count > T::COUNT_MAX {
+        true => Err(Rejection::TooMany),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,151 @@
+//! Applies the operations that add keys and versions from a snapshot file to a running cluster. They require feature
+//! level 3.
+
+use keswick_base::limits::{KEY_DELETED_MAX, KEY_VERSIONS_MAX};
+use keswick_crypto::version_mark::FIRST_VERSION;
+use serde::{Deserialize, Serialize};
+
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::keys::added_keys::KEY_PREDECESSORS_MAX;
+use crate::keys::deleted_keys::{DeletedKey, DeletedStage, DeletedVersion, deleted_version_id};
+use crate::keys::settings::KeySettings;
+use crate::keys::versions::version_id;
+use crate::keys::whole_key::{RemovedKey, WholeKey};
+use crate::outcome::{Outcome, Rejection};
+use crate::record::{KeyRecord, Sealed, VersionRecord};
+
+/// A key in [`Op::MergeKeys`](crate::Op::MergeKeys).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MergedKey {
+    /// The key, with the ID that it has in the snapshot file.
+    pub record: MergedRecord,
+    /// Some or all of the key's versions. A key can have more versions than fit into one log entry.
+    pub versions: Vec<(u32, VersionRecord)>,
+}
+
+/// A [`MergedKey`] without its versions: either a current key or a removed key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum MergedRecord {
+    /// The key is imported as a current key.
+    Current(KeyRecord, KeySettings),
+    /// The key is imported as a removed key.
+    Removed(DeletedKey),
+}
+
+impl MergedKey {
+    fn key(&self) -> &KeyRecord {
+        match &self.record {
+            MergedRecord::Current(record, _) => record,
+            MergedRecord::Removed(deleted) => &deleted.key,
+        }
+    }
+
+    /// Returns the encrypted secrets. The value of an erased version is empty.
+    pub(crate) fn sealed(&self) -> impl Iterator<Item = &Sealed> {
+        let first = self.key().versions.iter().map(|version| &version.sealed);
+        first.chain(self.versions.iter().map(|(_, version)| &version.sealed))
+    }
+}
+
+impl Batch<'_> {
+    pub(crate) fn merge_keys(
+        &mut self,
+        name: &str,
+        keys: &[MergedKey],
+    ) -> Result<Outcome, Rejection> {
+        self.atomically(|batch| keys.iter().try_for_each(|key| batch.merge_key(name, key)))?;
+        Ok(Outcome::Done)
+    }
+
+    fn merge_key(&mut self, name: &str, merged: &MergedKey) -> Result<(), Rejection> {
+        let id = merged.key().request_id;
+        // The proposal was repeated after its response was lost.
+        if self.has_key(name, id) {
+            return Ok(());
+        }
+        if self.state.has_deleted(id) {
+            return Err(Rejection::Changed);
+        }
+        self.check_versions(&merged.key().versions)?;
+        for (number, version) in &merged.versions {
+            self.check_version(*number, version)?;
+        }
+        let key = |settings| WholeKey {
+            record: merged.key().clone(),
+            versions: merged.versions.clone(),
+            settings,
+            last_uses: Vec::new(),
+            attributes: None,
+        };
+        match &merged.record {
+            MergedRecord::Current(..) if self.state.key(name).is_some() => Err(Rejection::Exists),
+            MergedRecord::Current(_, settings) => self.put_key(name, key(*settings)),
+            MergedRecord::Removed(deleted) => {
+                self.check_stage(name, deleted.stage)?;
+                let removed = RemovedKey {
+                    key: key(deleted.settings),
+                    removed_at: deleted.deleted_at,
+                    stage: deleted.stage,
+                };
+                // Remember the key's request ID, as every removal does. This stops a later merge or a delayed request
+                // from recreating the key after it is purged.
+                self.remember_outcome(id, Outcome::Created);
+                self.put_removed(name, removed)
+            }
+        }
+    }
+
+    /// Checks that another removed key named `name` can be stored in the given lifecycle stage.
+    fn check_stage(&self, name: &str, stage: DeletedStage) -> Result<(), Rejection> {
+        let limit = match stage.added_to() {
+            None => KEY_DELETED_MAX,
+            Some(owner) if self.check_key(name, owner).is_ok() => KEY_PREDECESSORS_MAX,
+            Some(owner) => match self.state.deleted_key(name, owner) {
+                Some(deleted) if deleted.stage.added_to().is_none() => KEY_PREDECESSORS_MAX,
+                _ => return Err(Rejection::Changed),
+            },
+        };
+        let others = self.state.deleted_keys_of(name);
+        let others = others.filter(|(_, deleted)| deleted.stage.added_to() == stage.added_to());
+        match others.count() < limit && self.state.can_keep_deleted(name) {
+            true => Ok(()),
+            false => Err(Rejection::TooMany),
+        }
+    }
+
+    pub(crate) fn merge_version(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+        record: &VersionRecord,
+    ) -> Result<Outcome, Rejection> {
+        if number <= FIRST_VERSION || number > KEY_VERSIONS_MAX {
+            return Err(Rejection::InvalidRecord);
+        }
+        self.check_version(number, record)?;
+        if !self.has_key(name, key) {
+            return Err(Rejection::NotFound);
+        }
+        let is_current = self.check_key(name, key).is_ok();
+        let deleted_id = deleted_version_id(name, key, number);
+        let deleted = self.state.deleted_versions.get(&deleted_id);
+        let known = match is_current {
+            true => self.state.version(name, number),
+            false => deleted.map(|version| &version.0),
+        };
+        match known {
+            Some(known) if known.request_id == record.request_id => {}
+            Some(_) => return Err(Rejection::Changed),
+            None if is_current => self.put(&version_id(name, number), record.clone())?,
+            None => self.put(&deleted_id, DeletedVersion(record.clone()))?,
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Returns whether the key `id` is stored under `name`, as the current key or as a removed key.
+    pub(crate) fn has_key(&self, name: &str, id: RequestId) -> bool {
+        self.check_key(name, id).is_ok() || self.state.deleted_key(name, id).is_some()
+    }
+}

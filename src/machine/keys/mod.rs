@@ -1,0 +1,12 @@
+//! The records that make up a key, and the operations that change them. Start with [`whole_key`].
+
+pub(crate) mod added_keys;
+pub(crate) mod aliases;
+pub(crate) mod attributes;
+pub(crate) mod deleted_keys;
+pub(crate) mod id_stem;
+pub(crate) mod merge;
+pub(crate) mod settings;
+pub(crate) mod uses;
+pub(crate) mod versions;
+pub(crate) mod whole_key;

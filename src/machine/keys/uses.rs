@@ -1,0 +1,90 @@
+//! Records when key versions were last used. The resolution is one hour, so one write covers many uses.
+
+use std::ops::Bound;
+
+use keswick_crypto::version_mark::FIRST_VERSION;
+use serde::{Deserialize, Serialize};
+
+use crate::apply::Batch;
+use crate::keys::versions::{parse_version_id, version_id};
+use crate::outcome::{Outcome, Rejection};
+use crate::state::State;
+
+/// The last use of a key version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LastUse {
+    /// Time of the use in hours since the Unix epoch, by the clock of the node that served the request.
+    pub hour: u32,
+    /// Bit mask of the operations performed during that hour. The proposer defines what the bits mean.
+    pub operations: u8,
+}
+
+/// Report that a key version was used.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KeyUse {
+    /// Name of the key.
+    pub name: String,
+    /// Version number.
+    pub number: u32,
+    /// When the version was used, and for which operations.
+    pub last: LastUse,
+}
+
+impl LastUse {
+    /// Returns the later of the two uses. If both are in the same hour, combines their operations.
+    pub fn merged_with(self, other: Self) -> Self {
+        match self.hour.cmp(&other.hour) {
+            std::cmp::Ordering::Less => other,
+            std::cmp::Ordering::Greater => self,
+            std::cmp::Ordering::Equal => Self {
+                operations: self.operations | other.operations,
+                ..self
+            },
+        }
+    }
+}
+
+impl State {
+    /// Returns when a key version was last used, or `None` if no use is recorded.
+    pub fn last_use(&self, name: &str, number: u32) -> Option<LastUse> {
+        self.uses.get(&version_id(name, number)).copied()
+    }
+
+    /// Iterates over the last use of each version of a key, in ascending version order.
+    pub(crate) fn uses_of(&self, name: &str) -> impl Iterator<Item = (u32, LastUse)> + use<'_> {
+        let first = Bound::Included(version_id(name, FIRST_VERSION));
+        let last = Bound::Included(version_id(name, u32::MAX));
+        let found = self.uses.range::<String, _>((first, last));
+        found.filter_map(|(id, last)| Some((parse_version_id(id)?.1, *last)))
+    }
+}
+
+impl Batch<'_> {
+    pub(crate) fn record_uses(&mut self, uses: &[KeyUse]) -> Result<Outcome, Rejection> {
+        for used in uses {
+            let is_known = match used.number {
+                FIRST_VERSION => self.state.key(&used.name).is_some(),
+                number => self.state.version(&used.name, number).is_some(),
+            };
+            let known = self.state.last_use(&used.name, used.number);
+            let last = known.map_or(used.last, |known| known.merged_with(used.last));
+            // Skip a version that was deleted after its use.
+            if is_known && known != Some(last) {
+                self.put(&version_id(&used.name, used.number), last)?;
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Deletes the last-use records of the key `name`.
+    pub(crate) fn remove_uses(&mut self, name: &str) -> Result<(), Rejection> {
+        let ids = self
+            .state
+            .uses_of(name)
+            .map(|(number, _)| version_id(name, number));
+        for id in ids.collect::<Vec<_>>() {
+            self.remove::<LastUse>(&id)?;
+        }
+        Ok(())
+    }
+}

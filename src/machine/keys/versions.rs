@@ -1,0 +1,403 @@
+//! Key versions after the first. Each version is a separate record, so that a key can have many.
+//!
+//! ```text
+//! id of the record   stem of the key (`super::id_stem`) ‖ "." ‖ number in 8 hex digits
+//! ```
+//!
+//! A version is first added and only later used for encryption, so that all members can receive it in between. Version
+//! numbers increase and are never reused for the same key.
+//!
+//! The first version is stored in the key's record. It has a version record only while it is disabled, removed or
+//! erased, and that record holds only its stage.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use serde::{Deserialize, Serialize};
+
+use crate::apply::Batch;
+use crate::command::RequestId;
+use crate::keys::id_stem::{Stem, split_id};
+use crate::level::REMOVED_KEY_RULES_LEVEL;
+use crate::outcome::{Outcome, Rejection};
+use crate::recent_changes::VersionChanges;
+use crate::record::{Digest32, KeyRecord, RecordId, Sealed, VersionRecord, VersionStage};
+use crate::state::State;
+
+/// Lowest version number whose secret is stored in a separate record.
+const SECOND_VERSION: u32 = 2;
+
+/// A lifecycle change to a key version. New variants must be appended, and need a feature level.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum VersionChange {
+    /// Stops the version from decrypting.
+    Disable,
+    /// Lets a disabled version decrypt again.
+    Enable,
+    /// Removes a disabled version. It can be erased after this many hours.
+    Remove(u32),
+    /// Undoes a removal. The version is kept, and stays disabled.
+    Restore,
+}
+
+/// Number of hex digits of the version number in an ID. The fixed width makes IDs sort by number.
+const DIGITS: usize = 8;
+
+/// Returns the ID that is used to store and encrypt a key version.
+pub fn version_id(name: &str, number: u32) -> String {
+    format!("{}.{number:0DIGITS$x}", Stem(name))
+}
+
+/// Splits a [`version_id`] into key name and version number. Returns `None` if `id` is malformed.
+pub(crate) fn parse_version_id(id: &str) -> Option<(&str, u32)> {
+    let (name, digits) = split_id(id)?;
+    Some((name, parse_number(digits)?))
+}
+
+/// Parses the version number in a version ID. Returns `None` if the number is invalid or not in canonical form.
+pub(crate) fn parse_number(digits: &str) -> Option<u32> {
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    let is_canonical = digits.len() == DIGITS && digits.bytes().all(is_digit);
+    let number = u32::from_str_radix(digits, 16).ok()?;
+    (is_canonical && number >= FIRST_VERSION).then_some(number)
+}
+
+impl VersionChanges {
+    /// Returns the names of the keys whose versions changed after `revision`, or `None` if any key may have changed.
+    pub fn keys_changed_since(&self, revision: u64) -> Option<BTreeSet<&str>> {
+        let changed = self.since(revision)?.into_iter();
+        Some(changed.filter_map(RecordId::key_name).collect())
+    }
+}
+
+impl State {
+    /// Iterates over a key's versions in ascending order, skipping the first version.
+    pub fn versions_of(
+        &self,
+        name: &str,
+    ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {
+        self.versions_between(name, SECOND_VERSION)
+    }
+
+    /// Iterates over all version records of a key. The first version is only included if it is disabled, removed or
+    /// erased.
+    pub(crate) fn version_records_of(
+        &self,
+        name: &str,
+    ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {
+        self.versions_between(name, FIRST_VERSION)
+    }
+
+    fn versions_between(
+        &self,
+        name: &str,
+        first: u32,
+    ) -> impl DoubleEndedIterator<Item = (u32, &VersionRecord)> + use<'_> {
+        let first = Bound::Included(version_id(name, first));
+        let last = Bound::Included(version_id(name, u32::MAX));
+        let found = self.versions.range::<String, _>((first, last));
+        found.filter_map(|(id, version)| Some((parse_version_id(id)?.1, version)))
+    }
+
+    /// Returns the lifecycle stage of a key version, or `None` if the version doesn't exist.
+    pub fn stage(&self, name: &str, number: u32) -> Option<VersionStage> {
+        match (self.version(name, number), number) {
+            (Some(version), _) => Some(version.stage),
+            (None, FIRST_VERSION) => self.key(name).map(|_| VersionStage::Used),
+            (None, _) => None,
+        }
+    }
+
+    /// Returns the version number that the key `name` currently uses for encryption.
+    pub fn encrypting_version(&self, name: &str) -> u32 {
+        let later = self.versions_of(name).rev();
+        let mut used = later.filter(|(_, version)| version.stage == VersionStage::Used);
+        used.next().map_or(FIRST_VERSION, |(number, _)| number)
+    }
+
+    /// Looks up the record for a key version. The first version only has a record if it is disabled, removed or erased.
+    pub fn version(&self, name: &str, number: u32) -> Option<&VersionRecord> {
+        self.versions.get(&version_id(name, number))
+    }
+
+    /// Iterates over all version records in ID order, starting at `start` (inclusive). Yields the key name, version
+    /// number and record.
+    pub fn versions_from<'a>(
+        &'a self,
+        start: &'a str,
+    ) -> impl Iterator<Item = (&'a str, u32, &'a VersionRecord)> {
+        let range = (Bound::Included(start), Bound::Unbounded);
+        let found = self.versions.range::<str, _>(range);
+        found.filter_map(|(id, version)| {
+            let (name, number) = parse_version_id(id)?;
+            Some((name, number, version))
+        })
+    }
+
+    /// Returns the next version number for the key `name`, or `None` if there is no such key.
+    ///
+    /// The number also exceeds the version numbers of any removed keys that are part of this key. Otherwise a node that
+    /// lacks the new version would use a removed key's version with the same number.
+    pub fn next_version(&self, name: &str) -> Option<u32> {
+        let key = self.key(name)?.request_id;
+        let added = self.predecessors(name, key);
+        let added = added.flat_map(|(id, _)| self.deleted_versions_of(name, id));
+        let added = added.map(|(number, _)| number).max();
+        let latest = self.latest_version(name)?.max(added.unwrap_or_default());
+        Some(latest.saturating_add(1))
+    }
+
+    /// Returns the highest version number of the key `name`, or `None` if there is no such key.
+    pub fn latest_version(&self, name: &str) -> Option<u32> {
+        let first = self.key(name)?.latest().map_or(1, |first| first.version);
+        let later = self.versions_of(name).next_back();
+        Some(later.map_or(first, |(number, _)| number))
+    }
+}
+
+impl Batch<'_> {
+    pub(crate) fn add_version(
+        &mut self,
+        request_id: RequestId,
+        name: &str,
+        key: RequestId,
+        number: u32,
+        record: &VersionRecord,
+    ) -> Result<Outcome, Rejection> {
+        self.check_key(name, key)?;
+        if let Some(known) = self.state.version(name, number) {
+            return match known.request_id == request_id {
+                true => Ok(Outcome::Done),
+                false => Err(Rejection::Changed),
+            };
+        }
+        let latest = self.state.latest_version(name);
+        // Version numbers may have gaps, see `State::next_version`.
+        if latest.is_none_or(|latest| number <= latest) {
+            return Err(Rejection::Changed);
+        }
+        // A removed key with this version number has become part of the key since the number was chosen.
+        let next = self.state.next_version(name);
+        if self.state.level() >= REMOVED_KEY_RULES_LEVEL && next.is_some_and(|next| number < next) {
+            return Err(Rejection::Changed);
+        }
+        if number > KEY_VERSIONS_MAX {
+            return Err(Rejection::TooMany);
+        }
+        self.check_version(number, record)?;
+        let record = VersionRecord {
+            request_id,
+            ..record.clone()
+        };
+        self.put(&version_id(name, number), record)?;
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn use_version(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+    ) -> Result<Outcome, Rejection> {
+        self.check_key(name, key)?;
+        let known = self.state.version(name, number);
+        let known = known.ok_or(Rejection::NotFound)?.clone();
+        // This operation may arrive late. Don't reactivate a version that was disabled or removed in the meantime.
+        if known.stage == VersionStage::Added {
+            let stage = VersionStage::Used;
+            self.put(&version_id(name, number), VersionRecord { stage, ..known })?;
+            // Postpone the next rotation only now, so that an interrupted rotation remains due.
+            self.postpone_rotation(name)?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn restore_version(
+        &mut self,
+        name: &str,
+        number: u32,
+        record: &VersionRecord,
+    ) -> Result<Outcome, Rejection> {
+        if self.state.key(name).is_none() {
+            return Err(Rejection::NotFound);
+        }
+        self.check_version(number, record)?;
+        self.put(&version_id(name, number), record.clone())?;
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn change_version(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+        change: VersionChange,
+    ) -> Result<Outcome, Rejection> {
+        self.check_key(name, key)?;
+        let stage = self.state.stage(name, number).ok_or(Rejection::NotFound)?;
+        let stage = match (change, stage) {
+            (_, VersionStage::Erased) => return Err(Rejection::NotFound),
+            (VersionChange::Disable, VersionStage::Added | VersionStage::Used) => {
+                if number == self.state.encrypting_version(name) {
+                    return Err(Rejection::Encrypts);
+                }
+                VersionStage::Disabled
+            }
+            // A version that has never been used for encryption must not become active here. Members that haven't
+            // applied this change would reject its ciphertexts.
+            (VersionChange::Enable, VersionStage::Disabled)
+                if number > self.state.encrypting_version(name) =>
+            {
+                VersionStage::Added
+            }
+            (VersionChange::Enable, VersionStage::Disabled) => VersionStage::Used,
+            (VersionChange::Remove(hours), VersionStage::Disabled) => VersionStage::Removed {
+                until: self.state.hour_after(hours),
+            },
+            (VersionChange::Restore, VersionStage::Removed { .. }) => VersionStage::Disabled,
+            (VersionChange::Disable | VersionChange::Restore, VersionStage::Disabled)
+            | (VersionChange::Enable, VersionStage::Added | VersionStage::Used)
+            | (VersionChange::Remove(_), VersionStage::Removed { .. }) => return Ok(Outcome::Done),
+            (VersionChange::Restore, VersionStage::Added | VersionStage::Used) => {
+                return Err(Rejection::NotRemoved);
+            }
+            (
+                VersionChange::Remove(_) | VersionChange::Disable | VersionChange::Enable,
+                VersionStage::Added | VersionStage::Used | VersionStage::Removed { .. },
+            ) => return Err(Rejection::NotDisabled),
+        };
+        self.put_stage(name, number, stage)?;
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn erase_version(
+        &mut self,
+        name: &str,
+        key: RequestId,
+        number: u32,
+        first: Option<&Sealed>,
+        wipes: bool,
+    ) -> Result<Outcome, Rejection> {
+        self.check_key(name, key)?;
+        let stage = self.state.stage(name, number);
+        if !self.needs_erasing(stage.ok_or(Rejection::NotFound)?, wipes)? {
+            return Ok(Outcome::Done);
+        }
+        if number == FIRST_VERSION {
+            let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
+            self.replace_first_secret(&mut record, first)?;
+            self.put(name, record)?;
+        }
+        let known = self.state.version(name, number);
+        let erased = known.ok_or(Rejection::NotFound)?.erased();
+        self.put(&version_id(name, number), erased)?;
+        if wipes {
+            self.count_purge();
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Checks that a version in `stage` may be erased, and returns `false` if it has been erased already. Only an explicit
+    /// purge (`wipes`) may erase a version before its time is over.
+    pub(crate) fn needs_erasing(
+        &self,
+        stage: VersionStage,
+        wipes: bool,
+    ) -> Result<bool, Rejection> {
+        match stage {
+            // The version was restored and removed again after its erasure was proposed, so it hasn't expired yet.
+            VersionStage::Removed { until } if !wipes && until > self.state.hours() => {
+                Err(Rejection::Changed)
+            }
+            VersionStage::Removed { .. } => Ok(true),
+            VersionStage::Erased => Ok(false),
+            VersionStage::Added | VersionStage::Used | VersionStage::Disabled => {
+                Err(Rejection::NotRemoved)
+            }
+        }
+    }
+
+    /// Erases the first version in `record`. `placeholder` keeps the key's HMAC key, creation time and owner.
+    pub(crate) fn replace_first_secret(
+        &self,
+        record: &mut KeyRecord,
+        placeholder: Option<&Sealed>,
+    ) -> Result<(), Rejection> {
+        let sealed = placeholder.ok_or(Rejection::InvalidRecord)?;
+        self.check_sealed(sealed)?;
+        let version = record.versions.first_mut();
+        version.ok_or(Rejection::InvalidRecord)?.sealed = sealed.clone();
+        Ok(())
+    }
+
+    /// Sets the lifecycle stage of a key version. For the first version, `Used` is represented by having no record.
+    fn put_stage(&mut self, name: &str, number: u32, stage: VersionStage) -> Result<(), Rejection> {
+        let id = version_id(name, number);
+        if (number, stage) == (FIRST_VERSION, VersionStage::Used) {
+            return self.remove::<VersionRecord>(&id);
+        }
+        let known = self.state.version(name, number).cloned();
+        let known = known.unwrap_or(VersionRecord {
+            request_id: 0,
+            stage,
+            sealed: Sealed::default(),
+            created_at: Timestamp::ZERO,
+        });
+        self.put(&id, VersionRecord { stage, ..known })
+    }
+
+    /// Checks that a version record has a valid encrypted secret. Records for a first version or an erased version must
+    /// have no secret.
+    pub(crate) fn check_version(
+        &self,
+        number: u32,
+        version: &VersionRecord,
+    ) -> Result<(), Rejection> {
+        let is_void = number == FIRST_VERSION || version.stage == VersionStage::Erased;
+        match (is_void, version.sealed.is_empty()) {
+            (true, true) => Ok(()),
+            (true, false) => Err(Rejection::InvalidRecord),
+            (false, _) => self.check_sealed(&version.sealed),
+        }
+    }
+
+    pub(crate) fn reseal_version(
+        &mut self,
+        name: &str,
+        number: u32,
+        expected: &Digest32,
+        sealed: &Sealed,
+    ) -> Result<Outcome, Rejection> {
+        let known = self.state.version(name, number);
+        let known = known.ok_or(Rejection::NotFound)?.clone();
+        if self.check_resealed(&known.sealed, expected, sealed)? {
+            let sealed = sealed.clone();
+            self.put(&version_id(name, number), VersionRecord { sealed, ..known })?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Removes all version records of the key `name`, so that none outlives the key.
+    pub(crate) fn remove_versions(&mut self, name: &str) -> Result<(), Rejection> {
+        let numbers = self
+            .state
+            .version_records_of(name)
+            .map(|(number, _)| number);
+        for number in numbers.collect::<Vec<_>>() {
+            self.remove::<VersionRecord>(&version_id(name, number))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the key `name` exists and was created by the request `key`.
+    pub(crate) fn check_key(&self, name: &str, key: RequestId) -> Result<(), Rejection> {
+        let known = self.state.key(name).ok_or(Rejection::NotFound)?;
+        match known.request_id == key {
+            true => Ok(()),
+            false => Err(Rejection::Changed),
+        }
+    }
+}
