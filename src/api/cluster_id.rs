@@ -5,9 +5,9 @@ use keswick_crypto::at_rest::ClusterId;
 use keswick_wire::cluster::{CLUSTER_ID_HEADER, REQUIRED_ROOT_KEYS_HEADER};
 
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::RequestHead;
-use crate::reply::Reply;
+use crate::message::error::ApiError;
+use crate::message::incoming::RequestHead;
+use crate::message::reply::Reply;
 
 /// Checks that a request is not meant for another cluster.
 ///

@@ -20,7 +20,7 @@ use keswick_wire::diagnosis::RestartHistory;
 
 use crate::config_summary::{ConfigHealth, ConfigSummary};
 use crate::drain::Draining;
-use crate::error::ApiError;
+use crate::message::error::ApiError;
 use crate::route::RouteSettingsTable;
 
 /// The API of a node. Clones share their state.

@@ -19,9 +19,10 @@ use keswick_wire::go_json::to_go_json;
 use rustix::process::{Resource, getrlimit};
 
 use crate::context::Api;
-use crate::reply::Reply;
+use crate::message::reply::Reply;
+use crate::phase;
+use crate::request::key_problems;
 use crate::store_view::{cache_status, config_facts, keystore_status, metric_values};
-use crate::{key_problems, phase};
 
 /// How long the other members may take to send their facts.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(1);

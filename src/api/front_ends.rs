@@ -1,11 +1,11 @@
-//! Selects the API that handles a request. To add an API, implement [`FrontEndOperation`](crate::dispatch::FrontEndOperation) and call it
+//! Selects the API that handles a request. To add an API, implement [`FrontEndOperation`](crate::request::dispatch::FrontEndOperation) and call it
 //! here.
 //!
 //! Hot path.
 
 use crate::context::Api;
-use crate::incoming::{BodyReceiver, Client, RequestHead};
-use crate::reply::Reply;
+use crate::message::incoming::{BodyReceiver, Client, RequestHead};
+use crate::message::reply::Reply;
 use crate::route_list::ListedRoute;
 use crate::{aws, kes, transit};
 

@@ -10,18 +10,21 @@ use keswick_telemetry::metrics::Rejection;
 use keswick_wire::diagnosis::ReportScope;
 
 use crate::context::Api;
-use crate::dispatch::{FrontEndOperation, dispatch, refuse};
-use crate::error::ApiError;
-use crate::error_reply::{error_reply, malformed_target, no_target, redirect, route_not_found};
-use crate::incoming::{Body, BodyReceiver, Client, RequestHead};
-use crate::reply::Reply;
+use crate::handlers::{
+    aws_secrets, cluster, dotted_names, identity, key, lifecycle, log, log_level, policy, snapshot,
+    status, unseal,
+};
+use crate::message::error::ApiError;
+use crate::message::error_reply::{
+    error_reply, malformed_target, no_target, redirect, route_not_found,
+};
+use crate::message::incoming::{Body, BodyReceiver, Client, RequestHead};
+use crate::message::reply::Reply;
+use crate::request::dispatch::{FrontEndOperation, dispatch, refuse};
+use crate::request::routed_request::RoutedRequest;
 use crate::route::{Operation, ROUTES, Route, RouteMatch, find};
 use crate::route_list::{FrontEnd, ListedRoute};
-use crate::routed_request::RoutedRequest;
-use crate::{
-    aws_secrets, backup, cluster, cluster_id, diagnosis, dotted_names, identity, key, lifecycle,
-    log, log_level, policy, status, unseal,
-};
+use crate::{cluster_id, diagnosis};
 
 /// Maximum length of a request path.
 const PATH_BYTES_MAX: usize = 32 << 10;
@@ -215,15 +218,15 @@ impl FrontEndOperation for Operation {
             Self::PromoteMember => Box::pin(cluster::promote(api, request, &body)).await,
             Self::RemoveMember => Box::pin(cluster::remove(api, request, &body)).await,
             Self::LeaveCluster => Box::pin(cluster::leave(api, request, &body)).await,
-            Self::SaveSnapshot => Box::pin(backup::save(api, request)).await,
-            Self::SaveSnapshotAlone => Box::pin(backup::save_local(api, request)).await,
-            Self::InspectSnapshot => backup::inspect(api, &body),
-            Self::BeginRestore => Box::pin(backup::begin_restore(api, request)).await,
-            Self::RestoreData => Box::pin(backup::upload_chunk(api, request, body)).await,
-            Self::CommitRestore => Box::pin(backup::commit_restore(api, request)).await,
-            Self::BeginMerge => Box::pin(backup::begin_merge(api, request)).await,
-            Self::CompareMerge => Box::pin(backup::compare_merge(api, request)).await,
-            Self::CommitMerge => Box::pin(backup::commit_merge(api, request)).await,
+            Self::SaveSnapshot => Box::pin(snapshot::save(api, request)).await,
+            Self::SaveSnapshotAlone => Box::pin(snapshot::save_local(api, request)).await,
+            Self::InspectSnapshot => snapshot::inspect(api, &body),
+            Self::BeginRestore => Box::pin(snapshot::begin_restore(api, request)).await,
+            Self::RestoreData => Box::pin(snapshot::upload_chunk(api, request, body)).await,
+            Self::CommitRestore => Box::pin(snapshot::commit_restore(api, request)).await,
+            Self::BeginMerge => Box::pin(snapshot::begin_merge(api, request)).await,
+            Self::CompareMerge => Box::pin(snapshot::compare_merge(api, request)).await,
+            Self::CommitMerge => Box::pin(snapshot::commit_merge(api, request)).await,
             Self::RotateRootKey => Box::pin(cluster::rotate_root_key(api, request)).await,
             Self::BootstrapCluster => Box::pin(cluster::bootstrap(api, request)).await,
             Self::RaiseLevel => Box::pin(cluster::raise_level(api, request)).await,

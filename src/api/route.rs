@@ -11,7 +11,7 @@ use keswick_wire::aws_secrets::AWS_SECRETS_PATH;
 use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
 use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
 
-use crate::path;
+use crate::message::path;
 use crate::settings::{AwsSettings, TransitSettings};
 
 /// Maximum body size of a policy assignment.

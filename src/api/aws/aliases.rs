@@ -12,8 +12,8 @@ use keswick_wire::aws_kms::AwsRequest;
 use super::arn::{ALIAS_PREFIX, alias_name, key_name};
 use super::call::AwsOperation;
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::request::routed_request::RoutedRequest;
 
 /// Returns the name of the key that the key ID `id` refers to when `client` calls `call`.
 pub(super) async fn resolve_for<'a>(

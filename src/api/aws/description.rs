@@ -13,9 +13,9 @@ use super::arn::{ALIAS_PREFIX, ArnScope, key_arn};
 use super::call::AwsOperation;
 use super::json;
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::reply::Reply;
+use crate::request::routed_request::RoutedRequest;
 
 /// Default number of keys per page of `ListKeys`.
 const LIST_PAGE: usize = 100;

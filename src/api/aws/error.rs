@@ -8,9 +8,9 @@ use keswick_keystore::StoreError;
 use keswick_wire::aws_kms::AwsError;
 
 use super::aws_json_reply;
-use crate::error::ApiError;
-use crate::error_reply::status_and_message;
-use crate::reply::Reply;
+use crate::message::error::ApiError;
+use crate::message::error_reply::status_and_message;
+use crate::message::reply::Reply;
 
 /// Returns the AWS KMS response for `error`.
 pub(super) fn error_reply(error: &ApiError) -> Reply {

@@ -21,9 +21,9 @@ use super::call::AwsOperation;
 use super::description::{describe, list_aliases, list_keys, metadata};
 use super::{aliases, blob, json, key_result_reply};
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::reply::Reply;
+use crate::request::routed_request::RoutedRequest;
 
 const PLAINTEXT_BYTES_MAX: usize = 4096;
 const DATA_KEY_BYTES_MAX: u64 = 1024;

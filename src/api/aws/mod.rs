@@ -31,13 +31,13 @@ use keswick_wire::aws_kms::{AwsCryptoResponse, AwsRequest};
 use self::call::{AwsOperation, OPERATIONS, Target};
 use self::signature::{Authorization, SignedRequest};
 use crate::context::Api;
-use crate::dispatch::{FrontEndOperation, dispatch, log_failure, refuse};
-use crate::error::ApiError;
-use crate::incoming::{Body, BodyReceiver, Client, ReceivedBody, RequestHead};
-use crate::reply::Reply;
+use crate::message::error::ApiError;
+use crate::message::incoming::{Body, BodyReceiver, Client, ReceivedBody, RequestHead};
+use crate::message::reply::Reply;
+use crate::request::dispatch::{FrontEndOperation, dispatch, log_failure, refuse};
+use crate::request::routed_request::RoutedRequest;
 use crate::route::{Operation, Route, index_of};
 use crate::route_list::{FrontEnd, ListedRoute};
-use crate::routed_request::RoutedRequest;
 #[cfg(test)]
 pub(crate) use signature::sign_request;
 

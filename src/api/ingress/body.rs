@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use keswick_base::limits::INLINE_BODY_BYTES_MAX;
 
 use super::memory::{Reservation, TINY_BODY_BYTES_MAX};
-use crate::deadline::with_lazy_timeout;
+use crate::request::deadline::with_lazy_timeout;
 use crate::{Body, BodyReceiver};
 
 /// Maximum number of bytes that are read and discarded for a route that takes no body.

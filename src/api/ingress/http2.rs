@@ -26,7 +26,7 @@ use super::body::{BodyAborted, BodySource};
 use super::memory::header_bytes;
 use super::request_handler::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
-use crate::deadline::with_lazy_timeout;
+use crate::request::deadline::with_lazy_timeout;
 use crate::{Headers, ReplyBody, RequestHead, StreamAborted, StreamBody};
 
 /// Maximum size of a decoded HTTP/2 header list.

@@ -28,7 +28,7 @@ use super::request_handler::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
 use super::tls::{TlsState, with_rejected_certificate};
 use super::{handshake_log, http1, http2, plain_http};
-use crate::deadline::with_lazy_timeout;
+use crate::request::deadline::with_lazy_timeout;
 use crate::{Api, PortApis};
 
 /// Maximum number of connections per worker thread.

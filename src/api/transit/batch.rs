@@ -10,10 +10,10 @@ use super::error::status_and_text;
 use super::route::TransitOperation;
 use super::{invalid_request, secret_reply};
 use crate::context::Api;
-use crate::dispatch::log_failure;
-use crate::error::ApiError;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::reply::Reply;
+use crate::request::dispatch::log_failure;
+use crate::request::routed_request::RoutedRequest;
 
 /// Number of bytes that take about as long to encrypt as the fixed work for one item.
 const ITEM_COST_BYTES: usize = 1024;

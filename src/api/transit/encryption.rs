@@ -18,11 +18,11 @@ use keswick_wire::transit::{
 use super::route::TransitOperation;
 use super::{batch, invalid_request, secret_reply};
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::Body;
-use crate::key::parse_body;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::handlers::key::parse_body;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::Reply;
+use crate::request::routed_request::RoutedRequest;
 
 /// Prefix for a KES context that combines Vault's `context` and `associated_data`. Chosen so that no client sends it by
 /// accident.

@@ -8,9 +8,9 @@ use keswick_keys::KeyError;
 use keswick_wire::transit::error_response;
 
 use super::route::TransitOperation;
-use crate::error::ApiError;
-use crate::error_reply::status_and_message;
-use crate::reply::Reply;
+use crate::message::error::ApiError;
+use crate::message::error_reply::status_and_message;
+use crate::message::reply::Reply;
 
 /// Returns the Vault response for `error`.
 pub(super) fn error_reply(call: TransitOperation, error: &ApiError) -> Reply {

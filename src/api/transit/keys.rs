@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use super::route::parameter;
 use super::{data_reply, invalid_request, no_content, settings};
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::Body;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::Reply;
+use crate::request::routed_request::RoutedRequest;
 
 const SECONDS_PER_HOUR: u64 = 3600;
 

@@ -10,10 +10,10 @@ use keswick_wire::transit::{AppRoleLogin, TokenSettings, login_response, token_l
 
 use super::{invalid_request, secret_reply, settings};
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::{Body, Headers};
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::incoming::{Body, Headers};
+use crate::message::reply::Reply;
+use crate::request::routed_request::RoutedRequest;
 
 /// Default and maximum lifetime of a child token, in seconds. Logins report this lifetime too, and clients then log in
 /// again, although their tokens never expire.

@@ -23,14 +23,14 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::route::listed_routes;
 use self::route::{TransitOperation, TransitRoute};
 use crate::context::Api;
-use crate::dispatch::{FrontEndOperation, dispatch};
-use crate::error::ApiError;
-use crate::incoming::{Body, BodyReceiver, Client, RequestHead};
-use crate::key::secret_reply;
-use crate::reply::Reply;
+use crate::handlers::key::secret_reply;
+use crate::message::error::ApiError;
+use crate::message::incoming::{Body, BodyReceiver, Client, RequestHead};
+use crate::message::reply::Reply;
+use crate::request::dispatch::{FrontEndOperation, dispatch};
+use crate::request::routed_request::RoutedRequest;
 use crate::route as kes_route;
 use crate::route::{Route, RouteMatch, index_of};
-use crate::routed_request::RoutedRequest;
 
 /// Maximum body size of key settings and logins.
 const SETTINGS_BYTES_MAX: usize = 4096;

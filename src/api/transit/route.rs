@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use keswick_access::Access;
 use keswick_wire::transit::weak;
 
-use crate::incoming::RequestHead;
-use crate::path;
+use crate::message::incoming::RequestHead;
+use crate::message::path;
 use crate::route::{Operation, ROUTES, index_of};
 use crate::route_list::{FrontEnd, ListedRoute};
 use crate::settings::TransitSettings;

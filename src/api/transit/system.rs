@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use super::data_reply;
 use super::login::require_known_identity;
 use crate::context::Api;
-use crate::error::ApiError;
+use crate::message::error::ApiError;
+use crate::message::reply::Reply;
 use crate::phase;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::request::routed_request::RoutedRequest;
 
 /// Handles `sys/health`, which tells load balancers whether this node can serve clients.
 pub(super) fn health(api: &Api) -> Reply {

@@ -16,11 +16,11 @@ use keswick_wire::go_json::to_go_json;
 use keswick_wire::status::{ApiRoute, NodeStatus, StatusResponse, VersionResponse};
 
 use crate::context::Api;
-use crate::error::ApiError;
+use crate::message::error::ApiError;
+use crate::message::reply::Reply;
 use crate::phase;
-use crate::reply::Reply;
+use crate::request::routed_request::RoutedRequest;
 use crate::route::Operation;
-use crate::routed_request::RoutedRequest;
 use crate::store_view::{cache_status, keystore_status, metric_values};
 
 /// A thread counts as hung if its last heartbeat is older than this.

@@ -14,9 +14,9 @@ use tokio::sync::broadcast::error::RecvError;
 
 use crate::context::Api;
 use crate::drain::Draining;
-use crate::error::ApiError;
-use crate::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
+use crate::request::routed_request::RoutedRequest;
 
 /// Content type of the log streams.
 const STREAM_TYPE: &str = "application/x-ndjson";

@@ -8,7 +8,7 @@ use keswick_keys::{KeyError, Operation};
 use keswick_wire::key::DOTTED_NAMES_HEADER;
 
 use crate::context::Api;
-use crate::routed_request::RoutedRequest;
+use crate::request::routed_request::RoutedRequest;
 
 /// Rejects a request whose key name or listing prefix has dots and matches no key. Other invalid names are left to the
 /// handlers.

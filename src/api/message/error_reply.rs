@@ -16,8 +16,8 @@ use keswick_raft::{ClusterError, MembershipError, ProposeError};
 use keswick_telemetry::levels::Module;
 use keswick_wire::error::{ROUTE_NOT_FOUND, invalid_name, invalid_pattern};
 
-use crate::error::ApiError;
-use crate::reply::{Reply, ReplyBody};
+use crate::message::error::ApiError;
+use crate::message::reply::{Reply, ReplyBody};
 
 /// Returns the KES API response for `error`.
 pub(crate) fn error_reply(error: &ApiError) -> Reply {

@@ -11,13 +11,13 @@ use keswick_wire::cluster::{
 };
 use keswick_wire::go_json::to_go_json;
 
-use crate::audited::{run_audited_with, run_recorded};
-use crate::cluster::cluster;
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::Body;
-use crate::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
-use crate::routed_request::RoutedRequest;
+use crate::handlers::cluster::cluster;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
+use crate::request::audited::{run_audited_with, run_recorded};
+use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn save(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let backups = cluster(api)?.backups().clone();

@@ -19,12 +19,12 @@ use keswick_wire::request::{
 };
 use keswick_wire::response;
 
-use crate::aws_secrets;
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::Body;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::handlers::aws_secrets;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::Reply;
+use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn encrypt(
     api: &Api,

@@ -4,9 +4,9 @@
 use std::future::Future;
 
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::reply::Reply;
+use crate::request::routed_request::RoutedRequest;
 
 /// Runs `change`, emits an audit event with `message`, and returns an empty response.
 pub(crate) async fn run_audited(

@@ -15,14 +15,14 @@ use keswick_wire::go_json::to_go_json;
 use keswick_wire::policy::{Patterns, PolicyDescription, PolicyList, PolicyResponse};
 use keswick_wire::policy_request::{ONLY_UNUSED, parse_assign_request, parse_policy_request};
 
-use crate::audited::{run_audited, run_audited_with};
 use crate::context::Api;
-use crate::error::ApiError;
 use crate::implied::implied_permissions;
-use crate::incoming::Body;
 use crate::ineffective_rules::ineffective_rules;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::Reply;
+use crate::request::audited::{run_audited, run_audited_with};
+use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let name = policy_name(request)?;

@@ -6,9 +6,9 @@ use keswick_access::{Peer, Request, RequestInfo};
 use keswick_base::trace::RequestTrace;
 
 use crate::context::Api;
-use crate::incoming::RequestHead;
+use crate::message::incoming::RequestHead;
+use crate::request::span;
 use crate::route::{ROUTES, Route, RouteSettings};
-use crate::span;
 
 /// A request with its route. A handler gets it only after authorization.
 pub(crate) struct RoutedRequest<'a> {

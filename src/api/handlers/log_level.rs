@@ -8,9 +8,9 @@ use keswick_wire::go_json::to_go_json;
 use keswick_wire::log_level::{LogLevels, ModuleLevel, parse_change};
 
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::Body;
-use crate::reply::Reply;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::Reply;
 
 /// Default duration of a temporary log level.
 const LOG_LEVEL_DURATION_DEFAULT: Duration = Duration::from_secs(10 * 60);

@@ -4,12 +4,12 @@ use keswick_crypto::at_rest::KeyShare;
 use keswick_wire::cluster::KeyShareStatus;
 use keswick_wire::go_json::to_go_json;
 
-use crate::audited::run_audited_with;
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::Body;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::Reply;
+use crate::request::audited::run_audited_with;
+use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn enter_share(
     api: &Api,

@@ -11,7 +11,7 @@ use keswick_telemetry::traces::{TracingState, entry_span};
 use tracing::Span;
 use tracing::field::Empty;
 
-use crate::incoming::RequestHead;
+use crate::message::incoming::RequestHead;
 use crate::route::{Operation, Route};
 
 /// Starts the span of a request for `route` with the decoded `path`. Returns a disabled span if the request is not

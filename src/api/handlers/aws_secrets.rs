@@ -11,12 +11,12 @@ use keswick_machine::level::AWS_SECRET_REPLACEMENT_LEVEL;
 use keswick_wire::aws_secrets::{AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY};
 use keswick_wire::go_json::to_go_json;
 
-use crate::audited::run_audited_with;
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::Body;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::Reply;
+use crate::request::audited::run_audited_with;
+use crate::request::routed_request::RoutedRequest;
 
 /// Replaces the secrets, or changes when the old ones end. Responds when all servers know the change.
 pub(crate) async fn change(

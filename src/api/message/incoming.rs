@@ -13,7 +13,7 @@ use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::child_token::ChildToken;
 use subtle::ConstantTimeEq as _;
 
-use crate::error::ApiError;
+use crate::message::error::ApiError;
 use crate::settings::PortApis;
 
 /// The head of a request, independent of the HTTP version.

@@ -14,10 +14,10 @@ use keswick_wire::key::{
 };
 
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::Body;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::Reply;
+use crate::request::routed_request::RoutedRequest;
 
 /// Responds to a request for a key lifecycle operation.
 pub(crate) async fn handle_operation(

@@ -7,12 +7,12 @@ use keswick_wire::go_json::to_go_json;
 use keswick_wire::identity::{IdentityDescription, IdentityList, SelfDescription};
 use keswick_wire::policy::Patterns;
 
-use crate::audited::run_audited;
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::policy::{Source, pattern, policies_for_lookup, policy_admin, rules};
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::handlers::policy::{Source, pattern, policies_for_lookup, policy_admin, rules};
+use crate::message::error::ApiError;
+use crate::message::reply::Reply;
+use crate::request::audited::run_audited;
+use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let written = named_identity(request)?;

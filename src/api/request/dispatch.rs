@@ -12,14 +12,15 @@ use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::request::for_request;
 use tracing::Instrument as _;
 
+use crate::cluster_id;
 use crate::context::Api;
-use crate::deadline::with_lazy_timeout;
-use crate::error::ApiError;
-use crate::incoming::{Body, BodyReceiver};
-use crate::reply::{Reply, ReplyBody};
+use crate::message::error::ApiError;
+use crate::message::incoming::{Body, BodyReceiver};
+use crate::message::reply::{Reply, ReplyBody};
+use crate::request::deadline::with_lazy_timeout;
+use crate::request::routed_request::RoutedRequest;
+use crate::request::{key_problems, span};
 use crate::route::{Operation, Route};
-use crate::routed_request::RoutedRequest;
-use crate::{cluster_id, key_problems, span};
 
 /// Time after which a request that has waited for its body is authorized again.
 const PERMISSION_AGE_MAX: Duration = Duration::from_millis(100);

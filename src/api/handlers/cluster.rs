@@ -17,12 +17,12 @@ use keswick_wire::cluster::{
 };
 use keswick_wire::go_json::to_go_json;
 
-use crate::audited::run_recorded;
 use crate::context::Api;
-use crate::error::ApiError;
-use crate::incoming::Body;
-use crate::reply::Reply;
-use crate::routed_request::RoutedRequest;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::Reply;
+use crate::request::audited::run_recorded;
+use crate::request::routed_request::RoutedRequest;
 
 pub(crate) async fn status(api: &Api) -> Result<Reply, ApiError> {
     let overview = cluster(api)?.overview().await;

@@ -1,0 +1,8 @@
+//! The steps that a request takes in every API. Start with [`dispatch`].
+
+pub(crate) mod audited;
+pub(crate) mod deadline;
+pub(crate) mod dispatch;
+pub(crate) mod key_problems;
+pub(crate) mod routed_request;
+pub(crate) mod span;
