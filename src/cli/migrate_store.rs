@@ -9,7 +9,7 @@ use keswick_keystore::migration::check_in_use;
 use super::migrate::MigrateError;
 use crate::config::{Config, KeystoreConfig};
 use crate::node::NodeError;
-use crate::node::open_keystore;
+use crate::node::keystore::open;
 
 /// Opens the source keystore, which must already exist. An incomplete keystore is accepted only with
 /// `allow_missing_keys`.
@@ -66,8 +66,8 @@ async fn open(
         )),
         keystore => {
             let opened = match must_exist {
-                true => open_keystore::open_existing(keystore).await,
-                false => open_keystore::open(keystore).await,
+                true => open::open_existing(keystore).await,
+                false => open::open(keystore).await,
             };
             opened.map_err(|error| match error {
                 NodeError::Config(error) => error.into(),

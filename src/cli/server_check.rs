@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use super::args::ServerArgs;
 use super::output::{Output, print_labeled_error};
-use crate::node::{NodeError, check, harden, run_system};
+use crate::node::offline::check;
+use crate::node::{NodeError, harden, run_system};
 
 /// Checks the configuration file given in `args`. Fails if a server would not start with it, and prints warnings for
 /// suspicious settings.

@@ -13,7 +13,7 @@ use keswick_telemetry::console::Console;
 use keswick_telemetry::metrics::Metrics;
 
 use super::error::NodeError;
-use super::writable::{check_directory, parent_of};
+use super::startup::writable::{check_directory, parent_of};
 use crate::config::Config;
 
 /// How long shutdown waits for key changes from disconnected clients to finish, so that they reach the audit log. This

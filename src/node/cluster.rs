@@ -38,10 +38,12 @@ pub(super) use self::reload::ReloadedClusterSecrets;
 use self::snapshots::SnapshotTask;
 use super::error::NodeError;
 use super::listen::{bind, start_listening};
-use super::root_keys::RootKeySource;
-use super::unseal::UnwrapRetry;
-use super::waiting::retry_while_unavailable;
-use super::{level_age, node_key, policies, root_keys};
+use super::policies;
+use super::secrets::root_keys::RootKeySource;
+use super::secrets::unseal::UnwrapRetry;
+use super::secrets::{node_key, root_keys};
+use super::startup::level_age;
+use super::startup::waiting::retry_while_unavailable;
 
 fn ids(keyring: &Keyring) -> Vec<RootKeyId> {
     keyring.keys().iter().map(RootKey::id).collect()
@@ -63,7 +65,7 @@ fn root_key_error(error: SealError) -> NodeError {
 async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
     let opened = task::spawn_blocking(move || {
         let storage = Storage::open(&path, Arc::new(NoopDiskHooks))?;
-        super::former_directory::warn_if_present(&path);
+        super::startup::former_directory::warn_if_present(&path);
         let level_age = level_age::read(&storage.handle);
         Ok::<_, OpenError>((storage, level_age))
     });
@@ -230,7 +232,7 @@ impl RunningCluster {
             running.root_key_place.clone(),
             Arc::clone(&running.kept_root_keys),
         );
-        drop(task::spawn(super::join_secrets::monitor(
+        drop(task::spawn(super::secrets::join_secrets::monitor(
             running.join_secret_file.clone(),
             Arc::clone(&running.kept_root_keys),
         )));

@@ -33,12 +33,12 @@ use super::audit_log;
 use super::cluster::RunningCluster;
 use super::config_summary::after_reload;
 use super::error::NodeError;
+use super::keystore::migration::CurrentMigration;
 use super::keystore::{NextKeystore, PreparedKeystore, create_predefined_keys};
 use super::listen::{DEFAULT_ADDRESS, listen_address};
 use super::logs::Telemetry;
-use super::migration::CurrentMigration;
-use super::prepare::{AppliedSettings, PreparedConfig};
-use super::restarts::RestartRecord;
+use super::startup::prepare::{AppliedSettings, PreparedConfig};
+use super::startup::restarts::RestartRecord;
 
 /// The failure that forces a node to stop.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -11,7 +11,8 @@ use crate::cli::arguments::Arguments;
 use crate::cli::block_on;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, print_labeled_error};
-use crate::node::{RecoveryMode, RecoveryPreview, recover};
+use crate::node::offline::recover;
+use crate::node::{RecoveryMode, RecoveryPreview};
 
 /// JSON report on a stopped node's data directory.
 #[derive(Serialize)]

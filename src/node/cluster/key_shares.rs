@@ -15,10 +15,10 @@ use keswick_raft::{SealedNodePeerClient, Settings};
 use keswick_storage::StorageHandle;
 
 use super::RunningCluster;
-use crate::node::join_secrets::JoinSecrets;
 use crate::node::listen::start_listening;
-use crate::node::node_key;
-use crate::node::root_keys::ConfiguredRootKeys;
+use crate::node::secrets::join_secrets::JoinSecrets;
+use crate::node::secrets::node_key;
+use crate::node::secrets::root_keys::ConfiguredRootKeys;
 
 impl RunningCluster {
     /// Offers the key shares entered on this node to sealed members. Drops the shares once the cluster has had a quorum

@@ -11,11 +11,11 @@ use keswick_raft::Settings;
 
 use crate::config::{ClusterConfig, Config};
 use crate::node::error::NodeError;
-use crate::node::join_secrets::JoinSecrets;
 use crate::node::keystore::KeystoreOpening;
 use crate::node::listen::listen_address;
-use crate::node::root_keys::ConfiguredRootKeys;
-use crate::node::unseal::ConfigFile;
+use crate::node::secrets::join_secrets::JoinSecrets;
+use crate::node::secrets::root_keys::ConfiguredRootKeys;
+use crate::node::secrets::unseal::ConfigFile;
 
 /// Cluster configuration whose secrets have been loaded. The data directory and the cluster port are not open yet.
 pub(in crate::node) struct PreparedCluster {

@@ -13,8 +13,8 @@ use super::keystore::check_key_location;
 use super::{ExternalKeystore, PreparedCluster, RunningCluster, ids};
 use crate::node::error::NodeError;
 use crate::node::keystore::ensure_has_keys_of;
-use crate::node::root_keys::IN_MEMORY;
-use crate::node::unseal::UnwrapRetry;
+use crate::node::secrets::root_keys::IN_MEMORY;
+use crate::node::secrets::unseal::UnwrapRetry;
 
 impl RunningCluster {
     /// Prepares the keystore and secrets for a configuration reload. The new configuration must include every root key

@@ -31,15 +31,16 @@ use tokio::sync::{Notify, watch};
 use super::{Node, StartupSettings};
 use crate::node::cluster::RunningCluster;
 use crate::node::error::NodeError;
-use crate::node::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
 use crate::node::keystore::StartedKeystore;
+use crate::node::keystore::migration::CurrentMigration;
 use crate::node::listen::{self, listen_address};
 use crate::node::logs::Telemetry;
-use crate::node::migration::CurrentMigration;
-use crate::node::prepare::{AppliedSettings, PreparedConfig};
-use crate::node::restarts::RestartRecord;
-use crate::node::startup_server::{BlockedStartup, StartupServer};
-use crate::node::{audit_log, pulse, restart_check};
+use crate::node::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
+use crate::node::startup::prepare::{AppliedSettings, PreparedConfig};
+use crate::node::startup::restart_check;
+use crate::node::startup::restarts::RestartRecord;
+use crate::node::startup::server::{BlockedStartup, StartupServer};
+use crate::node::{audit_log, pulse};
 
 /// The parts of a node that need no keystore. A node whose startup is blocked has them too.
 struct CommonParts {

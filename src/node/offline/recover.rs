@@ -13,10 +13,10 @@ use keswick_machine::State;
 use keswick_raft::{MemberObjection, RecoveryObjection, StoredClusterInfo, recover_as_single_node};
 use keswick_storage::{DataDirCopy, OpenError, Storage};
 
-use super::cluster::PreparedCluster;
-use super::error::NodeError;
-use super::unseal::UnwrapRetry;
 use crate::config;
+use crate::node::cluster::PreparedCluster;
+use crate::node::error::NodeError;
+use crate::node::secrets::unseal::UnwrapRetry;
 
 /// What to do with a stopped node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -8,15 +8,15 @@ use keswick_keystore::KeyStore;
 use keswick_keystore::migration::{CutOverError, LiveMigration, ensure_distinct, ensure_pair};
 use tokio::runtime::Handle;
 
-use super::error::NodeError;
 use crate::config::{Config, YamlSubtreeFingerprint};
+use crate::node::error::NodeError;
 
 /// Time limit at shutdown for a migration to write the markers that say that both keystores match.
 const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fingerprints of the configured keystores, used to recognize them after a reload.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct StoreFingerprints {
+pub(in crate::node) struct StoreFingerprints {
     /// Fingerprint of the authoritative keystore.
     counting: Option<YamlSubtreeFingerprint>,
     /// Fingerprint of the migration's target keystore. Equal to `counting` if there is no migration.
@@ -27,7 +27,7 @@ pub(super) struct StoreFingerprints {
 
 impl StoreFingerprints {
     /// Returns the fingerprints of the keystores in `config`.
-    pub(super) fn of(config: &Config) -> Self {
+    pub(in crate::node) fn of(config: &Config) -> Self {
         Self {
             counting: match &config.migrate {
                 Some(migrate) => migrate.from_fingerprint,
@@ -39,7 +39,7 @@ impl StoreFingerprints {
     }
 
     /// Returns whether `other` is known to have the same authoritative keystore.
-    pub(super) fn has_same_authoritative_store(&self, other: &Self) -> bool {
+    pub(in crate::node) fn has_same_authoritative_store(&self, other: &Self) -> bool {
         self.counting.is_some() && self.counting == other.counting
     }
 
@@ -52,7 +52,7 @@ impl StoreFingerprints {
 }
 
 /// The currently configured migration, if any.
-pub(super) struct CurrentMigration(Published<Option<RunningMigration>>);
+pub(in crate::node) struct CurrentMigration(Published<Option<RunningMigration>>);
 
 struct RunningMigration {
     store: Arc<LiveMigration>,
@@ -61,12 +61,12 @@ struct RunningMigration {
 
 impl CurrentMigration {
     /// Returns the initial state, without a migration.
-    pub(super) fn none() -> Self {
+    pub(in crate::node) fn none() -> Self {
         Self(Published::new(None))
     }
 
     /// Returns whether there is a migration that has not been cut over yet.
-    pub(super) fn is_in_progress(&self) -> bool {
+    pub(in crate::node) fn is_in_progress(&self) -> bool {
         let running = self.0.load_full();
         (*running)
             .as_ref()
@@ -78,7 +78,7 @@ impl CurrentMigration {
     /// # Errors
     ///
     /// [`NodeError`] if keys can't migrate between these keystores.
-    pub(super) async fn resume_or_start(
+    pub(in crate::node) async fn resume_or_start(
         &self,
         from: Arc<dyn KeyStore>,
         to: Arc<dyn KeyStore>,
@@ -103,7 +103,7 @@ impl CurrentMigration {
     /// # Errors
     ///
     /// [`NodeError::NotCutOver`] if keys would be missing.
-    pub(super) async fn cut_over_to(
+    pub(in crate::node) async fn cut_over_to(
         &self,
         next: Arc<dyn KeyStore>,
         prints: &StoreFingerprints,
@@ -131,7 +131,7 @@ impl CurrentMigration {
     }
 
     /// Makes `migration` the current one. If it replaces another migration, that one stops copying.
-    pub(super) fn set_current(
+    pub(in crate::node) fn set_current(
         &self,
         migration: Option<Arc<LiveMigration>>,
         prints: StoreFingerprints,
@@ -149,7 +149,7 @@ impl CurrentMigration {
     }
 
     /// Stops the running migration at shutdown.
-    pub(super) async fn stop(&self) {
+    pub(in crate::node) async fn stop(&self) {
         if let Some(running) = &*self.0.load_full() {
             let _ = tokio::time::timeout(LIVE_STOP_TIMEOUT, running.store.stop()).await;
         }

@@ -1,5 +1,8 @@
 //! Sets up a node's keystore: a single keystore, two keystores in a migration, or the cluster.
 
+pub(super) mod migration;
+pub(crate) mod open;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -19,14 +22,14 @@ use keswick_keystore::replacement::{
 use keswick_keystore::{KeyStore, StoreDescription};
 use tokio::runtime::Handle;
 
+use self::migration::{CurrentMigration, StoreFingerprints};
+use self::open::UnconnectedKeystore;
 use super::cluster::{
     ClusterStartupSettings, ExternalKeystore, PreparedCluster, ReloadedClusterSecrets,
     RunningCluster,
 };
 use super::error::NodeError;
-use super::migration::{CurrentMigration, StoreFingerprints};
-use super::open_keystore::UnconnectedKeystore;
-use super::waiting::{connect_in_background, retry_while_unavailable};
+use super::startup::waiting::{connect_in_background, retry_while_unavailable};
 use crate::config::{KeystoreConfig, MigrateConfig};
 
 /// Name of the configuration section with the old keystore of a migration.

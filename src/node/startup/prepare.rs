@@ -16,20 +16,20 @@ use keswick_keystore::StoreDescription;
 use keswick_telemetry::levels::Levels;
 use keswick_telemetry::slog::{Format, Severity};
 
-use super::cluster::PreparedCluster;
-use super::dev::DevCredentials;
-use super::error::NodeError;
-use super::export::{self, TelemetryExportSettings};
-use super::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
-use super::logs::{Telemetry, error_levels, format};
-use super::migration::StoreFingerprints;
-use super::open_keystore::UnconnectedKeystore;
-use super::tls::TlsSettings;
-use super::unseal::ConfigFile;
-use super::{audit_log, config_summary, policies, routes};
 use crate::config::env::process_variable;
 use crate::config::telemetry::telemetry_from_environment;
 use crate::config::{self, Config};
+use crate::node::cluster::PreparedCluster;
+use crate::node::dev::DevCredentials;
+use crate::node::error::NodeError;
+use crate::node::export::{self, TelemetryExportSettings};
+use crate::node::keystore::migration::StoreFingerprints;
+use crate::node::keystore::open::UnconnectedKeystore;
+use crate::node::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
+use crate::node::logs::{Telemetry, error_levels, format};
+use crate::node::secrets::unseal::ConfigFile;
+use crate::node::tls::TlsSettings;
+use crate::node::{audit_log, config_summary, policies, routes};
 
 /// A validated configuration that is ready to be applied.
 pub(crate) struct PreparedConfig {
@@ -45,47 +45,47 @@ pub(crate) struct PreparedConfig {
     pub format: Format,
     /// Warnings about the configuration.
     pub warnings: Vec<String>,
-    pub(super) keystore: PreparedKeystore,
+    pub(in crate::node) keystore: PreparedKeystore,
     /// Settings of the audit log, if it is enabled.
-    pub(super) audit: Option<AuditLogSettings>,
-    pub(super) tls: TlsState,
+    pub(in crate::node) audit: Option<AuditLogSettings>,
+    pub(in crate::node) tls: TlsState,
     /// The settings from which `tls` was loaded. `None` for a development server, which has no TLS files.
-    pub(super) tls_settings: Option<TlsSettings>,
-    pub(super) policies: PolicySet,
-    pub(super) routes: RouteSettingsTable,
+    pub(in crate::node) tls_settings: Option<TlsSettings>,
+    pub(in crate::node) policies: PolicySet,
+    pub(in crate::node) routes: RouteSettingsTable,
     /// Additional listen addresses, for the Vault transit and AWS KMS APIs.
-    pub(super) other_addresses: Vec<(String, PortApis)>,
-    pub(super) expiry: ExpirySettings,
-    pub(super) predefined_keys: Vec<String>,
+    pub(in crate::node) other_addresses: Vec<(String, PortApis)>,
+    pub(in crate::node) expiry: ExpirySettings,
+    pub(in crate::node) predefined_keys: Vec<String>,
     /// The creator to record for predefined keys.
-    pub(super) creator: KeyCreationSettings,
-    pub(super) exports: TelemetryExportSettings,
+    pub(in crate::node) creator: KeyCreationSettings,
+    pub(in crate::node) exports: TelemetryExportSettings,
     /// Maximum number of keys that get their own usage metrics.
-    pub(super) metric_keys: usize,
-    pub(super) summary: ConfigSummary,
+    pub(in crate::node) metric_keys: usize,
+    pub(in crate::node) summary: ConfigSummary,
     /// Path of the configuration file. `None` for a development server, and for a reload.
-    pub(super) path: Option<PathBuf>,
+    pub(in crate::node) path: Option<PathBuf>,
 }
 
 /// The settings of a running node on which the preparation of its next configuration depends.
 #[derive(Clone)]
 pub(crate) struct AppliedSettings {
     /// Start of the process, which is the creation time of the configured policies.
-    pub(super) started_at: Timestamp,
-    pub(super) keystore: StoreFingerprints,
+    pub(in crate::node) started_at: Timestamp,
+    pub(in crate::node) keystore: StoreFingerprints,
     /// `None` for a development server, which has no TLS files.
-    pub(super) tls: Option<TlsSettings>,
+    pub(in crate::node) tls: Option<TlsSettings>,
     /// The additional addresses that the node listens on.
-    pub(super) other_addresses: Vec<(String, PortApis)>,
+    pub(in crate::node) other_addresses: Vec<(String, PortApis)>,
 }
 
 /// The parts of a configuration other than the keystore. Building them reads files, but opens no keystore or socket.
-pub(super) struct NonKeystoreConfig {
-    pub(super) tls: TlsState,
-    pub(super) policies: PolicySet,
-    pub(super) cluster: Option<PreparedCluster>,
+pub(in crate::node) struct NonKeystoreConfig {
+    pub(in crate::node) tls: TlsState,
+    pub(in crate::node) policies: PolicySet,
+    pub(in crate::node) cluster: Option<PreparedCluster>,
     /// Warnings about the configuration.
-    pub(super) warnings: Vec<String>,
+    pub(in crate::node) warnings: Vec<String>,
 }
 
 impl NonKeystoreConfig {
@@ -94,7 +94,7 @@ impl NonKeystoreConfig {
     /// # Errors
     ///
     /// [`NodeError`] if the TLS files, policies, predefined key names or cluster settings are invalid.
-    pub(super) fn of(
+    pub(in crate::node) fn of(
         config: &Config,
         tls: &TlsSettings,
         started_at: Timestamp,
@@ -312,7 +312,7 @@ impl PreparedConfig {
 }
 
 /// Returns the creator to record for predefined keys.
-pub(super) fn key_creator(config: &Config) -> KeyCreationSettings {
+pub(in crate::node) fn key_creator(config: &Config) -> KeyCreationSettings {
     KeyCreationSettings {
         admin: config.admin.to_string(),
         clients_key: config.aws_kms.clients_key.clone(),

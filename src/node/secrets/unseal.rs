@@ -12,22 +12,22 @@ use keswick_keystore::StoreError;
 use keswick_keystore::wrapping::WrappingKey;
 use tokio::time::sleep;
 
-use super::error::NodeError;
-use super::open_keystore::wrapping_key;
-use super::waiting::{NODE_WAITS, WaitLog};
 use crate::config;
 use crate::config::keystore::WrappingKeyConfig;
+use crate::node::error::NodeError;
+use crate::node::keystore::open::wrapping_key;
+use crate::node::startup::waiting::{NODE_WAITS, WaitLog};
 
 /// The configuration file of a starting node.
 #[derive(Clone)]
-pub(super) struct ConfigFile {
+pub(in crate::node) struct ConfigFile {
     path: PathBuf,
     watched: WatchedFiles,
 }
 
 impl ConfigFile {
     /// Starts watching the file at `path`. Must be called before the file is read.
-    pub(super) fn watch(path: &Path) -> Self {
+    pub(in crate::node) fn watch(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
             watched: WatchedFiles::new(vec![path.to_owned()]),
@@ -37,7 +37,7 @@ impl ConfigFile {
 
 /// Whether to retry when a root key can't be unwrapped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum UnwrapRetry {
+pub(in crate::node) enum UnwrapRetry {
     /// Retry until it succeeds. Used at startup, when the node can do nothing else.
     UntilSuccess,
     /// Try once. Used for reloads, which can keep the old configuration, and for interactive commands.
@@ -46,10 +46,10 @@ pub(super) enum UnwrapRetry {
 
 /// The configured unseal services by name. Clones share the clients.
 #[derive(Clone)]
-pub(super) struct UnsealServices {
+pub(in crate::node) struct UnsealServices {
     services: Published<Vec<NamedService>>,
     /// The file from which corrected services are taken while the node waits for a root key.
-    pub(super) config_file: Option<ConfigFile>,
+    pub(in crate::node) config_file: Option<ConfigFile>,
 }
 
 type NamedService = (String, Box<dyn WrappingKey>);
@@ -69,7 +69,7 @@ impl UnsealServices {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if a setting is invalid.
-    pub(super) fn new(configs: &[(String, WrappingKeyConfig)]) -> Result<Self, NodeError> {
+    pub(in crate::node) fn new(configs: &[(String, WrappingKeyConfig)]) -> Result<Self, NodeError> {
         Ok(Self {
             services: Published::new(clients(configs)?),
             config_file: None,
@@ -81,12 +81,12 @@ impl UnsealServices {
     }
 
     /// Returns whether no service is configured.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::node) fn is_empty(&self) -> bool {
         self.all().is_empty()
     }
 
     /// Returns whether this root key was wrapped by one of the configured unseal services.
-    pub(super) fn has_service_for(&self, wrapped: &WrappedRootKey) -> bool {
+    pub(in crate::node) fn has_service_for(&self, wrapped: &WrappedRootKey) -> bool {
         let has_copy = |(name, _): &(String, _)| wrapped.ciphertext_for(name).is_some();
         self.all().iter().any(has_copy)
     }
@@ -96,7 +96,7 @@ impl UnsealServices {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if no service is configured, a chosen one is unknown, or a service fails.
-    pub(super) async fn wrap(
+    pub(in crate::node) async fn wrap(
         &self,
         key: &RootKey,
         chosen: &[String],
@@ -128,7 +128,10 @@ impl UnsealServices {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] with the error of each service.
-    pub(super) async fn unwrap(&self, wrapped: &WrappedRootKey) -> Result<RootKey, NodeError> {
+    pub(in crate::node) async fn unwrap(
+        &self,
+        wrapped: &WrappedRootKey,
+    ) -> Result<RootKey, NodeError> {
         let mut problems = Vec::new();
         for (name, service) in &*self.all() {
             match unwrap(name, &**service, wrapped).await {
@@ -152,7 +155,7 @@ impl UnsealServices {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if no configured service has wrapped the key.
-    pub(super) async fn unwrap_with_retries(
+    pub(in crate::node) async fn unwrap_with_retries(
         &self,
         wrapped: &WrappedRootKey,
         on_wait: impl Fn(),
@@ -211,7 +214,7 @@ impl UnsealServices {
 
     /// Returns a warning for each service that can't start without one of the root keys `own`. After a power failure, the
     /// service and this cluster would wait for each other. Only covers services that have unwrapped a key.
-    pub(super) fn cycle_warnings(&self, own: &[RootKeyId]) -> Vec<String> {
+    pub(in crate::node) fn cycle_warnings(&self, own: &[RootKeyId]) -> Vec<String> {
         let warning = |(name, service): &NamedService| {
             let id = service
                 .required_root_keys()
@@ -228,7 +231,7 @@ impl UnsealServices {
 
     /// Returns the IDs of the root keys without which no service can unwrap `wrapped`, as far as the services have
     /// reported them.
-    pub(super) fn required_root_keys(&self, wrapped: &WrappedRootKey) -> Vec<RootKeyId> {
+    pub(in crate::node) fn required_root_keys(&self, wrapped: &WrappedRootKey) -> Vec<RootKeyId> {
         let services = self.all();
         let usable = services
             .iter()
@@ -247,7 +250,7 @@ impl UnsealServices {
 
     /// Tries to unwrap a root key with every unseal service. Returns whether a service or key shares can unlock the
     /// key, along with the errors from any failing services.
-    pub(super) async fn test(&self, wrapped: &WrappedRootKey) -> (bool, Vec<String>) {
+    pub(in crate::node) async fn test(&self, wrapped: &WrappedRootKey) -> (bool, Vec<String>) {
         let (mut can_open, mut problems) = (wrapped.shares().is_some(), Vec::new());
         for (name, service) in &*self.all() {
             match unwrap(name, &**service, wrapped).await {

@@ -17,14 +17,15 @@ use keswick_keystore::{KeyStore, StoreError};
 use keswick_providers::vault::VaultStore;
 use keswick_storage::{DataDir, DirError};
 
-use super::error::NodeError;
-use super::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
-use super::keystore::MIGRATE_FROM;
-use super::prepare::{NonKeystoreConfig, key_creator};
-use super::tls::TlsSettings;
-use super::writable::{check_created_directory, check_directory};
-use super::{audit_log, export, listen_address, open_keystore, routes};
 use crate::config::{self, Config, KeystoreConfig};
+use crate::node::error::NodeError;
+use crate::node::keystore::MIGRATE_FROM;
+use crate::node::keystore::open;
+use crate::node::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
+use crate::node::startup::prepare::{NonKeystoreConfig, key_creator};
+use crate::node::startup::writable::{check_created_directory, check_directory};
+use crate::node::tls::TlsSettings;
+use crate::node::{audit_log, export, listen_address, routes};
 
 /// Key name used to test read permission. This key is never written.
 const ABSENT_KEY: &str = "kes-server-check";
@@ -184,7 +185,7 @@ async fn check_keystore(
         }
         if !directory.exists() && section == MIGRATE_FROM {
             // A missing source directory is an error, because the server doesn't create it for a migration.
-            let opened = open_keystore::open_existing(config).await.map(drop);
+            let opened = open::open_existing(config).await.map(drop);
             return opened.map_err(|error| NodeError::OpenStore(format!("{section}: {error}")));
         }
         if !directory.exists() {
@@ -209,7 +210,7 @@ async fn check_keystore(
             ));
         }
     }
-    let store = open_keystore::open(config).await?;
+    let store = open::open(config).await?;
     opened.push(Arc::clone(&store));
     check_keystore_access(section, &*store, findings).await?;
     if let Some(creator) = clients {

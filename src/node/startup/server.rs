@@ -29,11 +29,11 @@ use keswick_keystore::{
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::error::NodeError;
-use super::run::serve;
+use crate::node::error::NodeError;
+use crate::node::run::serve;
 
 /// What blocks the startup of a node.
-pub(super) enum BlockedStartup {
+pub(in crate::node) enum BlockedStartup {
     /// The node of a cluster lacks its root key or disk space. The collector has the details.
     Cluster(KeyShareCollector),
     /// The keystore of a single server is unavailable.
@@ -41,7 +41,7 @@ pub(super) enum BlockedStartup {
 }
 
 /// HTTPS server of a node whose startup is blocked. Stops when dropped, or gracefully with [`Self::stop`].
-pub(super) struct StartupServer {
+pub(in crate::node) struct StartupServer {
     ingress: Addr<IngressActor>,
     draining: DrainSignal,
 }
@@ -53,7 +53,7 @@ impl StartupServer {
     /// # Errors
     ///
     /// [`NodeError::System`] if the socket can't be used.
-    pub(super) fn start(
+    pub(in crate::node) fn start(
         listener: &TcpListener,
         tls: Published<TlsState>,
         policies: &PolicySet,
@@ -87,7 +87,7 @@ impl StartupServer {
     }
 
     /// Drains the requests in flight and stops accepting connections. New clients are then served by the started node.
-    pub(super) async fn stop(self) {
+    pub(in crate::node) async fn stop(self) {
         self.draining.begin();
         let (reply, drained) = oneshot::channel();
         if self.ingress.try_send(Drain { reply }).is_ok() {

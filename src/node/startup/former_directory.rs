@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 /// Logs a warning if there is a former data directory next to `data_directory`.
-pub(super) fn warn_if_present(data_directory: &Path) {
+pub(in crate::node) fn warn_if_present(data_directory: &Path) {
     if let Some(former) = find(data_directory) {
         tracing::warn!(
             "the former data directory '{0}' may have keys that the cluster lacks. Save them with \

@@ -44,9 +44,9 @@ mod tests {
     use keswick_test_services::server::{FakeResponse, FakeServer};
 
     use crate::config;
-    use crate::node::open_keystore::open;
+    use crate::node::keystore::open::open;
 
-    const DOCUMENT: &str = include_str!("../../docs/keystores.md");
+    const DOCUMENT: &str = include_str!("../../../docs/keystores.md");
 
     /// Returns the configuration from the documentation, with a service account and `endpoint` filled in.
     fn documented_config(endpoint: &str) -> String {

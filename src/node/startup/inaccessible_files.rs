@@ -8,23 +8,23 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Access, access};
 use rustix::process::{getegid, geteuid};
 
-use super::error::NodeError;
 use super::writable::parent_of;
+use crate::node::error::NodeError;
 
 /// Maximum duration of a search. A large directory on a network file system is checked only in part.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The files that a server opens for writing when it starts.
-pub(super) struct WrittenFiles {
+pub(in crate::node) struct WrittenFiles {
     /// The data directory of a cluster node.
-    pub(super) data: Option<PathBuf>,
+    pub(in crate::node) data: Option<PathBuf>,
     /// The current file of the audit log. The names of its other files begin with the name of this file.
-    pub(super) audit_log: Option<PathBuf>,
+    pub(in crate::node) audit_log: Option<PathBuf>,
 }
 
 impl WrittenFiles {
     /// Returns a warning for each place with files that this user cannot write. Blocks.
-    pub(super) fn warnings(&self) -> Vec<String> {
+    pub(in crate::node) fn warnings(&self) -> Vec<String> {
         let needed = Access::READ_OK | Access::WRITE_OK;
         let data = self.data.as_deref();
         let data = data.and_then(|path| warning(path, &denied_files(path, needed, 2), "write"));
@@ -32,7 +32,7 @@ impl WrittenFiles {
     }
 
     /// Adds the [warnings](Self::warnings) to the `error` of a start, because they are its likely cause. Blocks.
-    pub(super) fn explain(&self, error: NodeError) -> NodeError {
+    pub(in crate::node) fn explain(&self, error: NodeError) -> NodeError {
         match self.warnings() {
             warnings if warnings.is_empty() => error,
             warnings => NodeError::InaccessibleFiles(Box::new(error), warnings.join("; ")),
@@ -56,7 +56,7 @@ impl WrittenFiles {
 }
 
 /// Returns a warning if this user cannot read all key files in `directory`. Blocks.
-pub(super) fn unreadable_keys_warning(directory: &Path) -> Option<String> {
+pub(in crate::node) fn unreadable_keys_warning(directory: &Path) -> Option<String> {
     warning(
         directory,
         &denied_files(directory, Access::READ_OK, 0),

@@ -17,9 +17,9 @@ use keswick_crypto::at_rest::{
 use keswick_raft::RaftHandle;
 use tokio::time::Instant;
 
-use super::error::NodeError;
 use super::unseal::{ConfigFile, UnsealServices, UnwrapRetry};
 use crate::config::{self, ClusterConfig, ConfigError, KeySource, SharedSecretLocation};
+use crate::node::error::NodeError;
 
 /// How often a running node test-unwraps its root keys, to check that it could restart.
 const UNSEAL_TEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -28,10 +28,10 @@ const UNSEAL_TEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const UNSEAL_TEST_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(60);
 
 /// Placeholder in the root key list for lost keys that the running node still has in memory.
-pub(super) const IN_MEMORY: &str = "in-memory";
+pub(in crate::node) const IN_MEMORY: &str = "in-memory";
 
 /// The root keys in configuration order, not yet unwrapped.
-pub(super) struct ConfiguredRootKeys {
+pub(in crate::node) struct ConfiguredRootKeys {
     keys: Vec<RootKeyLine>,
     /// Name of the setting that provides the keys, for error messages.
     key_path: &'static str,
@@ -75,7 +75,7 @@ impl ConfiguredRootKeys {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if there is no root key, or one is invalid.
-    pub(super) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
+    pub(in crate::node) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
         let source = &cluster.root_keys;
         Ok(Self {
             keys: read(source)?,
@@ -89,7 +89,7 @@ impl ConfiguredRootKeys {
     }
 
     /// Sets the file from which corrected unseal services are taken while the node waits for a root key.
-    pub(super) fn set_config_file(&mut self, file: ConfigFile) {
+    pub(in crate::node) fn set_config_file(&mut self, file: ConfigFile) {
         self.services.config_file = Some(file);
     }
 
@@ -102,7 +102,7 @@ impl ConfiguredRootKeys {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if the keyring would be empty, or a required key can't be unwrapped.
-    pub(super) async fn keyring(
+    pub(in crate::node) async fn keyring(
         &self,
         in_memory: Option<&Keyring>,
         used: &[RootKeyId],
@@ -164,7 +164,7 @@ impl ConfiguredRootKeys {
     }
 
     /// Returns whether any root key can be unlocked with key shares.
-    pub(super) fn have_shares(&self) -> bool {
+    pub(in crate::node) fn have_shares(&self) -> bool {
         self.with_shares().next().is_some()
     }
 
@@ -228,7 +228,7 @@ impl ConfiguredRootKeys {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if there is no service, or a service fails.
-    pub(super) async fn wrap_all(
+    pub(in crate::node) async fn wrap_all(
         &self,
         chosen: &[String],
     ) -> Result<Vec<WrappedRootKey>, NodeError> {
@@ -253,7 +253,7 @@ impl ConfiguredRootKeys {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if there is no root key, or one can't be unwrapped in any way.
-    pub(super) async fn check(&self) -> Result<Vec<String>, NodeError> {
+    pub(in crate::node) async fn check(&self) -> Result<Vec<String>, NodeError> {
         if self.keys.iter().all(|key| key.id().is_none()) {
             return Err(invalid(self.key_path, 1, RootKeyError::Missing));
         }
@@ -281,7 +281,7 @@ impl ConfiguredRootKeys {
     }
 
     /// Returns the sources of the root keys, for the periodic check that they would be available at a restart.
-    pub(super) fn restart_source(&self) -> RootKeySource {
+    pub(in crate::node) fn restart_source(&self) -> RootKeySource {
         let wrapped = self.keys.iter().filter_map(|key| match key {
             RootKeyLine::Wrapped(wrapped) => Some(wrapped.clone()),
             _ => None,
@@ -378,7 +378,7 @@ fn read(source: &KeySource) -> Result<Vec<RootKeyLine>, NodeError> {
 }
 
 /// Returns the IDs of the root keys in `source`, without unwrapping any key.
-pub(super) fn read_ids(source: &KeySource) -> Result<Vec<RootKeyId>, NodeError> {
+pub(in crate::node) fn read_ids(source: &KeySource) -> Result<Vec<RootKeyId>, NodeError> {
     Ok(read(source)?.iter().filter_map(RootKeyLine::id).collect())
 }
 
@@ -388,7 +388,7 @@ fn invalid(key_path: &str, number: usize, error: impl Display) -> NodeError {
 
 /// Where a running node would get its root keys from at a restart.
 #[derive(Clone)]
-pub(super) struct RootKeySource {
+pub(in crate::node) struct RootKeySource {
     /// File with the root keys. `None` if they are in the configuration itself, which is not monitored.
     file: Option<PathBuf>,
     /// IDs of all configured root keys.
@@ -399,7 +399,7 @@ pub(super) struct RootKeySource {
 }
 
 /// Spawns tasks that check periodically whether this node would get the cluster's root keys if it restarted now.
-pub(super) fn monitor_root_keys(
+pub(in crate::node) fn monitor_root_keys(
     raft: RaftHandle,
     place: Published<RootKeySource>,
     kept: Arc<RootKeyAvailability>,

@@ -8,10 +8,10 @@ use keswick_cluster::{KeyShareCollector, OpenBackupError, read_backup};
 use keswick_crypto::at_rest::Keyring;
 use keswick_machine::State;
 
-use super::cluster::PreparedCluster;
-use super::error::NodeError;
-use super::unseal::UnwrapRetry;
 use crate::config;
+use crate::node::cluster::PreparedCluster;
+use crate::node::error::NodeError;
+use crate::node::secrets::unseal::UnwrapRetry;
 
 /// Returns the root keys of the node with the configuration file `path`. Unwraps them if necessary.
 ///

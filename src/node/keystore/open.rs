@@ -26,25 +26,25 @@ use keswick_providers::keysecure::KeySecureStore;
 use keswick_providers::pkcs11::{Pkcs11Config, Pkcs11WrappingKey};
 use keswick_providers::vault::{VaultStore, VaultWrappingKey};
 
-use super::error::NodeError;
 use crate::config::KeystoreConfig;
 use crate::config::env::process_variable;
 use crate::config::keystore::WrappingKeyConfig;
+use crate::node::error::NodeError;
 
 /// Logs in to the service of a keystore, and checks its settings.
 type Connect = dyn Fn() -> BoxFuture<'static, Result<(), RestOpenError>> + Send + Sync;
 
 /// A keystore whose service may not have been contacted yet. Clones share the keystore.
 #[derive(Clone)]
-pub(super) struct UnconnectedKeystore {
+pub(in crate::node) struct UnconnectedKeystore {
     /// The keystore. It must not be used before [`Self::connect`] has succeeded.
-    pub(super) store: Arc<dyn KeyStore>,
+    pub(in crate::node) store: Arc<dyn KeyStore>,
     connect: Option<Arc<Connect>>,
 }
 
 impl UnconnectedKeystore {
     /// Wraps a keystore that is ready for use.
-    pub(super) fn ready(store: impl KeyStore) -> Self {
+    pub(in crate::node) fn ready(store: impl KeyStore) -> Self {
         Self {
             store: Arc::new(store),
             connect: None,
@@ -71,7 +71,7 @@ impl UnconnectedKeystore {
     /// # Errors
     ///
     /// [`NodeError`] if the directory doesn't exist or [`Self::new`] fails.
-    pub(super) async fn existing(config: KeystoreConfig) -> Result<Self, NodeError> {
+    pub(in crate::node) async fn existing(config: KeystoreConfig) -> Result<Self, NodeError> {
         match config.directory().filter(|directory| !directory.exists()) {
             Some(missing) => Err(NodeError::OpenStore(format!(
                 "open {}: no such file or directory",
@@ -86,7 +86,7 @@ impl UnconnectedKeystore {
     /// # Errors
     ///
     /// [`NodeError`] if this build doesn't include the keystore, or a setting is wrong.
-    pub(super) async fn new(config: KeystoreConfig) -> Result<Self, NodeError> {
+    pub(in crate::node) async fn new(config: KeystoreConfig) -> Result<Self, NodeError> {
         config.check_supported()?;
         match config {
             KeystoreConfig::Fs(fs) => FsStore::open(&fs.path).map(Self::ready).map_err(open_error),
@@ -146,7 +146,7 @@ impl UnconnectedKeystore {
     /// # Errors
     ///
     /// [`NodeError::KeystoreUnavailable`] if a retry may succeed, and [`NodeError::OpenStore`] otherwise.
-    pub(super) async fn connect(&self) -> Result<(), NodeError> {
+    pub(in crate::node) async fn connect(&self) -> Result<(), NodeError> {
         let Some(connect) = &self.connect else {
             return Ok(());
         };

@@ -11,18 +11,18 @@ use keswick_base::tasks::task;
 use keswick_cluster::RootKeyAvailability;
 use keswick_crypto::at_rest::{JoinSecret, Keyring, RootKey};
 
-use super::error::NodeError;
 use crate::config::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
+use crate::node::error::NodeError;
 
 /// Placeholder for the root keys in a list of join secrets. Used while a cluster switches between root keys and join
 /// secrets.
 const ROOT_KEY: &str = "root-key";
 
 /// The configured join secrets, with the preferred one first.
-pub(super) struct JoinSecrets {
+pub(in crate::node) struct JoinSecrets {
     entries: Vec<Entry>,
     /// File from which the secrets were read, or `None` if they are in the configuration itself.
-    pub(super) file: Option<PathBuf>,
+    pub(in crate::node) file: Option<PathBuf>,
 }
 
 /// One line in a join secret file.
@@ -37,7 +37,7 @@ impl JoinSecrets {
     /// # Errors
     ///
     /// [`NodeError`] if the configured source has no join secrets, or one is invalid.
-    pub(super) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
+    pub(in crate::node) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
         match &cluster.join_secrets {
             Some(source) => Self::read(source),
             None => Ok(Self {
@@ -71,7 +71,7 @@ impl JoinSecrets {
     }
 
     /// Returns the certificate authority seeds that come from join secrets, and so are available without a root key.
-    pub(super) fn seeds_without_root_key(&self) -> Vec<Key256> {
+    pub(in crate::node) fn seeds_without_root_key(&self) -> Vec<Key256> {
         let seeds = self.entries.iter().filter_map(|entry| match entry {
             Entry::Secret(secret) => Some(secret.authority_seed()),
             Entry::RootKeys => None,
@@ -80,12 +80,12 @@ impl JoinSecrets {
     }
 
     /// Returns whether the first certificate authority is derived from a root key.
-    pub(super) fn prefers_root_key(&self) -> bool {
+    pub(in crate::node) fn prefers_root_key(&self) -> bool {
         matches!(self.entries.first(), Some(Entry::RootKeys))
     }
 
     /// Returns the seeds for the cluster's certificate authorities (CAs). The first CA issues this node's certificate.
-    pub(super) fn authority_seeds(&self, keyring: &Keyring) -> Vec<Key256> {
+    pub(in crate::node) fn authority_seeds(&self, keyring: &Keyring) -> Vec<Key256> {
         let mut seeds = Vec::new();
         for entry in &self.entries {
             match entry {
@@ -98,7 +98,7 @@ impl JoinSecrets {
 }
 
 /// Checks periodically that the join secrets could be read from `file` if this node restarted now.
-pub(super) async fn monitor(
+pub(in crate::node) async fn monitor(
     file: Published<Option<PathBuf>>,
     availability: Arc<RootKeyAvailability>,
 ) {

@@ -15,10 +15,11 @@ use keswick_crypto::at_rest::RootKeyId;
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_raft::RaftHandle;
 
-use super::join_secrets::JoinSecrets;
-use super::tls::TlsSettings;
-use super::{policies, root_keys, routes};
 use crate::config::{self, Config, KeystoreConfig, SharedSecretLocation};
+use crate::node::secrets::join_secrets::JoinSecrets;
+use crate::node::secrets::root_keys;
+use crate::node::tls::TlsSettings;
+use crate::node::{policies, routes};
 
 /// How often a server looks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +37,11 @@ struct FileCheck {
 }
 
 /// Keeps `health` up to date for the configuration file at `path`. `raft` is `None` for a standalone server.
-pub(super) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc<ConfigHealth>) {
+pub(in crate::node) async fn monitor(
+    path: PathBuf,
+    raft: Option<RaftHandle>,
+    health: Arc<ConfigHealth>,
+) {
     let mut last: Option<FileCheck> = None;
     loop {
         let _ = tokio::time::timeout(CHECK_INTERVAL, health.until_check_is_requested()).await;

@@ -1,0 +1,5 @@
+//! Work on the configuration and the data of a node that is not running.
+
+pub(super) mod check;
+pub(super) mod recover;
+pub(super) mod snapshot_file;

@@ -1,0 +1,7 @@
+//! Loads and protects the secrets of a node: root keys and join secrets.
+
+pub(super) mod hardening;
+pub(super) mod join_secrets;
+pub(super) mod node_key;
+pub(super) mod root_keys;
+pub(super) mod unseal;
