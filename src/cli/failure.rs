@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use keswick_client::ClientError;
 
+use super::args::usage;
 use super::connect::ConnectError;
-use super::hints::hint_for;
 use super::identity::IdentityError;
 use super::migrate::MigrateError;
-use super::output::{print_labeled_error, print_stderr};
-use super::usage;
+use super::terminal::hints::hint_for;
+use super::terminal::output::{print_labeled_error, print_stderr};
 
 /// Exit code after printing help, whether on request or because arguments are missing.
 const EXIT_HELP: u8 = 2;

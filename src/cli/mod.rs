@@ -8,51 +8,29 @@
 //! Output that scripts parse must stay compatible. Help texts and notices may change.
 
 mod args;
-mod arguments;
 mod audit;
 mod cluster;
 mod completion;
-mod completion_candidates;
 mod connect;
-pub(crate) mod dev_trust;
 mod diagnose;
-mod diagnose_bundle;
-mod duration;
 mod failure;
 mod files;
 mod glob;
-mod hints;
 mod identity;
-mod identity_aws;
-mod identity_server;
 mod init;
 mod key;
-mod key_attributes;
-mod key_lifecycle;
 mod kubernetes_kms;
 mod log;
-mod log_level;
 mod ls;
 mod man;
 mod metric;
 mod migrate;
-mod migrate_report;
-mod migrate_store;
-mod output;
-mod password;
 mod policy;
-mod policy_change;
-mod progress;
 mod server;
-mod server_check;
 mod status;
-mod status_table;
-mod time;
-mod units;
+mod terminal;
 mod update;
-mod usage;
 mod version;
-mod watch;
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -61,7 +39,7 @@ use std::process::ExitCode;
 pub(crate) use args::ServerArgs;
 use args::{Cli, Command};
 use failure::Failure;
-use output::Output;
+use terminal::output::Output;
 
 use crate::node::harden;
 
@@ -72,7 +50,7 @@ pub fn run() -> ExitCode {
     // Ignore the error: it only occurs if a default provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     if let Some(candidates) =
-        completion_candidates::requested_candidates(&|name| std::env::var(name).ok())
+        completion::candidates::requested_candidates(&|name| std::env::var(name).ok())
     {
         let lines: String = candidates
             .iter()
@@ -80,7 +58,7 @@ pub fn run() -> ExitCode {
             .collect();
         return finish(Output::detect().print(&lines));
     }
-    let cli = match usage::parse(&arguments) {
+    let cli = match args::usage::parse(&arguments) {
         Ok(cli) => cli,
         Err(failure) => return failure.report(),
     };
@@ -146,7 +124,7 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
         let message = format!(
             "'{flag}' flag is deprecated and no longer honored. Set {what} in the config file"
         );
-        output::print_labeled_error("WARNING:", &message);
+        terminal::output::print_labeled_error("WARNING:", &message);
     }
     if !args.dev && args.config.is_none() {
         let message = "no configuration specified; use '--config' with a file such as 'kes init' writes, or '--dev'";

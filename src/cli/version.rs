@@ -4,7 +4,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::version::{COMMIT, VERSION};
 
 use super::failure::Failure;
-use super::output::{Output, Style};
+use super::terminal::output::{Output, Style};
 
 /// Returns the operating system and architecture with Go's names, such as `linux/amd64`.
 pub(super) fn platform() -> String {

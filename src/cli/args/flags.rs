@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use keswick_base::text::duration::GoDuration;
 
-use crate::cli::duration;
+use crate::cli::args::duration;
 
 /// The `--insecure` flag, which disables server certificate verification.
 #[derive(Args, Clone, Copy)]
@@ -123,7 +123,7 @@ pub(in crate::cli) fn parse_bool(text: &str) -> Result<bool, String> {
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
         _ => Err(format!(
             "strconv.ParseBool: parsing {}: invalid syntax",
-            crate::cli::output::quote(text)
+            crate::cli::terminal::output::quote(text)
         )),
     }
 }

@@ -1,52 +1,41 @@
 //! Definitions of all commands, flags and arguments, with their help texts.
 //!
-//! [`super::usage`] parses the command line by the rules of spf13/pflag, on which scripts rely. Each command checks its
+//! [`self::usage`] parses the command line by the rules of spf13/pflag, on which scripts rely. Each command checks its
 //! own positional arguments, because it has its own message for a missing one.
 
-mod audit;
-mod completion;
-mod diagnose;
-mod flags;
-mod identity;
-mod init;
-mod key;
-mod kubernetes_kms;
-mod log;
-mod ls;
-mod man;
-mod metric;
-mod migrate;
-mod policy;
-mod server;
-mod status;
-mod update;
+pub(super) mod duration;
+pub(super) mod flags;
+pub(super) mod positional;
+pub(super) mod usage;
 
 use clap::{Parser, Subcommand};
 
+pub(super) use super::audit::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
 use super::cluster::args::ClusterCommand;
-pub(super) use audit::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
-pub(super) use completion::{CompletionArgs, Shell};
-pub(super) use diagnose::DiagnoseArgs;
+pub(super) use super::completion::args::{CompletionArgs, Shell};
+pub(super) use super::diagnose::args::DiagnoseArgs;
+pub(super) use super::identity::args::{
+    IdentityArgs, IdentityAwsArgs, IdentityCommand, IdentityNewArgs,
+};
+pub(super) use super::init::args::InitArgs;
+pub(super) use super::key::args::{
+    KeyCommand, KeyEditArgs, KeyImportArgs, KeyListArgs, KeyPurgeArgs, KeyRemoveArgs,
+    KeyRestoreArgs, KeyRotateArgs, KeyUseArgs, KeyVersionCommand,
+};
+pub(super) use super::kubernetes_kms::args::KubernetesKmsArgs;
+pub(super) use super::log::args::{LogArgs, LogCommand, LogLevelArgs};
+pub(super) use super::ls::args::LsArgs;
+pub(super) use super::man::args::ManArgs;
+pub(super) use super::metric::args::MetricArgs;
+pub(super) use super::migrate::args::MigrateArgs;
+pub(super) use super::policy::args::{PolicyCommand, PolicyShowArgs};
+pub(crate) use super::server::args::ServerArgs;
+pub(super) use super::status::args::{Check, StatusArgs};
+pub(super) use super::update::args::UpdateArgs;
 pub(super) use flags::{
     ColorFlag, DescribeArgs, EnclaveFlag, InsecureFlag, ListArgs, NamesArgs, WatchFlag, When,
     parse_bool,
 };
-pub(super) use identity::{IdentityArgs, IdentityAwsArgs, IdentityCommand, IdentityNewArgs};
-pub(super) use init::InitArgs;
-pub(super) use key::{
-    KeyCommand, KeyEditArgs, KeyImportArgs, KeyListArgs, KeyPurgeArgs, KeyRemoveArgs,
-    KeyRestoreArgs, KeyRotateArgs, KeyUseArgs, KeyVersionCommand,
-};
-pub(super) use kubernetes_kms::KubernetesKmsArgs;
-pub(super) use log::{LogArgs, LogCommand, LogLevelArgs};
-pub(super) use ls::LsArgs;
-pub(super) use man::ManArgs;
-pub(super) use metric::MetricArgs;
-pub(super) use migrate::MigrateArgs;
-pub(super) use policy::{PolicyCommand, PolicyShowArgs};
-pub(crate) use server::ServerArgs;
-pub(super) use status::{Check, StatusArgs};
-pub(super) use update::UpdateArgs;
 
 /// End of the program's help text and manual page.
 const OVERVIEW: &str = "\

@@ -19,12 +19,12 @@ use keswick_client::{Client, ClientError};
 use keswick_wire::cluster::JoinRequest;
 
 use super::args::DiagnoseArgs;
-use super::arguments::Arguments;
+use super::args::positional::Arguments;
 use super::connect::{self, ConnectionFlagOverrides};
 use super::failure::{Failure, OrFailure};
-use super::output::{Output, print_confirmation, print_labeled_error, quote};
-use super::progress::with_progress;
-use super::watch::watch;
+use super::terminal::output::{Output, print_confirmation, print_labeled_error, quote};
+use super::terminal::progress::with_progress;
+use super::terminal::watch::watch;
 use super::{block_on, diagnose};
 use args::{
     ClusterCommand, JoinArgs, JoinSecretCommand, JoinSecretNewArgs, MigrateCommand, RecoverArgs,
@@ -376,7 +376,10 @@ fn without_output(result: Result<(), Failure>) -> Result<String, Failure> {
 fn rows(output: &Output, rows: &[(&str, String)]) -> String {
     let width = rows.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
     let row = |(label, value): &(&str, String)| {
-        let label = output.paint(super::output::Style::FAINT, &format!("{label:<width$}"));
+        let label = output.paint(
+            super::terminal::output::Style::FAINT,
+            &format!("{label:<width$}"),
+        );
         format!("  {label} {value}\n")
     };
     rows.iter().map(row).collect()
@@ -384,7 +387,7 @@ fn rows(output: &Output, rows: &[(&str, String)]) -> String {
 
 /// Formats `value` as JSON with a trailing newline. The JSON is indented on a terminal.
 fn json_text<T: serde::Serialize>(output: &Output, value: &T) -> Result<String, Failure> {
-    let mut text = super::output::json(value, output.terminal)?;
+    let mut text = super::terminal::output::json(value, output.terminal)?;
     text.push('\n');
     Ok(text)
 }

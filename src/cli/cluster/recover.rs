@@ -7,11 +7,11 @@ use serde::Serialize;
 
 use super::args::RecoverArgs;
 use super::{json_text, required_config, rows};
-use crate::cli::arguments::Arguments;
+use crate::cli::args::positional::Arguments;
 use crate::cli::block_on;
 use crate::cli::failure::Failure;
-use crate::cli::output::{Output, print_labeled_error};
-use crate::node::offline::recover;
+use crate::cli::terminal::output::{Output, print_labeled_error};
+use crate::node::recover;
 use crate::node::{RecoveryMode, RecoveryPreview};
 
 /// JSON report on a stopped node's data directory.

@@ -9,13 +9,13 @@ use zeroize::Zeroizing;
 
 use super::args::{RootKeyNewArgs, RootKeyRotateArgs, RootKeyWrapArgs};
 use super::{json_text, required_config, rows, snapshot};
-use crate::cli::arguments::Arguments;
+use crate::cli::args::positional::Arguments;
 use crate::cli::block_on;
 use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::files;
 use crate::cli::identity::IdentityError;
-use crate::cli::output::{Output, Style, print_labeled_error};
-use crate::cli::progress::with_progress;
+use crate::cli::terminal::output::{Output, Style, print_labeled_error};
+use crate::cli::terminal::progress::with_progress;
 use crate::node::{RootKeySelection, wrap_root_keys};
 
 /// Runs `kes cluster root-key new`.
@@ -190,7 +190,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::cli::output::ColorSupport;
+    use crate::cli::terminal::output::ColorSupport;
 
     const PIPE: Output = Output {
         terminal: false,

@@ -12,13 +12,13 @@ use zeroize::Zeroizing;
 
 use super::args::{RootKeyCombineArgs, RootKeySplitArgs, UnsealArgs};
 use super::root_key::{Advice, print_key, print_wrapped, wrap_keys};
-use crate::cli::arguments::Arguments;
+use crate::cli::args::positional::Arguments;
 use crate::cli::block_on;
 use crate::cli::connect::{self, ConnectError, ConnectionFlagOverrides};
 use crate::cli::failure::Failure;
 use crate::cli::identity::IdentityError;
-use crate::cli::output::{Output, print_labeled_error};
-use crate::cli::password;
+use crate::cli::terminal::output::{Output, print_labeled_error};
+use crate::cli::terminal::password;
 use crate::node::{RootKeySelection, read_root_key_file};
 
 /// Buffer capacity for an input line with a key share and any surrounding text.

@@ -9,9 +9,9 @@ use keswick_wire::cluster::{SnapshotSummary, TruncatedKeyList};
 
 use super::{json_text, rows};
 use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::output::{Output, print_labeled_error};
-use crate::cli::progress::with_progress;
-use crate::cli::units::size;
+use crate::cli::terminal::output::{Output, print_labeled_error};
+use crate::cli::terminal::progress::with_progress;
+use crate::cli::terminal::units::size;
 
 /// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal.
 pub(super) async fn save(

@@ -9,10 +9,10 @@ use serde::Serialize;
 
 use super::args::SnapshotShowArgs;
 use super::{file, json_text, rows};
-use crate::cli::arguments::Arguments;
+use crate::cli::args::positional::Arguments;
 use crate::cli::block_on;
 use crate::cli::failure::Failure;
-use crate::cli::output::Output;
+use crate::cli::terminal::output::Output;
 use crate::node::{configured_root_keys, open_snapshot_file, read_root_key_file};
 
 /// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe to print.

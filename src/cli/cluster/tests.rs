@@ -6,8 +6,8 @@ use keswick_storage::DataDir;
 
 use super::*;
 use crate::cli::args::Command;
-use crate::cli::output::ColorSupport;
-use crate::cli::usage;
+use crate::cli::args::usage;
+use crate::cli::terminal::output::ColorSupport;
 
 const PIPE: Output = Output {
     terminal: false,

@@ -7,7 +7,7 @@ use keswick_base::text::user_input;
 use rustls_pki_types::ServerName;
 
 use crate::cli::args::InitArgs;
-use crate::cli::output::quote;
+use crate::cli::terminal::output::quote;
 
 /// Distance between the ports of two nodes on one machine.
 const PORT_STEP: u16 = 10;

@@ -1,5 +1,6 @@
 //! `kes init`: writes everything that a new cluster needs into one directory.
 
+pub(super) mod args;
 mod layout;
 #[cfg(test)]
 mod tests;
@@ -20,12 +21,12 @@ use keswick_crypto::tls::pem;
 
 use self::layout::PlannedNode;
 use super::args::InitArgs;
-use super::arguments::Arguments;
+use super::args::positional::Arguments;
 use super::connect::{CERT_FILE, KEY_FILE};
 use super::failure::Failure;
 use super::files;
 use super::identity::IdentityError;
-use super::output::Output;
+use super::terminal::output::Output;
 use crate::node::read_root_key_file;
 
 const DEFAULT_DIRECTORY: &str = "kes-cluster";

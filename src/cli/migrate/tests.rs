@@ -8,12 +8,12 @@ use keswick_keystore::{KeystoreGuarantees, Page, StoreDescription, StoreFuture};
 
 use super::*;
 use crate::cli::args::Command;
-use crate::cli::output::ColorSupport;
+use crate::cli::terminal::output::ColorSupport;
 
 fn check_arguments(line: &str) -> Result<(), String> {
     let line = format!("kes migrate {line}");
     let words: Vec<_> = line.split_whitespace().map(Into::into).collect();
-    let command = super::super::usage::parse(&words)
+    let command = crate::cli::args::usage::parse(&words)
         .expect("arguments")
         .command;
     let Some(Command::Migrate(args)) = command else {

@@ -1,0 +1,241 @@
+//! Parses the command line like Go's spf13/pflag, and reports errors with pflag's wording.
+//!
+//! clap does the parsing, and only this module handles clap's errors. If the user asks for help, the help text goes to
+//! standard error and the exit code is 2.
+
+use std::error::Error as _;
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
+
+use super::Cli;
+use crate::cli::args;
+use crate::cli::failure::Failure;
+use crate::cli::terminal::output::quote;
+
+/// Commands whose error messages have no `--help` hint.
+const WITHOUT_HINT: [&str; 2] = ["kes ls", "kes identity"];
+
+/// Commands whose `--help` hint names the wrong command. The mistakes are kept because scripts match the messages.
+const MISPLACED_HINTS: [(&str, &str); 2] = [
+    ("kes identity info", "kes policy ls"),
+    ("kes policy info", "kes policy show"),
+];
+
+/// Parses `arguments`, which start with the program name.
+///
+/// # Errors
+///
+/// [`Failure::Help`] if help is requested, or [`Failure::Usage`] if the arguments are invalid.
+pub(in crate::cli) fn parse(arguments: &[OsString]) -> Result<Cli, Failure> {
+    // These commands would take `help` for an argument: `kes init` would create a cluster in a directory of that name.
+    if let [_, command, word] = arguments
+        && let Some(command @ ("identity" | "init" | "log")) = command.to_str()
+        && word == "help"
+    {
+        return Err(Failure::Help(format!("kes {command}")));
+    }
+    let matches = apply_pflag_rules(Cli::command())
+        .try_get_matches_from(arguments)
+        .and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches));
+    matches.map_err(|error| clap_error_to_failure(&error, arguments))
+}
+
+/// Returns the help text of `command`, for example `kes key create`.
+pub(in crate::cli) fn help(command: &str) -> String {
+    let mut selected = Cli::command();
+    selected.build();
+    for name in command.split(' ').skip(1) {
+        let Some(next) = selected.find_subcommand(name).cloned() else {
+            break;
+        };
+        selected = next;
+    }
+    let template = "Usage:\n    {usage}\n\n{about}\n\n{all-args}{after-help}\n";
+    let help = selected
+        .help_template(template)
+        .term_width(100)
+        .render_help();
+    format!("{}\n", help.to_string().trim_end())
+}
+
+/// Makes `command` and its subcommands parse flags as pflag does.
+///
+/// Boolean flags take a value only after `=`, and the last occurrence of a flag wins. The argument after a flag that
+/// needs a value is always taken as that value.
+fn apply_pflag_rules(command: Command) -> Command {
+    let command = command
+        .args_override_self(true)
+        .mut_args(|arg| match arg.get_action() {
+            ArgAction::SetTrue => arg
+                .action(ArgAction::Set)
+                .num_args(0..=1)
+                .require_equals(true)
+                .default_missing_value("true")
+                .default_value("false")
+                .value_parser(args::parse_bool),
+            ArgAction::Set | ArgAction::Append if arg.get_long().is_some() => {
+                arg.allow_hyphen_values(true)
+            }
+            _ => arg,
+        });
+    command.mut_subcommands(apply_pflag_rules)
+}
+
+/// Converts a clap error to a `Failure` with pflag's wording.
+fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure {
+    let (path, command) = selected_command(arguments);
+    let message = match error.kind() {
+        ErrorKind::DisplayHelp
+        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+        | ErrorKind::MissingSubcommand => return Failure::Help(path),
+        ErrorKind::InvalidSubcommand => {
+            let name = context(error, ContextKind::InvalidSubcommand);
+            if name == "help" {
+                let others = arguments
+                    .iter()
+                    .filter(|argument| *argument != "help")
+                    .cloned();
+                return Failure::Help(selected_command(&Vec::from_iter(others)).0);
+            }
+            let suggestion = suggestion(error, ContextKind::SuggestedSubcommand, &name);
+            let parent = path.rsplit(' ').next().unwrap_or(&path);
+            format!("{} is not a {parent} command{suggestion}", quote(&name))
+        }
+        ErrorKind::UnknownArgument => {
+            let flag = context(error, ContextKind::InvalidArg);
+            unknown_flag(&flag, arguments) + &suggestion(error, ContextKind::SuggestedArg, &flag)
+        }
+        ErrorKind::InvalidValue | ErrorKind::ValueValidation => {
+            invalid_value(error, &command, arguments)
+        }
+        _ => {
+            // Keep only the first paragraph. The others show the usage and suggest `--help`, which the hint does too.
+            let text = error.render().to_string();
+            let first = text.split("\n\n").next().unwrap_or_default();
+            let words = first.trim_start_matches("error: ").split_whitespace();
+            Vec::from_iter(words).join(" ")
+        }
+    };
+    Failure::Usage {
+        message,
+        hint: hint(&path),
+    }
+}
+
+/// Returns the command that an error's `--help` hint should name. Returns `None` if the failed command, `path`, shows
+/// no hint.
+pub(in crate::cli) fn hint(path: &str) -> Option<String> {
+    if WITHOUT_HINT.contains(&path) {
+        return None;
+    }
+    let misplaced = MISPLACED_HINTS.iter().find(|(command, _)| *command == path);
+    Some(misplaced.map_or(path, |(_, other)| other).to_owned())
+}
+
+/// Returns the path and definition of the subcommand that `arguments` select. Subcommand names must precede any flags.
+fn selected_command(arguments: &[OsString]) -> (String, Command) {
+    let mut path = "kes".to_owned();
+    let mut command = Cli::command();
+    for argument in arguments.iter().skip(1) {
+        let Some(next) = argument
+            .to_str()
+            .and_then(|name| command.find_subcommand(name))
+        else {
+            break;
+        };
+        path.push(' ');
+        path.push_str(next.get_name());
+        command = next.clone();
+    }
+    (path, command)
+}
+
+fn context(error: &clap::Error, kind: ContextKind) -> String {
+    match error.get(kind) {
+        Some(ContextValue::String(text)) => text.clone(),
+        _ => String::new(),
+    }
+}
+
+/// Formats the command or flag that is most similar to the `typed` one. Returns an empty string if none is similar.
+fn suggestion(error: &clap::Error, kind: ContextKind, typed: &str) -> String {
+    let similar = match error.get(kind) {
+        Some(ContextValue::String(name)) => std::slice::from_ref(name),
+        Some(ContextValue::Strings(names)) => names,
+        _ => &[],
+    };
+    // Require the same first letter, because clap also finds `migrate` similar to `create`.
+    let initial = |word: &str| word.trim_start_matches('-').chars().next();
+    let best = similar.iter().rfind(|name| initial(name) == initial(typed));
+    best.map(|name| format!(" (did you mean '{name}'?)"))
+        .unwrap_or_default()
+}
+
+/// Formats the error for an unknown flag. Like pflag, shows a group of short flags starting at the unknown one.
+fn unknown_flag(flag: &str, arguments: &[OsString]) -> String {
+    let name = flag.split('=').next().unwrap_or(flag);
+    let Some(short) = name.strip_prefix('-').filter(|rest| !rest.starts_with('-')) else {
+        return format!("unknown flag: {name}");
+    };
+    let groups = arguments
+        .iter()
+        .filter_map(|argument| argument.to_str())
+        .filter(|argument| argument.starts_with('-') && !argument.starts_with("--"));
+    let group = groups
+        .filter_map(|group| group.find(short).map(|at| &group[at..]))
+        .next()
+        .unwrap_or(short);
+    format!("unknown shorthand flag: '{short}' in -{group}")
+}
+
+/// Formats the error for a flag whose value is missing or invalid.
+fn invalid_value(error: &clap::Error, command: &Command, arguments: &[OsString]) -> String {
+    let shown = context(error, ContextKind::InvalidArg);
+    let value = context(error, ContextKind::InvalidValue);
+    let arg = command.get_arguments().find(|arg| {
+        arg.get_long().is_some_and(|long| {
+            let rest = shown
+                .strip_prefix("--")
+                .and_then(|shown| shown.strip_prefix(long));
+            rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-'))
+        })
+    });
+    let names = arg.map_or(shown, flag_names);
+    match error.source() {
+        Some(source) => format!(
+            "invalid argument {} for {} flag: {source}",
+            quote(&value),
+            quote(&names)
+        ),
+        None => {
+            let last = arguments
+                .last()
+                .and_then(|last| last.to_str())
+                .unwrap_or_default();
+            let short = arg
+                .and_then(Arg::get_short)
+                .filter(|_| !last.starts_with("--"));
+            match short {
+                Some(short) => format!("flag needs an argument: '{short}' in -{short}"),
+                None => {
+                    let long = arg.and_then(Arg::get_long).unwrap_or_default();
+                    format!("flag needs an argument: --{long}")
+                }
+            }
+        }
+    }
+}
+
+/// Formats the names of a flag: `-k, --insecure`, or `--json` if there is no short form.
+fn flag_names(arg: &Arg) -> String {
+    let long = arg.get_long().unwrap_or_default();
+    match arg.get_short() {
+        Some(short) => format!("-{short}, --{long}"),
+        None => format!("--{long}"),
+    }
+}
+
+#[cfg(test)]
+mod tests;

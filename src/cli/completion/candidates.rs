@@ -1,0 +1,248 @@
+//! Finds the candidates for shell completion: commands, flags, their values, and names of keys.
+//!
+//! As with MinIO KES, the shell runs this program with `COMP_LINE` in the environment, and reads one candidate per line.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use clap::{Arg, Command, CommandFactory as _};
+use keswick_base::name::is_valid_key_name;
+use keswick_client::{Client, ClientError};
+
+use crate::cli::args::{Cli, InsecureFlag};
+use crate::cli::terminal::output::EnvLookup;
+use crate::cli::{block_on, connect};
+use crate::node::harden;
+
+/// How long the shell may have to wait for the names of keys.
+const KEY_NAMES_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The keys whose names a command takes.
+#[derive(Clone, Copy)]
+enum KeySelection {
+    Current,
+    Removed,
+}
+
+/// Commands that are offered first, in the same order as in MinIO KES.
+const MINIO_KES_COMMANDS: [&str; 15] = [
+    "server", "key", "policy", "identity", "log", "status", "metric", "create", "import", "info",
+    "ls", "rm", "encrypt", "decrypt", "dek",
+];
+
+/// Returns the completion candidates for `COMP_LINE`, or `None` if the shell is not requesting completion.
+pub(in crate::cli) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
+    let shell = env("SHELL")?;
+    if !(shell.ends_with("bash") || shell.ends_with("zsh")) {
+        return None;
+    }
+    let line = env("COMP_LINE")?;
+    let insecure = line
+        .split_whitespace()
+        .any(|word| ["-k", "--insecure"].contains(&word));
+    Some(candidates(&line, |selection, prefix| {
+        key_names(InsecureFlag { insecure }, selection, prefix)
+    }))
+}
+
+/// Returns the candidates that complete or follow the last word of `line`. `key_names` lists the keys with a prefix.
+fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>) -> Vec<String> {
+    let mut words: Vec<&str> = line.split_whitespace().skip(1).collect();
+    let last = if line.ends_with(char::is_whitespace) {
+        ""
+    } else {
+        words.pop().unwrap_or_default()
+    };
+    let root = Cli::command();
+    let (mut command, mut path, mut arguments) = (&root, Vec::new(), 0);
+    // The flag whose value is the next word.
+    let mut open_flag = None;
+    for word in words {
+        match command.find_subcommand(word) {
+            _ if open_flag.is_some() => open_flag = None,
+            _ if word.starts_with('-') => open_flag = flag_with_value(command, word),
+            Some(next) if arguments == 0 => {
+                command = next;
+                path.push(next.get_name());
+            }
+            _ => arguments += 1,
+        }
+    }
+    let fixed = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+    let all = match (open_flag, path.as_slice(), arguments) {
+        (Some(flag), ..) => fixed(flag_values(flag)),
+        _ if last.starts_with('-') => flags(command),
+        (_, _, 0) if command.has_subcommands() => subcommands(command),
+        (_, ["completion"], 0) => fixed(&["bash", "zsh", "fish"]),
+        (_, ["key", "create" | "import"], _) => Vec::new(),
+        (_, ["key", "restore" | "purge"], 0) => key_names(KeySelection::Removed, last),
+        (_, ["key", ..], 0) | (_, ["key", "rm" | "rotate" | "disable" | "enable"], _) => {
+            key_names(KeySelection::Current, last)
+        }
+        _ => Vec::new(),
+    };
+    all.into_iter()
+        .filter(|candidate| candidate.starts_with(last))
+        .collect()
+}
+
+/// Returns the long name of the flag `word`, or `None` if the next word is not its value.
+fn flag_with_value<'a>(command: &'a Command, word: &str) -> Option<&'a str> {
+    let is_meant = |arg: &&Arg| match word.strip_prefix("--") {
+        Some(long) => arg.get_long() == Some(long),
+        None => arg
+            .get_short()
+            .is_some_and(|short| word == format!("-{short}")),
+    };
+    let flag = command.get_arguments().find(is_meant)?;
+    flag.get_long()
+        .filter(|_| flag.get_action().takes_values() && !flag.is_require_equals_set())
+}
+
+fn flag_values(flag: &str) -> &'static [&'static str] {
+    match flag {
+        "check" => &["live", "ready"],
+        "color" => &["auto", "always", "never"],
+        "deletion-allowed" => &["true", "false"],
+        _ => &[],
+    }
+}
+
+/// Queries the server for the names of keys. Returns no names after an error, which a shell has no place to show.
+fn key_names(insecure: InsecureFlag, selection: KeySelection, prefix: &str) -> Vec<String> {
+    harden(true);
+    let mut names = BTreeSet::new();
+    let _ = block_on(async {
+        if let Some(client) = connect::connect_without_prompt(insecure)
+            && let Ok(Ok(listed)) =
+                tokio::time::timeout(KEY_NAMES_TIMEOUT, list(&client, selection, prefix)).await
+        {
+            names.extend(listed);
+        }
+        Ok(())
+    });
+    // The shell inserts a candidate without quoting it, so accept no other text from the server.
+    names
+        .into_iter()
+        .filter(|name| is_valid_key_name(name))
+        .collect()
+}
+
+async fn list(
+    client: &Client,
+    selection: KeySelection,
+    prefix: &str,
+) -> Result<Vec<String>, ClientError> {
+    let pattern = format!("{prefix}*");
+    match selection {
+        KeySelection::Current => client.list_keys(&pattern).await,
+        KeySelection::Removed => {
+            let removed = client.deleted_keys(&pattern).await?;
+            Ok(removed.into_iter().map(|key| key.name).collect())
+        }
+    }
+}
+
+fn flags(command: &Command) -> Vec<String> {
+    let visible = command.get_arguments().filter(|arg| !arg.is_hide_set());
+    visible
+        .filter_map(|arg| arg.get_long().map(|long| format!("--{long}")))
+        .collect()
+}
+
+fn subcommands(command: &Command) -> Vec<String> {
+    let names = command
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set())
+        .map(Command::get_name)
+        .filter(|name| *name != "update");
+    let mut names: Vec<String> = names.map(str::to_owned).collect();
+    names.sort_by_key(|name| {
+        MINIO_KES_COMMANDS
+            .iter()
+            .position(|familiar| familiar == name)
+            .unwrap_or(MINIO_KES_COMMANDS.len())
+    });
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::completion::tests::environment;
+
+    fn candidates(line: &str) -> Vec<String> {
+        super::candidates(line, |selection, _| match selection {
+            KeySelection::Current => vec!["current".to_owned()],
+            KeySelection::Removed => vec!["removed".to_owned()],
+        })
+    }
+
+    #[test]
+    fn candidates_complete_the_last_word() {
+        for (line, expected) in [
+            (
+                "kes key ",
+                &[
+                    "create", "import", "info", "ls", "rm", "encrypt", "decrypt", "dek", "rotate",
+                    "disable", "enable", "edit", "version", "restore", "purge",
+                ][..],
+            ),
+            ("kes key c", &["create"]),
+            (
+                "kes policy ",
+                &["create", "info", "ls", "rm", "assign", "show"],
+            ),
+            ("kes identity r", &["rm"]),
+            ("kes policy assign --i", &["--insecure"]),
+            (
+                "kes cluster snapshot ",
+                &["save", "show", "restore", "merge"],
+            ),
+            ("kes cluster root-key r", &["rotate"]),
+            ("kes cluster join --l", &["--learner"]),
+            ("kes key create -", &["--insecure", "--json"]),
+            ("kes status --check ", &["live", "ready"]),
+            ("kes key ls --color n", &["never"]),
+            ("kes completion f", &["fish"]),
+            ("kes key info -k ", &["current"]),
+            ("kes key info current ", &[]),
+            ("kes keys delete other c", &["current"]),
+            ("kes key version rm ", &["current"]),
+            ("kes key restore --as ", &[]),
+            ("kes key restore --as new ", &["removed"]),
+            ("kes key -k ls --j", &["--json"]),
+            ("kes s", &["server", "status"]),
+            ("kes nothing ", &[]),
+            ("kes key create my-key ", &[]),
+        ] {
+            assert_eq!(candidates(line), expected, "{line}");
+        }
+        let commands = candidates("kes ");
+        assert_eq!(
+            commands[..7],
+            [
+                "server", "key", "policy", "identity", "log", "status", "metric"
+            ]
+        );
+        assert!(!commands.contains(&"update".to_owned()));
+    }
+
+    #[test]
+    fn only_shells_with_the_protocol_get_candidates() {
+        let ask = |shell, line| {
+            requested_candidates(&environment(&[("SHELL", shell), ("COMP_LINE", line)]))
+        };
+        assert_eq!(ask("/bin/bash", "kes met"), Some(vec!["metric".to_owned()]));
+        assert_eq!(ask("/bin/zsh", "kes met"), Some(vec!["metric".to_owned()]));
+        assert_eq!(ask("/bin/fish", "kes met"), None);
+        assert_eq!(
+            requested_candidates(&environment(&[("SHELL", "/bin/bash")])),
+            None
+        );
+        assert_eq!(
+            requested_candidates(&environment(&[("COMP_LINE", "kes ")])),
+            None
+        );
+    }
+}

@@ -1,0 +1,335 @@
+//! Builds a client from environment variables, which select the server and the credentials.
+//!
+//! If a setting has several variables, the first one that is *set* wins, even if it is empty. MinIO KES behaves the
+//! same way, and scripts clear a setting by setting its variable to the empty string.
+
+pub(crate) mod dev_trust;
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal as _};
+use std::path::{Path, PathBuf};
+
+use keswick_base::text::user_input;
+use keswick_client::{Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates};
+use keswick_crypto::api_key::{ApiKey, ApiKeyError};
+use keswick_crypto::random::RandomError;
+use keswick_crypto::tls::certificate::{self, CertificateError};
+use keswick_crypto::tls::pem::{self, PemError};
+
+use super::args::InsecureFlag;
+use super::failure::Failure;
+use super::files::{self, FileError};
+use super::terminal::output::{print_labeled_error, print_stderr};
+use super::terminal::password;
+use super::terminal::progress::ERASE_LINE;
+
+const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
+const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];
+/// Variables that name the private key of a client certificate.
+pub(super) const KEY_FILE: [&str; 3] = [
+    "MINIO_KES_KEY_FILE",
+    "KES_CLIENT_KEY",
+    "MINIO_KES_CLIENT_KEY",
+];
+/// Variables that name a client certificate.
+pub(super) const CERT_FILE: [&str; 3] = [
+    "MINIO_KES_CERT_FILE",
+    "KES_CLIENT_CERT",
+    "MINIO_KES_CLIENT_CERT",
+];
+
+/// Variable that names the certificates to trust. Unlike `SSL_CERT_FILE`, it affects no other program.
+const CA_FILE: &str = "KES_CA_FILE";
+
+/// Endpoint that is used if no server is configured.
+const DEFAULT_SERVER: &str = "127.0.0.1:7373";
+
+/// Error while building a client.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConnectError {
+    /// Neither an API key nor a key pair is configured.
+    #[error("no API key specified. Consider setting MINIO_KES_API_KEY")]
+    NoCredentials,
+    /// Both an API key and a private key file are configured.
+    #[error("API key and private key file cannot be used at the same time")]
+    ApiKeyAndKeyFile,
+    /// Both an API key and a certificate file are configured.
+    #[error("API key and certificate file cannot be used at the same time")]
+    ApiKeyAndCertFile,
+    /// A private key file is configured without a certificate file.
+    #[error("no certificate file specified. Consider setting MINIO_KES_CERT_FILE")]
+    NoCertFile,
+    /// A certificate file is configured without a private key file.
+    #[error("no private key file specified. Consider setting MINIO_KES_KEY_FILE")]
+    NoKeyFile,
+    /// The API key is malformed.
+    #[error("parsing API key: {0}")]
+    ApiKey(#[from] ApiKeyError),
+    /// The certificate file cannot be read.
+    #[error("reading certificate file: {0}")]
+    CertFile(FileError),
+    /// The certificate file holds no certificate.
+    #[error("reading certificate file: '{}': {source}", path.display())]
+    CertPem {
+        /// Path of the certificate file.
+        path: PathBuf,
+        source: PemError,
+    },
+    /// The certificate is malformed.
+    #[error("reading certificate file: {0}")]
+    Certificate(CertificateError),
+    /// The private key file cannot be read.
+    #[error("reading private key file: {0}")]
+    KeyFile(FileError),
+    /// The private key file holds no private key.
+    #[error("failed to read TLS private key: no PEM-encoded private key found")]
+    NoPrivateKey,
+    /// The private key cannot be used.
+    #[error("failed to read TLS private key: '{}': {source}", path.display())]
+    KeyPem {
+        /// Path of the private key file.
+        path: PathBuf,
+        source: PemError,
+    },
+    /// The password cannot be read.
+    #[error("reading password: {0}")]
+    Password(io::Error),
+    /// The key share cannot be read.
+    #[error("reading key share: {0}")]
+    KeyShare(io::Error),
+    /// The password of the private key is wrong.
+    #[error("incorrect password")]
+    IncorrectPassword,
+    /// Decrypting the private key failed for a reason other than a wrong password.
+    #[error("failed to decrypt private key: {0}")]
+    Decrypt(PemError),
+    /// The random number generator of the operating system failed.
+    #[error(transparent)]
+    Random(#[from] RandomError),
+    /// The client cannot be set up.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+/// Flag values that take precedence over the environment.
+#[derive(Default)]
+pub(super) struct ConnectionFlagOverrides<'a> {
+    pub(super) server: Option<&'a str>,
+    pub(super) api_key: Option<&'a str>,
+}
+
+/// A client, with its endpoints formatted for display.
+pub(super) struct Connection {
+    pub(super) client: Client,
+    /// Endpoints as `host:port`, without a scheme.
+    pub(super) endpoints: Vec<String>,
+}
+
+/// Builds a client from the environment.
+pub(super) fn connect(insecure: InsecureFlag) -> Result<Connection, Failure> {
+    connect_with(insecure, &ConnectionFlagOverrides::default())
+}
+
+/// Builds a client like [`connect`] for a process that runs for months. It uses a renewed client certificate, unless the
+/// private key is encrypted.
+pub(super) fn connect_for_service(insecure: InsecureFlag) -> Result<Connection, Failure> {
+    let settings = Settings::from_environment(&ConnectionFlagOverrides::default());
+    let credentials = match settings.credentials()? {
+        Credentials::Certificate { .. } if !settings.needs_password() => Credentials::Files {
+            chain: settings.cert_file.clone(),
+            key: settings.key_file.clone(),
+        },
+        credentials => credentials,
+    };
+    connection(insecure, &settings, credentials)
+}
+
+/// Builds a client like [`connect`]. Returns `None` if that fails, or would prompt for a password.
+pub(super) fn connect_without_prompt(insecure: InsecureFlag) -> Option<Client> {
+    let settings = Settings::from_environment(&ConnectionFlagOverrides::default());
+    match settings.needs_password() {
+        true => None,
+        false => Some(connect(insecure).ok()?.client),
+    }
+}
+
+/// Builds a client from flags and the environment. Uses a random API key if no credentials are configured.
+pub(super) fn connect_with_optional_credentials(
+    insecure: InsecureFlag,
+    overrides: &ConnectionFlagOverrides<'_>,
+) -> Result<Connection, Failure> {
+    let settings = Settings::from_environment(overrides);
+    let credentials = match settings.credentials() {
+        Err(ConnectError::NoCredentials) => {
+            Credentials::ApiKey(ApiKey::generate().map_err(ConnectError::from)?)
+        }
+        credentials => credentials?,
+    };
+    connection(insecure, &settings, credentials)
+}
+
+/// Builds a client from flags and the environment.
+pub(super) fn connect_with(
+    insecure: InsecureFlag,
+    overrides: &ConnectionFlagOverrides<'_>,
+) -> Result<Connection, Failure> {
+    let settings = Settings::from_environment(overrides);
+    let credentials = settings.credentials()?;
+    connection(insecure, &settings, credentials)
+}
+
+fn connection(
+    insecure: InsecureFlag,
+    settings: &Settings,
+    credentials: Credentials,
+) -> Result<Connection, Failure> {
+    let endpoints = settings.endpoints();
+    let config = ClientConfig {
+        trust: trust(insecure, &endpoints),
+        endpoints: endpoints
+            .iter()
+            .map(|endpoint| format!("https://{endpoint}"))
+            .collect(),
+        credentials,
+    };
+    let mut client = Client::new(config).map_err(ConnectError::from)?;
+    if io::stderr().is_terminal() {
+        client = client.on_slow_response(|server| {
+            print_stderr(&format!("{ERASE_LINE}waiting for {server}\n"));
+        });
+    }
+    Ok(Connection { client, endpoints })
+}
+
+/// Chooses how to verify server certificates. Without `KES_CA_FILE`, also trusts this user's development server.
+fn trust(insecure: InsecureFlag, endpoints: &[String]) -> TrustedServerCertificates {
+    if insecure.insecure {
+        return TrustedServerCertificates::Insecure;
+    }
+    let file = std::env::var(CA_FILE).unwrap_or_default();
+    let file = user_input::trim_input(&file);
+    if !file.is_empty() {
+        return TrustedServerCertificates::File(file.into());
+    }
+    let certificates = endpoints
+        .iter()
+        .filter_map(|endpoint| dev_trust::certificate_for(endpoint));
+    TrustedServerCertificates::Pinned(certificates.collect())
+}
+
+/// Unvalidated connection settings from flags and the environment.
+///
+/// An empty value counts as missing. However, a variable that is set to the empty string still overrides the older
+/// variables for the same setting.
+struct Settings {
+    server: Option<String>,
+    api_key: String,
+    key_file: PathBuf,
+    cert_file: PathBuf,
+}
+
+impl Settings {
+    fn from_environment(overrides: &ConnectionFlagOverrides<'_>) -> Self {
+        Self::read(&|name| std::env::var_os(name), overrides)
+    }
+
+    fn read(
+        env: &dyn Fn(&str) -> Option<OsString>,
+        overrides: &ConnectionFlagOverrides<'_>,
+    ) -> Self {
+        let first = |names: [&str; 3]| names.iter().find_map(|name| env(name));
+        let text = |names| first(names).map(|value| value.to_string_lossy().into_owned());
+        let path = |names| match first(names).map(OsString::into_string) {
+            Some(Ok(path)) => PathBuf::from(user_input::trim_input(&path)),
+            Some(Err(path)) => PathBuf::from(path),
+            None => PathBuf::new(),
+        };
+        let given =
+            |value: Option<&str>| value.filter(|value| !value.is_empty()).map(str::to_owned);
+        Self {
+            server: given(overrides.server).or_else(|| text(SERVER)),
+            api_key: given(overrides.api_key)
+                .or_else(|| text(API_KEY))
+                .unwrap_or_default(),
+            key_file: path(KEY_FILE),
+            cert_file: path(CERT_FILE),
+        }
+    }
+
+    /// Returns the endpoints without their scheme. An empty list yields one empty endpoint, which the client rejects.
+    fn endpoints(&self) -> Vec<String> {
+        let list = self.server.as_deref().unwrap_or(DEFAULT_SERVER);
+        let endpoints = user_input::split_list(list).map(keswick_client::without_scheme);
+        let endpoints: Vec<_> = endpoints.map(str::to_owned).collect();
+        match endpoints.is_empty() {
+            true => vec![String::new()],
+            false => endpoints,
+        }
+    }
+
+    fn needs_password(&self) -> bool {
+        files::read(&self.key_file).is_ok_and(|key| pem::is_encrypted(key.expose()))
+    }
+
+    fn credentials(&self) -> Result<Credentials, ConnectError> {
+        let api_key = user_input::trim_input(&self.api_key);
+        let has_api_key = !api_key.is_empty();
+        let has_key_file = !self.key_file.as_os_str().is_empty();
+        let has_cert_file = !self.cert_file.as_os_str().is_empty();
+        match (has_api_key, has_key_file, has_cert_file) {
+            (false, false, false) => Err(ConnectError::NoCredentials),
+            (true, true, _) => Err(ConnectError::ApiKeyAndKeyFile),
+            (true, false, true) => Err(ConnectError::ApiKeyAndCertFile),
+            (false, true, false) => Err(ConnectError::NoCertFile),
+            (false, false, true) => Err(ConnectError::NoKeyFile),
+            (true, false, false) => Ok(Credentials::ApiKey(ApiKey::parse(api_key)?)),
+            (false, true, true) => key_pair(&self.key_file, &self.cert_file),
+        }
+    }
+}
+
+/// Reads a certificate chain and its private key. Prompts for the password if the key is encrypted.
+fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectError> {
+    let cert_pem = files::read(cert_file).map_err(ConnectError::CertFile)?;
+    let chain = pem::certificates(cert_pem.expose()).map_err(|source| ConnectError::CertPem {
+        path: cert_file.to_owned(),
+        source,
+    })?;
+    if let Some(first) = chain.first() {
+        certificate::identity_of(first).map_err(ConnectError::Certificate)?;
+        // Warn about a CA certificate here, because a server only reports that a certificate is required.
+        if certificate::is_ca(first).unwrap_or(false) {
+            let file = cert_file.display();
+            let warning = format!(
+                "'{file}' is the certificate of a CA (CA:TRUE), which servers reject; use one with CA:FALSE"
+            );
+            print_labeled_error("Warning:", &warning);
+        }
+    }
+    let key_pem = files::read(key_file).map_err(ConnectError::KeyFile)?;
+    let encrypted = pem::is_encrypted(key_pem.expose());
+    let password = match encrypted {
+        true => Some(
+            password::prompt_for_secret("Enter password for private key: ")
+                .map_err(ConnectError::Password)?,
+        ),
+        false => None,
+    };
+    let key = pem::private_key(
+        key_pem.expose(),
+        password.as_ref().map(|password| password.expose()),
+    );
+    let key = key.map_err(|error| match error {
+        PemError::NoPrivateKey => ConnectError::NoPrivateKey,
+        PemError::IncorrectPassword => ConnectError::IncorrectPassword,
+        error if encrypted => ConnectError::Decrypt(error),
+        source => ConnectError::KeyPem {
+            path: key_file.to_owned(),
+            source,
+        },
+    })?;
+    Ok(Credentials::Certificate { chain, key })
+}
+
+#[cfg(test)]
+mod tests;

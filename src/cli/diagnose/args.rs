@@ -1,0 +1,34 @@
+//! Arguments of `kes diagnose` and `kes cluster diagnose`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::cli::args::flags::{ColorFlag, InsecureFlag};
+
+/// Find out what is wrong with a server or cluster, and what to do
+#[derive(Args)]
+#[command(
+    after_help = "Prints findings, most urgent first: critical, warning or note. The exit code is 0 if there are\n\
+                  only notes, and 1 otherwise. Needs a policy that allows /v1/diagnose; --bundle needs the admin.\n\
+                  Give the addresses of all nodes, so that sealed and cut-off nodes can report, too.\n\n\
+                  Examples:\n    $ kes diagnose\n    \
+                  $ kes cluster diagnose --server node1:7373,node2:7373,node3:7373 --bundle support.tar"
+)]
+pub(in crate::cli) struct DiagnoseArgs {
+    /// Server or comma-separated servers; overrides KES_SERVER
+    #[arg(short = 's', long, value_name = "HOST[:PORT]")]
+    pub(in crate::cli) server: Option<String>,
+    /// Also write a tar archive for a support request, without secrets
+    #[arg(long, value_name = "FILE")]
+    pub(in crate::cli) bundle: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    pub(in crate::cli) json: bool,
+    #[command(flatten)]
+    pub(in crate::cli) color: ColorFlag,
+    #[command(flatten)]
+    pub(in crate::cli) insecure: InsecureFlag,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}

@@ -1,0 +1,107 @@
+//! `kes diagnose` and `kes cluster diagnose`: print what is wrong, and what to do.
+
+pub(super) mod args;
+pub(super) mod bundle;
+
+use std::collections::BTreeSet;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::ClientError;
+use keswick_client::diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
+use serde::Serialize;
+
+use super::args::positional::Arguments;
+use super::args::{DiagnoseArgs, When};
+use super::connect::{self, ConnectionFlagOverrides};
+use super::failure::Failure;
+use super::terminal::output::{Output, Style, json};
+
+/// Result of a diagnosis, in the form of the JSON output.
+#[derive(Serialize)]
+struct Diagnosis {
+    /// Whether all findings are notes.
+    ok: bool,
+    findings: Vec<Finding>,
+}
+
+/// Runs the diagnosis. `command` is its name in usage errors.
+pub(super) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failure> {
+    Arguments::new(command, &args.rest).finish()?;
+    let overrides = ConnectionFlagOverrides {
+        server: args.server.as_deref(),
+        api_key: None,
+    };
+    let connection = connect::connect_with(args.insecure, &overrides)?;
+    let results = connection.client.survey_all(args.bundle.is_some()).await;
+    let results = results
+        .into_iter()
+        .map(|result| result.map_err(survey_failure));
+    let responses = Vec::from_iter(connection.endpoints.into_iter().zip(results));
+    let observed = Observations::new(&responses, Timestamp::now().seconds);
+    let findings = diagnose(&observed);
+    let ok = findings
+        .iter()
+        .all(|finding| finding.severity == Severity::Note);
+    let diagnosis = Diagnosis { ok, findings };
+
+    let output = Output::detect().with_color(args.color.color);
+    match args.json {
+        true => output.print_json(&diagnosis, true)?,
+        false => output.print(&diagnosis.to_text(&output))?,
+    }
+    if let Some(path) = &args.bundle {
+        let text = diagnosis.to_text(&output.with_color(When::Never));
+        let summaries = [
+            ("findings.txt", text),
+            ("findings.json", json(&diagnosis, true)?),
+        ];
+        bundle::write(path, summaries, &observed)?;
+    }
+    ok.then_some(()).ok_or(Failure::NotReady)
+}
+
+fn survey_failure(error: ClientError) -> SurveyFailure {
+    match error {
+        ClientError::Api { status: 404, .. } => SurveyFailure::Unsupported,
+        ClientError::Api { message, .. } => SurveyFailure::Rejected(message),
+        ClientError::Connection { cause, .. } => SurveyFailure::Unreachable(cause),
+        error => SurveyFailure::Unreachable(error.to_string()),
+    }
+}
+
+impl Diagnosis {
+    fn to_text(&self, output: &Output) -> String {
+        let verdict = self.ok.then(|| "No problems found\n".to_owned());
+        let findings = self
+            .findings
+            .iter()
+            .map(|finding| finding_text(output, finding));
+        Vec::from_iter(verdict.into_iter().chain(findings)).join("\n")
+    }
+}
+
+fn finding_text(output: &Output, finding: &Finding) -> String {
+    let label = match finding.severity {
+        Severity::Critical => output.paint(Style::rgb(0x00fe_0000).bold(), "critical"),
+        Severity::Warning => output.paint(Style::rgb(0x00fe_de00).bold(), "warning "),
+        Severity::Note => output.paint(Style::FAINT, "note    "),
+    };
+    let list =
+        |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(", ");
+    let headline = match finding.nodes.is_empty() {
+        true => &finding.message,
+        false => &format!("{}: {}", list(&finding.nodes), finding.message),
+    };
+    let rows = [
+        ("Client", finding.client.as_deref().unwrap_or_default()),
+        ("Keys  ", &list(&finding.keys)),
+        ("Next  ", finding.action),
+    ];
+    let mut text = format!("{label}  {}\n", escape_for_display(headline));
+    for (name, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
+        let name = output.paint(Style::FAINT, name);
+        text.push_str(&format!("          {name} {}\n", escape_for_display(value)));
+    }
+    text
+}

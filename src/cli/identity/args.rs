@@ -1,0 +1,138 @@
+//! The commands under `kes identity`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use clap::{Args, Subcommand};
+use keswick_base::text::duration::GoDuration;
+use keswick_base::text::user_input;
+
+use crate::cli::args::duration;
+use crate::cli::args::flags::{DescribeArgs, InsecureFlag, ListArgs, NamesArgs};
+
+/// Create API keys, and compute and inspect identities
+#[derive(Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    override_usage = "kes identity <command>\n    kes identity [KEY | FILE]",
+    after_help = "Without an argument, an API key is created. For an API key or a certificate its identity is\n\
+                  printed, for an Ed25519 private key its API key.\n\n\
+                  Examples:\n    $ kes identity\n    $ kes identity client.crt"
+)]
+pub(in crate::cli) struct IdentityArgs {
+    #[command(subcommand)]
+    pub(in crate::cli) command: Option<IdentityCommand>,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}
+
+/// The commands under `kes identity`.
+#[derive(Subcommand)]
+pub(in crate::cli) enum IdentityCommand {
+    New(IdentityNewArgs),
+    /// Compute the identity of an API key or a certificate
+    #[command(override_usage = "kes identity of <api-key> | <certificate>")]
+    Of(IdentityOfArgs),
+    /// Show the policy and creator of an identity, by default your own
+    #[command(
+        alias = "show",
+        override_usage = "kes identity info [options] [<identity>]"
+    )]
+    Info(DescribeArgs),
+    /// List identities
+    #[command(
+        alias = "list",
+        override_usage = "kes identity ls [options] [<pattern>]"
+    )]
+    Ls(ListArgs),
+    /// Print an identity's credentials for the AWS KMS API, or replace all secrets
+    #[command(
+        override_usage = "kes identity aws [options] <identity>\n    kes identity aws --replace [--keep-old DURATION]\n    \
+                          kes identity aws --keep-old DURATION",
+        after_help = "Only the admin can do this. The argument is an identity, an API key or a certificate."
+    )]
+    Aws(IdentityAwsArgs),
+    /// Remove identities from their policies (cluster only)
+    #[command(aliases = ["delete", "remove"], override_usage = "kes identity rm [options] <identity>...")]
+    Rm(NamesArgs),
+}
+
+/// Create an API key, and optionally a private key and a certificate
+#[derive(Args)]
+#[command(
+    override_usage = "kes identity new [options] [<subject>]",
+    after_help = "Examples:\n    $ kes identity new\n    \
+                  $ kes identity new --key client.key --cert client.crt my-app\n    \
+                  $ kes identity new --key kes.key --cert kes.crt --ip 127.0.0.1 --dns localhost"
+)]
+pub(in crate::cli) struct IdentityNewArgs {
+    /// File to write the private key to
+    #[arg(long, value_name = "FILE")]
+    pub(in crate::cli) key: Option<PathBuf>,
+    /// File to write the certificate to
+    #[arg(long, value_name = "FILE")]
+    pub(in crate::cli) cert: Option<PathBuf>,
+    /// Add IP addresses to the certificate; may be repeated
+    #[arg(long, value_name = "IP,...")]
+    pub(in crate::cli) ip: Vec<IpList>,
+    /// Add DNS names to the certificate; may be repeated
+    #[arg(long, value_name = "NAME,...")]
+    pub(in crate::cli) dns: Vec<String>,
+    /// Validity period of the certificate, e.g. 2160h; 720h by default
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(in crate::cli) expiry: Option<GoDuration>,
+    /// Encrypt the private key with a password
+    #[arg(long)]
+    pub(in crate::cli) encrypt: bool,
+    /// Replace existing files
+    #[arg(short = 'f', long)]
+    pub(in crate::cli) force: bool,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}
+
+/// One value of `--ip`: a comma-separated list of IP addresses.
+#[derive(Clone)]
+pub(in crate::cli) struct IpList(pub(in crate::cli) Vec<IpAddr>);
+
+impl FromStr for IpList {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let invalid = |ip: &str| format!("invalid string being converted to IP address: {ip}");
+        let parse = |ip: &str| ip.parse().map_err(|_| invalid(ip));
+        let ips: Vec<_> = user_input::split_list(text)
+            .map(parse)
+            .collect::<Result<_, _>>()?;
+        match ips.is_empty() {
+            true => Err(invalid(text)),
+            false => Ok(Self(ips)),
+        }
+    }
+}
+
+/// Arguments of `kes identity aws`.
+#[derive(Args)]
+pub(in crate::cli) struct IdentityAwsArgs {
+    #[command(flatten)]
+    pub(in crate::cli) insecure: InsecureFlag,
+    /// Name of the key set as 'aws_kms.clients_key' in the server configuration; aws-kms-clients by default
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) clients_key: Option<String>,
+    /// Replace the secrets of all clients
+    #[arg(long)]
+    pub(in crate::cli) replace: bool,
+    /// Time from now for which the replaced secrets still work, e.g. 0s; 24h by default
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(in crate::cli) keep_old: Option<GoDuration>,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}
+
+/// Arguments of `kes identity of`.
+#[derive(Args)]
+pub(in crate::cli) struct IdentityOfArgs {
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}

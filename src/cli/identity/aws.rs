@@ -1,0 +1,79 @@
+//! `kes identity aws`: prints the credentials that an AWS KMS client uses to sign its requests, or replaces the
+//! secrets of all clients.
+
+use keswick_base::identity::Identity;
+use keswick_base::name::KeyName;
+use keswick_crypto::signing_secret::{message_for, secret_of};
+use keswick_wire::aws_secrets::AwsSecretsRequest;
+
+use super::identity_of;
+use crate::cli::args::IdentityAwsArgs;
+use crate::cli::connect;
+use crate::cli::failure::{Failure, OrFailure};
+use crate::cli::terminal::output::{Output, print_stderr};
+use crate::cli::terminal::time;
+
+/// Time for which replaced secrets still work by default.
+const KEEP_OLD_SECONDS: u32 = 24 * 3600;
+
+/// Runs `kes identity aws`. Prints the environment variables that AWS clients read, in a form that a shell can source.
+pub(in crate::cli) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
+    if args.replace || args.keep_old.is_some() {
+        return change_secrets(args).await;
+    }
+    let [identity] = args.rest.as_slice() else {
+        let message = match args.rest.is_empty() {
+            true => "no identity specified",
+            false => "too many arguments",
+        };
+        return Err(Failure::usage("kes identity aws", message));
+    };
+    let identity = match Identity::from_user_input(identity) {
+        identity if identity.is_key_hash() => identity,
+        _ => identity_of(identity)?,
+    };
+    let client = connect::connect(args.insecure)?.client;
+    let message = message_for(identity.as_str());
+    let clients_key = args.clients_key.as_deref().unwrap_or("aws-kms-clients");
+    let secret = client.hmac(clients_key, message.as_bytes()).await;
+    let secret = secret.or_failure("failed to derive the secret access key: ")?;
+    Output::detect().print(&format!(
+        "AWS_ACCESS_KEY_ID={identity}\nAWS_SECRET_ACCESS_KEY={}\n",
+        secret_of(&secret).expose()
+    ))
+}
+
+async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
+    let usage = |message| Failure::usage("kes identity aws", message);
+    if !args.rest.is_empty() {
+        return Err(usage(
+            "--replace and --keep-old concern all clients, and take no identity",
+        ));
+    }
+    let clients_key = args.clients_key.as_deref().map(|name| {
+        KeyName::parse(name).ok_or_else(|| usage("--clients-key is not a valid key name"))
+    });
+    let clients_key = clients_key.transpose()?;
+    let seconds = args.keep_old.map_or(Some(KEEP_OLD_SECONDS), |time| {
+        u32::try_from(time.to_std()?.as_secs()).ok()
+    });
+    let request = AwsSecretsRequest {
+        replace: args.replace,
+        keep_old_seconds: seconds.ok_or_else(|| usage("--keep-old is negative or too long"))?,
+    };
+    let client = connect::connect(args.insecure)?.client;
+    let changed = client.change_aws_secrets(&request, clients_key).await;
+    let changed = changed.or_failure("failed to change the AWS secrets: ")?;
+    print_stderr(
+        "Note: an edge server follows only with the same 'aws_kms.clients_key' and release 0.4.0 or newer; see aws-kms.md\n",
+    );
+    let new = match args.replace {
+        true => "All clients have new secrets; 'kes identity aws IDENTITY' prints them\n",
+        false => "",
+    };
+    let until = time::format_in_server_zone(&changed.old_secrets_until);
+    Output::detect().print(&match request.keep_old_seconds {
+        0 => format!("{new}The old secrets no longer work\n"),
+        _ => format!("{new}The old secrets work until {until}\n"),
+    })
+}

@@ -1,0 +1,415 @@
+//! `kes identity`: creates API keys, private keys and certificates, and computes their identities.
+//!
+//! Only `info`, `ls`, `aws` and `rm` contact a server. A private key is written only to the requested file, and an API
+//! key is shown once.
+
+pub(super) mod args;
+pub(super) mod aws;
+pub(super) mod server;
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use keswick_base::identity::Identity;
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::text::redaction::API_KEY_PREFIX;
+use keswick_base::text::{decoding, user_input};
+use keswick_crypto::api_key::{ApiKey, ApiKeyError};
+use keswick_crypto::random::RandomError;
+use keswick_crypto::tls::certificate::{self, CertificateError, CertificateRequest};
+use keswick_crypto::tls::pem::{self, PemError};
+use rustls_pki_types::CertificateDer;
+
+use super::args::{IdentityArgs, IdentityCommand, IdentityNewArgs};
+use super::failure::Failure;
+use super::files::{self, FileError};
+
+use super::policy::change;
+use super::terminal::output::{Output, Style};
+use super::terminal::password;
+
+/// Default validity of a certificate: 30 days.
+const DEFAULT_EXPIRY: Duration = Duration::from_secs(720 * 60 * 60);
+
+/// Error while creating or reading a local key or certificate.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum IdentityError {
+    /// A file cannot be read or written.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The API key is malformed.
+    #[error(transparent)]
+    ApiKey(#[from] ApiKeyError),
+    /// The file contains no valid PEM certificate.
+    #[error("failed to parse certificate in '{}': {source}", path.display())]
+    Certificate { path: PathBuf, source: PemError },
+    /// A certificate cannot be created, or its public key cannot be parsed.
+    #[error(transparent)]
+    X509(#[from] CertificateError),
+    /// The file contains neither a certificate nor a private key.
+    #[error("'{}' contains no valid PEM certificate or private key", .0.display())]
+    NoKeyOrCertificate(PathBuf),
+    /// The private key is not an Ed25519 key in PKCS#8 format.
+    #[error("'{}' contains unsupported private key. Only ed25519 private keys are supported", .0.display())]
+    UnsupportedKey(PathBuf),
+    /// The random number generator of the operating system failed.
+    #[error(transparent)]
+    Random(#[from] RandomError),
+    /// A private key cannot be encrypted.
+    #[error("failed to encrypt private key: {0}")]
+    Encrypt(PemError),
+    /// The password cannot be read.
+    #[error("{0}")]
+    Password(io::Error),
+    /// The confirmation doesn't match the password.
+    #[error("passwords don't match")]
+    PasswordMismatch,
+    /// The output file exists and `--force` is not set.
+    #[error("{0} already exists. Use --force to overwrite it")]
+    Exists(&'static str),
+}
+
+/// Runs `kes identity`.
+pub(super) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
+    match &args.command {
+        None => {
+            let output = Output::detect_captured();
+            let text = match args.rest.as_slice() {
+                [] => new_api_key_text(&output, &ApiKey::generate().map_err(IdentityError::from)?),
+                [argument] => computed_identity_text(&output, argument)?,
+                _ => return Err(Failure::usage("kes identity", "too many arguments")),
+            };
+            output.print(&text)
+        }
+        Some(IdentityCommand::New(new)) => create(new),
+        Some(IdentityCommand::Of(of)) => {
+            let Some(argument) = of.rest.first() else {
+                let message = "no API key or certificate specified";
+                return Err(Failure::usage("kes identity of", message));
+            };
+            let output = Output::detect_captured();
+            let identity = identity_of(argument)?;
+            output.print(&match output.terminal {
+                true => format!(
+                    "Identity:\n\n   {}\n",
+                    output.paint(Style::BOLD, identity.as_str())
+                ),
+                false => identity.to_string(),
+            })
+        }
+        Some(IdentityCommand::Info(info)) => server::info(info).await,
+        Some(IdentityCommand::Ls(ls)) => server::list(ls).await,
+        Some(IdentityCommand::Aws(aws)) => aws::run(aws).await,
+        Some(IdentityCommand::Rm(rm)) => change::remove_identity(rm).await,
+    }
+}
+
+/// Formats a new API key for `kes identity` without an argument.
+fn new_api_key_text(output: &Output, key: &ApiKey) -> String {
+    let text = key.to_text();
+    if !output.terminal {
+        return text.expose().to_owned();
+    }
+    let identity = key.identity();
+    let block = block(&[
+        "Your API key:",
+        "",
+        &format!("   {}", text.expose()),
+        "",
+        "It is shown only once. Anyone who has it can act as you; keep it secret.",
+        "",
+        "Your API key's identity:",
+        "",
+        &format!("   {identity}"),
+        "",
+        "The identity is public. A server needs it to recognize your API key.",
+        "",
+        "You can compute it again with:",
+        "",
+        &format!("  $ kes identity {}", text.expose()),
+    ]);
+    emphasize(
+        output,
+        &emphasize(output, &block, text.expose()),
+        identity.as_str(),
+    )
+}
+
+/// Builds the output for `kes identity KEY|FILE`. For an API key or certificate, it shows the identity. For a private
+/// key, it shows the API key.
+fn computed_identity_text(output: &Output, argument: &str) -> Result<String, IdentityError> {
+    let meant = user_input::trim_input(argument);
+    match ApiKey::parse(meant) {
+        Ok(key) => return Ok(identity_text(output, &key.identity())),
+        Err(error) if meant.starts_with(API_KEY_PREFIX) => return Err(error.into()),
+        Err(_) => {}
+    }
+    let path = Path::new(argument);
+    let content = files::read(path)?;
+    if let Some(key) = parse_api_key_file(&content)? {
+        return Ok(identity_text(output, &key.identity()));
+    }
+    for found in pem::blocks(content.expose()) {
+        if found.label == "CERTIFICATE" {
+            return Ok(identity_text(
+                output,
+                &certificate::identity_of(&found.der)?,
+            ));
+        }
+        if found.is_private_key() {
+            let key = pem::api_key_from_pkcs8(&found.der)
+                .ok_or_else(|| IdentityError::UnsupportedKey(path.to_owned()))?;
+            return Ok(api_key_text(output, argument, &key.to_text()));
+        }
+    }
+    Err(IdentityError::NoKeyOrCertificate(path.to_owned()))
+}
+
+fn identity_text(output: &Output, identity: &Identity) -> String {
+    if !output.terminal {
+        return identity.to_string();
+    }
+    let block = block(&[
+        "Identity:",
+        "",
+        &format!("   {identity}"),
+        "",
+        "The identity is public. A server needs it to recognize its client.",
+    ]);
+    emphasize(output, &block, identity.as_str())
+}
+
+fn api_key_text(output: &Output, file: &str, key: &SecretString) -> String {
+    if !output.terminal {
+        return key.expose().to_owned();
+    }
+    let block = block(&[
+        "Your API key:",
+        "",
+        &format!("   {}", key.expose()),
+        "",
+        &format!("It is the private key in '{file}'. Keep it secret."),
+    ]);
+    emphasize(output, &block, key.expose())
+}
+
+/// Formats `lines` as a block: indented by one column, padded to equal width and surrounded by blank lines.
+fn block(lines: &[&str]) -> String {
+    let width = lines
+        .iter()
+        .map(|line| line.chars().count())
+        .max()
+        .unwrap_or(0);
+    let mut text = "\n".to_owned();
+    for line in lines {
+        text.push_str(&format!(" {line:width$}\n"));
+    }
+    text.push('\n');
+    text
+}
+
+/// Returns `text` with the first occurrence of `part` in bold.
+fn emphasize(output: &Output, text: &str, part: &str) -> String {
+    text.replacen(part, &output.paint(Style::BOLD, part), 1)
+}
+
+/// Parses the contents of an API key file. Returns `None` if they don't start with the API key prefix.
+fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyError> {
+    let content = decoding::utf8(content.expose());
+    let text = user_input::trim_input(std::str::from_utf8(&content).unwrap_or_default());
+    match text.starts_with(API_KEY_PREFIX) {
+        true => ApiKey::parse(text).map(Some),
+        false => Ok(None),
+    }
+}
+
+/// Computes the identity for `kes identity of`. The argument is a prefixed API key, or the path to an API key file or
+/// certificate.
+pub(super) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
+    let meant = user_input::trim_input(argument);
+    if meant.starts_with(API_KEY_PREFIX) {
+        return Ok(ApiKey::parse(meant)?.identity());
+    }
+    let path = Path::new(argument);
+    let failed = |source| IdentityError::Certificate {
+        path: path.to_owned(),
+        source,
+    };
+    let content = files::read(path)?;
+    if let Some(key) = parse_api_key_file(&content)? {
+        return Ok(key.identity());
+    }
+    let certificates = pem::certificates(content.expose()).map_err(failed)?;
+    let first = certificates
+        .first()
+        .ok_or_else(|| failed(PemError::NoPem))?;
+    Ok(certificate::identity_of(first)?)
+}
+
+/// Output files of `kes identity new`.
+struct KeyPairFiles<'a> {
+    key: &'a Path,
+    cert: &'a Path,
+}
+
+/// Runs `kes identity new`.
+fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
+    let files = checked_files(args)?;
+    let ([] | [_]) = args.rest.as_slice() else {
+        return Err(Failure::usage("kes identity new", "too many arguments"));
+    };
+    let key = ApiKey::generate().map_err(IdentityError::from)?;
+    if let Some(files) = &files {
+        write_key_pair(args, files, &key)?;
+    }
+    let output = Output::detect();
+    output.print(&identity_new_text(&output, &key, files.as_ref()))
+}
+
+/// Validates the flags of `kes identity new` and returns the output files, or `None` if no files are requested.
+fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Failure> {
+    let refused = |message: &str| Err(Failure::Refused(message.to_owned()));
+    match (&args.key, &args.cert) {
+        (Some(key), Some(cert)) => return Ok(Some(KeyPairFiles { key, cert })),
+        (Some(_), None) => {
+            return refused(
+                "private key file specified but no certificate file. Set the '--cert' flag",
+            );
+        }
+        (None, Some(_)) => {
+            return refused(
+                "certificate file specified but no private key file. Set the '--key' flag",
+            );
+        }
+        (None, None) => {}
+    }
+    let dependent = [
+        ("--encrypt", args.encrypt),
+        ("--force", args.force),
+        ("--expiry", args.expiry.is_some()),
+        ("--ip", !args.ip.is_empty()),
+        ("--dns", !args.dns.is_empty()),
+    ];
+    match dependent.iter().find(|(_, given)| *given) {
+        Some((flag, _)) => refused(&format!(
+            "'{flag}' requires a private key and certificate file. Set the '--cert' and '--key' flag"
+        )),
+        None => Ok(None),
+    }
+}
+
+/// Writes the private key and the certificate. An existing key is only replaced if both can be written.
+fn write_key_pair(
+    args: &IdentityNewArgs,
+    to: &KeyPairFiles<'_>,
+    key: &ApiKey,
+) -> Result<(), Failure> {
+    let expiry = match args.expiry {
+        None => DEFAULT_EXPIRY,
+        Some(expiry) => expiry
+            .to_std()
+            .ok_or_else(|| Failure::Refused("'--expiry' must not be negative".to_owned()))?,
+    };
+    if !args.force {
+        let occupied = [(to.key, "private key"), (to.cert, "certificate")];
+        if let Some((_, what)) = occupied
+            .iter()
+            .find(|(path, _)| path.symlink_metadata().is_ok())
+        {
+            return Err(IdentityError::Exists(what).into());
+        }
+    }
+    let certificate = self_signed(args, key, expiry)?;
+    let key_text = key_pem(key, args.encrypt)?;
+    let text = pem::encode_certificate(&certificate);
+    if files::is_same_file(to.key, to.cert) {
+        let both = SecretBytes::new([key_text.expose().as_bytes(), text.as_bytes()].concat());
+        return Ok(
+            files::write_all_private(&[(to.key, both.expose())], args.force)
+                .map_err(IdentityError::from)?,
+        );
+    }
+    // Write the key last: unlike the certificate, it can't be created again if the rollback fails.
+    let pair = [
+        (to.cert, text.as_bytes()),
+        (to.key, key_text.expose().as_bytes()),
+    ];
+    Ok(files::write_all_private(&pair, args.force).map_err(IdentityError::from)?)
+}
+
+/// Creates the self-signed certificate that the flags describe. It is valid for both server and client authentication.
+fn self_signed(
+    args: &IdentityNewArgs,
+    key: &ApiKey,
+    not_after: Duration,
+) -> Result<CertificateDer<'static>, IdentityError> {
+    let names = args
+        .dns
+        .iter()
+        .flat_map(|list| user_input::split_list(list));
+    let dns: Vec<String> = names.map(str::to_owned).collect();
+    let ips: Vec<IpAddr> = args
+        .ip
+        .iter()
+        .flat_map(|list| list.0.iter().copied())
+        .collect();
+    let request = CertificateRequest {
+        common_name: args.rest.first().map(String::as_str),
+        dns: &dns,
+        ips: &ips,
+        not_after,
+        server_auth: true,
+    };
+    Ok(certificate::self_signed(key, &request)?)
+}
+
+/// Encodes the private key as PEM. With `encrypt`, prompts twice for a password and encrypts the key.
+fn key_pem(key: &ApiKey, encrypt: bool) -> Result<SecretString, IdentityError> {
+    let der: SecretBytes = key.to_pkcs8_der();
+    if !encrypt {
+        return Ok(pem::encode_private_key(der.expose()));
+    }
+    let password = password::prompt_for_secret("Enter password for private key:")
+        .map_err(IdentityError::Password)?;
+    let again = password::prompt_for_secret("Confirm password for private key:")
+        .map_err(IdentityError::Password)?;
+    if password.expose() != again.expose() {
+        return Err(IdentityError::PasswordMismatch);
+    }
+    pem::encrypt_private_key(der.expose(), password.expose()).map_err(IdentityError::Encrypt)
+}
+
+/// Formats the output of `kes identity new`, which is the same for terminals and pipes.
+fn identity_new_text(output: &Output, key: &ApiKey, files: Option<&KeyPairFiles<'_>>) -> String {
+    let identity = key.identity();
+    let key = key.to_text();
+    let mut text = format!(
+        "Your API key:\n\n   {}\n\n\
+         It is shown only once. Anyone who has it can act as you; keep it secret.\n\n\
+         Your Identity:\n\n   {}\n\n\
+         The identity is public and may be shared. A server needs it\n\
+         to recognize your API key.\n\n",
+        output.paint(Style::BOLD, key.expose()),
+        output.paint(Style::BOLD, identity.as_str()),
+    );
+    if let Some(KeyPairFiles { key, cert }) = files {
+        text.push_str(&format!(
+            "The generated TLS private key is stored at: {}\n\
+             The generated TLS certificate is stored at: {}\n\n",
+            key.display(),
+            cert.display()
+        ));
+    }
+    text.push_str("The identity can be computed again via:\n\n");
+    text.push_str(&format!("    kes identity of {}\n", key.expose()));
+    match files {
+        Some(files) => text.push_str(&format!("    kes identity of {}\n", files.cert.display())),
+        None => text.push('\n'),
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,278 @@
+//! The commands under `kes key`.
+
+use clap::{Args, Subcommand};
+
+use crate::cli::args::duration;
+
+use crate::cli::args::flags::{DescribeArgs, EnclaveFlag, InsecureFlag, ListArgs, NamesArgs};
+
+/// The commands under `kes key`.
+#[derive(Subcommand)]
+pub(in crate::cli) enum KeyCommand {
+    /// Create keys
+    #[command(override_usage = "kes key create [options] <name>...")]
+    Create(KeyUseArgs),
+    /// Import a base64-encoded 32-byte key
+    #[command(override_usage = "kes key import [options] <name> [<key>]")]
+    Import(KeyImportArgs),
+    /// Show a key's creator, creation time and versions
+    #[command(alias = "show", override_usage = "kes key info [options] <name>")]
+    Info(DescribeArgs),
+    /// List keys
+    #[command(alias = "list", override_usage = "kes key ls [options] [<pattern>]")]
+    Ls(KeyListArgs),
+    /// Remove keys, making all data encrypted with them unreadable
+    #[command(aliases = ["delete", "remove"], override_usage = "kes key rm [options] <name>...")]
+    Rm(KeyRemoveArgs),
+    /// Encrypt a message
+    #[command(override_usage = "kes key encrypt [options] <name> <message>")]
+    Encrypt(KeyUseArgs),
+    /// Decrypt a ciphertext
+    #[command(override_usage = "kes key decrypt [options] <name> <ciphertext> [<context>]")]
+    Decrypt(KeyUseArgs),
+    /// Generate a data key and print it in plaintext and encrypted form
+    #[command(override_usage = "kes key dek <name> [<context>]")]
+    Dek(KeyUseArgs),
+    /// Rotate keys to a new version; existing data can still be decrypted
+    #[command(override_usage = "kes key rotate [options] <name>...")]
+    Rotate(KeyRotateArgs),
+    /// Disable keys until they are re-enabled; a safe step before removing them
+    #[command(override_usage = "kes key disable [options] <name>...")]
+    Disable(NamesArgs),
+    /// Enable disabled keys
+    #[command(override_usage = "kes key enable [options] <name>...")]
+    Enable(NamesArgs),
+    /// Protect a key against deletion, or change its description or tags
+    #[command(override_usage = "kes key edit [options] <name>")]
+    Edit(KeyEditArgs),
+    /// Manage individual versions of a key
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes key version <command>"
+    )]
+    Version {
+        #[command(subcommand)]
+        command: KeyVersionCommand,
+    },
+    /// Restore a removed key
+    #[command(override_usage = "kes key restore [options] <name>")]
+    Restore(KeyRestoreArgs),
+    /// Permanently delete a removed key
+    #[command(override_usage = "kes key purge [options] <name>")]
+    Purge(KeyPurgeArgs),
+}
+
+/// The commands under `kes key version`.
+#[derive(Subcommand)]
+pub(in crate::cli) enum KeyVersionCommand {
+    /// Disable a key version, blocking decryption until it is re-enabled
+    #[command(override_usage = "kes key version disable [options] <name> <version>")]
+    Disable(NamesArgs),
+    /// Enable a disabled key version
+    #[command(override_usage = "kes key version enable [options] <name> <version>")]
+    Enable(NamesArgs),
+    /// Remove a disabled key version, making all data encrypted with it unreadable
+    #[command(override_usage = "kes key version rm [options] <name> <version>")]
+    Rm(KeyVersionRemoveArgs),
+    /// Restore a removed key version in the disabled state
+    #[command(override_usage = "kes key version restore [options] <name> <version>")]
+    Restore(KeyVersionRestoreArgs),
+    /// Permanently delete a removed key version
+    #[command(override_usage = "kes key version purge [options] <name> <version>")]
+    Purge(KeyVersionPurgeArgs),
+}
+
+/// Arguments of `kes key create`, `encrypt`, `decrypt` and `dek`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyUseArgs {
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+    /// Print JSON
+    #[arg(long)]
+    pub(in crate::cli) json: bool,
+}
+
+/// Arguments of `kes key rotate`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyRotateArgs {
+    /// Schedule automatic rotation at this interval instead of rotating now: e.g. 90d, 2160h or never
+    #[arg(long, value_name = "TIME", value_parser = parse_hours)]
+    pub(in crate::cli) every: Option<u32>,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
+/// Arguments of `kes key edit`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyEditArgs {
+    /// With false, reject all requests to delete the key; with true, allow them again
+    #[arg(long, value_name = "BOOL")]
+    pub(in crate::cli) deletion_allowed: Option<bool>,
+    /// Replace the description
+    #[arg(long, value_name = "TEXT")]
+    pub(in crate::cli) description: Option<String>,
+    /// Add or replace a tag; can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_tag)]
+    pub(in crate::cli) tag: Vec<(String, String)>,
+    /// Remove a tag; can be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) remove_tag: Vec<String>,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
+fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("use NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Arguments of `kes key restore`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyRestoreArgs {
+    /// Select the removed key by ID if several have the same name; see 'kes key ls --deleted'
+    #[arg(long, value_name = "ID")]
+    pub(in crate::cli) id: Option<String>,
+    /// Restore the key under another name
+    #[arg(long = "as", value_name = "NAME", conflicts_with = "add")]
+    pub(in crate::cli) to: Option<String>,
+    /// Add the removed key to the current key of the same name, which can then decrypt data from both
+    #[arg(long)]
+    pub(in crate::cli) add: bool,
+    /// With --add, compute HMACs with the removed key instead of the current one
+    #[arg(long, requires = "add")]
+    pub(in crate::cli) hmac: bool,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
+/// Arguments of `kes key purge`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyPurgeArgs {
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    pub(in crate::cli) force: bool,
+    /// Select the removed key by ID if several have the same name; see 'kes key ls --deleted'
+    #[arg(long, value_name = "ID")]
+    pub(in crate::cli) id: Option<String>,
+    #[command(flatten)]
+    pub(in crate::cli) members: MemberCheckFlag,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
+/// Arguments of `kes key version rm`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyVersionRemoveArgs {
+    /// Skip the confirmation prompt for a version that cannot be restored
+    #[arg(short, long)]
+    pub(in crate::cli) force: bool,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
+/// Arguments of `kes key version restore`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyVersionRestoreArgs {
+    /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
+    #[arg(long, value_name = "ID")]
+    pub(in crate::cli) id: Option<String>,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
+/// Arguments of `kes key version purge`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyVersionPurgeArgs {
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    pub(in crate::cli) force: bool,
+    /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
+    #[arg(long, value_name = "ID")]
+    pub(in crate::cli) id: Option<String>,
+    #[command(flatten)]
+    pub(in crate::cli) members: MemberCheckFlag,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
+/// The `--skip-member-check` flag, shared by the purge commands.
+#[derive(Args)]
+pub(in crate::cli) struct MemberCheckFlag {
+    /// Purge even if a member has not confirmed the removal; data its clients encrypted since then is lost
+    #[arg(long)]
+    pub(in crate::cli) skip_member_check: bool,
+}
+
+/// Arguments of `kes key rm`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyRemoveArgs {
+    /// Skip the confirmation prompt for keys that were used recently or cannot be restored
+    #[arg(short, long)]
+    pub(in crate::cli) force: bool,
+    #[command(flatten)]
+    pub(in crate::cli) keys: NamesArgs,
+}
+
+/// Parses a duration of whole hours. Returns 0 for `never`.
+fn parse_hours(text: &str) -> Result<u32, String> {
+    if text == "never" {
+        return Ok(0);
+    }
+    if let Some(days) = text.strip_suffix('d')
+        && let Ok(days) = days.parse::<u32>()
+    {
+        return checked_hours(u64::from(days) * 24);
+    }
+    let time = duration::parse(text).ok().and_then(|time| time.to_std());
+    let whole = time.filter(|time| time.as_secs() % 3600 == 0 && time.subsec_nanos() == 0);
+    checked_hours(whole.map_or(0, |time| time.as_secs() / 3600))
+}
+
+fn checked_hours(hours: u64) -> Result<u32, String> {
+    const HOURS_MAX: u64 = 10 * 365 * 24;
+    let hours = u32::try_from(hours).ok();
+    let hours = hours.filter(|hours| (1..=HOURS_MAX).contains(&u64::from(*hours)));
+    hours.ok_or_else(|| {
+        "use days or whole hours up to ten years, such as 90d or 2160h, or never".to_owned()
+    })
+}
+
+/// Arguments of `kes key import`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyImportArgs {
+    #[command(flatten)]
+    pub(in crate::cli) insecure: InsecureFlag,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}
+
+/// Arguments of `kes key ls`.
+#[derive(Args)]
+pub(in crate::cli) struct KeyListArgs {
+    #[command(flatten)]
+    pub(in crate::cli) list: ListArgs,
+    /// List removed keys that can be restored
+    #[arg(long)]
+    pub(in crate::cli) deleted: bool,
+    /// Show when each key was last used
+    #[arg(short, long, conflicts_with = "deleted")]
+    pub(in crate::cli) long: bool,
+    #[command(flatten)]
+    pub(in crate::cli) enclave: EnclaveFlag,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rotation_interval_is_never_rounded() {
+        for (text, hours) in [("90d", 2160), ("2h", 2), ("120m", 2), ("never", 0)] {
+            assert_eq!(parse_hours(text), Ok(hours), "{text}");
+        }
+        for text in ["90m", "1.5h", "30m", "0h"] {
+            assert!(parse_hours(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! `kes key edit`, and the lines of `kes key info` that show the attributes of a key.
+
+use keswick_base::text::printable::escape_for_display;
+use keswick_wire::key::{KeyDescription, KeyEditRequest};
+
+use crate::cli::args::KeyEditArgs;
+use crate::cli::args::positional::Arguments;
+use crate::cli::connect;
+use crate::cli::failure::{Failure, OrFailure};
+use crate::cli::terminal::output::quote;
+
+/// Runs `kes key edit`.
+pub(in crate::cli) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes key edit", &args.keys.rest);
+    let name = arguments.required("key name")?;
+    arguments.finish()?;
+    let edit = KeyEditRequest {
+        description: args.description.clone(),
+        tags: args.tag.iter().cloned().collect(),
+        remove_tags: args.remove_tag.clone(),
+        deletion_allowed: args.deletion_allowed,
+    };
+    if edit == KeyEditRequest::default() {
+        return Err(Failure::usage("kes key edit", "no change specified"));
+    }
+    let client = connect::connect(args.keys.insecure)?.client;
+    let context = format!("failed to edit key {}: ", quote(name));
+    client.edit_key(name, &edit).await.or_failure(&context)
+}
+
+/// Formats the attributes of a key, each on a line that begins with a line break.
+pub(in crate::cli) fn attributes_text(key: &KeyDescription) -> String {
+    let description =
+        (!key.description.is_empty()).then(|| ("Description", key.description.clone()));
+    let protection = key
+        .deletion_protected
+        .then(|| ("Deletion", "not allowed".to_owned()));
+    let aliases = key
+        .aliases
+        .iter()
+        .map(|alias| ("Alias", format!("alias/{alias}")));
+    let tags = key
+        .tags
+        .iter()
+        .map(|(name, value)| ("Tag", format!("{name}={value}")));
+    let lines = description
+        .into_iter()
+        .chain(protection)
+        .chain(aliases)
+        .chain(tags);
+    lines
+        .map(|(label, value)| format!("\n{label:<11} {}", escape_for_display(&value)))
+        .collect()
+}

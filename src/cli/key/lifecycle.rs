@@ -1,0 +1,618 @@
+//! The `kes key` subcommands for the lifecycle of a key: rotating, disabling, removing, restoring and purging keys and
+//! their versions.
+
+use std::io;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::Client;
+use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
+use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};
+use tokio::sync::oneshot;
+
+use crate::cli::args::positional::Arguments;
+use crate::cli::args::{
+    KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs, KeyRotateArgs, KeyVersionCommand, ListArgs,
+    NamesArgs,
+};
+use crate::cli::connect;
+use crate::cli::failure::{Failure, OrFailure};
+use crate::cli::terminal::output::{
+    Output, is_interactive_session, print_confirmation, print_stderr, quote,
+};
+use crate::cli::terminal::progress::with_progress;
+use crate::cli::terminal::time;
+
+/// Number of days for which a key counts as recently used. Removing such a key interactively requires confirmation.
+const RECENT_DAYS: i64 = 7;
+
+/// Minimum number of digits to show when abbreviating a removed key's ID.
+const SHORT_ID_DIGITS_MIN: usize = 8;
+
+pub(in crate::cli) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
+    let names = &args.keys.rest;
+    Arguments::new("kes key rotate", names).required("key name")?;
+    let client = connect::connect(args.keys.insecure)?.client;
+    let output = Output::detect();
+    for name in names {
+        let context = format!("failed to rotate key {}: ", quote(name));
+        let Some(every) = args.every else {
+            let version = with_progress("Rotating the key", &client, client.rotate_key(name))
+                .await
+                .or_failure(&context)?;
+            output.print(&format!("Key {} has version {version} now\n", quote(name)))?;
+            continue;
+        };
+        let scheduled = client.schedule_rotation(name, every).await;
+        scheduled.or_failure(&context)?;
+        let (name, every) = (quote(name), format_hours(u64::from(every)));
+        output.print(&match args.every {
+            Some(0) => format!("Key {name} is not rotated by itself any more\n"),
+            _ => format!("Key {name} is rotated every {every}, for the first time in {every}\n"),
+        })?;
+    }
+    Ok(())
+}
+
+/// Runs `kes key enable` or `kes key disable`.
+pub(in crate::cli) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<(), Failure> {
+    let verb = if is_enabled { "enable" } else { "disable" };
+    Arguments::new(&format!("kes key {verb}"), &args.rest).required("key name")?;
+    let client = connect::connect(args.insecure)?.client;
+    for name in &args.rest {
+        let changed = match is_enabled {
+            true => client.enable_key(name, None).await,
+            false => client.disable_key(name, None).await,
+        };
+        changed.or_failure(&format!("failed to {verb} key {}: ", quote(name)))?;
+    }
+    Ok(())
+}
+
+/// Runs `kes key version`.
+pub(in crate::cli) async fn change_version(command: &KeyVersionCommand) -> Result<(), Failure> {
+    let (verb, args, id) = match command {
+        KeyVersionCommand::Disable(args) => ("disable", args, None),
+        KeyVersionCommand::Enable(args) => ("enable", args, None),
+        KeyVersionCommand::Rm(args) => ("rm", &args.keys, None),
+        KeyVersionCommand::Restore(args) => ("restore", &args.keys, args.id.as_deref()),
+        KeyVersionCommand::Purge(args) => ("purge", &args.keys, args.id.as_deref()),
+    };
+    let usage = format!("kes key version {verb}");
+    let mut arguments = Arguments::new(&usage, &args.rest);
+    let name = arguments.required("key name")?;
+    let number = arguments.required("version")?;
+    arguments.finish()?;
+    let Ok(number) = number.trim_start_matches('v').parse::<u32>() else {
+        let problem = format!("invalid version {}: not a number", quote(number));
+        return Err(Failure::usage(&usage, &problem));
+    };
+    let client = connect::connect(args.insecure)?.client;
+    let told = match verb {
+        "rm" => "remove",
+        verb => verb,
+    };
+    let context = format!("failed to {told} version {number} of key {}: ", quote(name));
+    let id = match id {
+        Some(_) => Some(resolve_deleted_key_id(&client, name, id, true, &context).await?),
+        None => None,
+    };
+    let version = RestoreOrPurgeRequest {
+        version: Some(number),
+        id,
+        ..RestoreOrPurgeRequest::default()
+    };
+    let what = format!("version {number} of key {}", quote(name));
+    let changed = match command {
+        KeyVersionCommand::Disable(_) => client.disable_key(name, Some(number)).await,
+        KeyVersionCommand::Enable(_) => client.enable_key(name, Some(number)).await,
+        KeyVersionCommand::Rm(args) => {
+            if !args.force && !confirm_version_removal(&client, name, &what).await? {
+                return Ok(());
+            }
+            client.remove_version(name, number).await
+        }
+        KeyVersionCommand::Restore(_) => client.restore_key(name, &version).await,
+        KeyVersionCommand::Purge(args) => {
+            if !args.force && !confirm_purge(&what).await? {
+                return Ok(());
+            }
+            let purge = RestoreOrPurgeRequest {
+                skip_member_check: args.members.skip_member_check,
+                ..version
+            };
+            let pending = client.purge_key(name, &purge).await;
+            report_pending_nodes(&pending.or_failure(&context)?);
+            return Ok(());
+        }
+    };
+    match changed {
+        Err(error) if error.is_api(404, KEY_NOT_FOUND) => Err(Failure::Refused(format!(
+            "{context}there is no such key, or it has no such version"
+        ))),
+        changed => changed.or_failure(&context),
+    }
+}
+
+pub(in crate::cli) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
+    let names = &args.keys.rest;
+    Arguments::new("kes key rm", names).required("key name")?;
+    let client = connect::connect(args.keys.insecure)?.client;
+    // For compatibility, scripts get neither a prompt nor a message.
+    let is_by_hand = is_interactive_session();
+    for name in names {
+        let context = format!("failed to remove key {}: ", quote(name));
+        if is_by_hand && !args.force && !confirm_removal(&client, name).await? {
+            print_stderr(&format!("Kept key {}\n", quote(name)));
+            continue;
+        }
+        let before = match is_by_hand {
+            true => deleted_keys(&client, name).await,
+            false => None,
+        };
+        client.delete_key(name).await.or_failure(&context)?;
+        if let Some(before) = before {
+            print_restore_hint(&client, name, &before).await;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the key `name` may be removed. Prompts the user if the key was used recently, or if the removal may
+/// be final.
+async fn confirm_removal(client: &Client, name: &str) -> Result<bool, Failure> {
+    let last_use = match client.describe_key_with_versions(name).await {
+        Ok(key) => key.last_use.filter(|last| is_recent(&last.at)),
+        // The user may lack only the permission to describe the key.
+        Err(error) if error.status() == Some(403) => None,
+        // The removal will report the same error.
+        Err(error) if matches!(error.status(), Some(400 | 404)) => return Ok(true),
+        // Don't skip the prompt after a connection error, because the removal may still succeed.
+        Err(_) => None,
+    };
+    let used = last_use.map(|last| format!("was last used {}", last_use_text(Some(&last))));
+    let is_final = match client.deleted_keys_page(name).await {
+        Ok(page) => (page.keep_hours == Some(0)).then_some("cannot be restored afterwards"),
+        // The keystore or this server version doesn't keep removed keys.
+        Err(error) if matches!(error.status(), Some(404 | 501)) => {
+            Some("cannot be restored afterwards")
+        }
+        Err(_) => Some("may not be restorable afterwards"),
+    };
+    let reasons = Vec::from_iter(used.as_deref().into_iter().chain(is_final));
+    match reasons.is_empty() {
+        true => Ok(true),
+        false => {
+            prompt_yes_no(&format!(
+                "Key {} {}. Remove it?",
+                quote(name),
+                reasons.join(", and ")
+            ))
+            .await
+        }
+    }
+}
+
+/// Prompts the user to confirm a permanent deletion. Returns `true` without a prompt if the session is not interactive.
+async fn confirm_purge(what: &str) -> Result<bool, Failure> {
+    let question = format!("Remove {what} for good? It cannot be restored afterwards.");
+    Ok(!is_interactive_session() || confirm_or_keep(&question, what).await?)
+}
+
+/// Returns whether the user confirms `question`. Otherwise reports that `what` was kept.
+async fn confirm_or_keep(question: &str, what: &str) -> Result<bool, Failure> {
+    let is_confirmed = prompt_yes_no(question).await?;
+    if !is_confirmed {
+        print_stderr(&format!("Kept {what}\n"));
+    }
+    Ok(is_confirmed)
+}
+
+/// Returns whether a version of the key `name` may be removed. Prompts the user if the removal may be final.
+async fn confirm_version_removal(client: &Client, name: &str, what: &str) -> Result<bool, Failure> {
+    if !is_interactive_session() {
+        return Ok(true);
+    }
+    match client.deleted_keys_page(name).await {
+        Ok(page) => Ok(page.keep_hours != Some(0) || confirm_purge(what).await?),
+        // The name is invalid, or the server has no key versions. The removal will report that.
+        Err(error) if matches!(error.status(), Some(400 | 404 | 501)) => Ok(true),
+        Err(_) => {
+            let question = format!("Remove {what}? It may not be restorable afterwards.");
+            confirm_or_keep(&question, what).await
+        }
+    }
+}
+
+async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
+    print_stderr(&format!("{question} [y/N] "));
+    // Read on a separate thread, so that the runtime can still handle Ctrl-C. The runtime would wait for a thread of its
+    // blocking pool.
+    let (sender, line) = oneshot::channel();
+    let read = move || drop(sender.send(io::stdin().lines().next().transpose()));
+    let failed = |error: io::Error| Failure::Refused(error.to_string());
+    std::thread::Builder::new().spawn(read).map_err(failed)?;
+    let answer = line.await.unwrap_or(Ok(None)).map_err(failed)?;
+    let answer = answer.unwrap_or_default().trim().to_ascii_lowercase();
+    Ok(answer == "y" || answer == "yes")
+}
+
+fn is_recent(at: &str) -> bool {
+    let at = Timestamp::parse_rfc3339(at);
+    at.is_some_and(|at| Timestamp::now().seconds - at.seconds < RECENT_DAYS * 24 * 3600)
+}
+
+/// Lists the removed (deleted but restorable) keys named `name`. Returns `None` if the request fails.
+async fn deleted_keys(client: &Client, name: &str) -> Option<Vec<DeletedKeyDescription>> {
+    match client.deleted_keys(name).await {
+        Ok(deleted) => Some(deleted),
+        // The keystore or this server version doesn't support restoring deleted keys.
+        Err(error) if matches!(error.status(), Some(404 | 501)) => Some(Vec::new()),
+        Err(_) => None,
+    }
+}
+
+/// Describes when the key `name` was removed and how to restore it. Returns `None` if it is not known to be restorable.
+pub(in crate::cli) async fn removal_text(client: &Client, name: &str) -> Option<String> {
+    let page = client.deleted_keys_page(name).await.ok()?;
+    let mut removed = page.keys.iter().filter(|key| key.name == name);
+    let (at, hours) = removed.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))?;
+    let (at, left) = (time::format_in_server_zone(at), format_hours(hours));
+    Some(format!(
+        "It was removed at {at}, and can be restored for {left}: kes key restore {name}"
+    ))
+}
+
+/// Tells the user whether and how a just-removed key can be restored. `before` lists previously removed keys with the
+/// same name.
+async fn print_restore_hint(client: &Client, name: &str, before: &[DeletedKeyDescription]) {
+    let Some(deleted) = deleted_keys(client, name).await else {
+        return;
+    };
+    match restorable_hours(name, before, &deleted) {
+        Some(hours) => print_stderr(&format!(
+            "Key {} can be restored for {}: kes key restore {name}\n",
+            quote(name),
+            format_hours(hours)
+        )),
+        None => print_stderr(&format!("Key {} is removed for good\n", quote(name))),
+    }
+}
+
+/// Returns how many hours remain to restore a just-removed key, or `None` if it can't be restored.
+///
+/// `before` and `after` list the restorable keys before and after the removal.
+fn restorable_hours(
+    name: &str,
+    before: &[DeletedKeyDescription],
+    after: &[DeletedKeyDescription],
+) -> Option<u64> {
+    let is_new = |deleted: &&DeletedKeyDescription| {
+        deleted.name == name && before.iter().all(|known| known.id != deleted.id)
+    };
+    let new = after.iter().filter(is_new);
+    new.filter_map(|deleted| deleted.purge_in_hours).max()
+}
+
+pub(in crate::cli) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes key restore", &args.keys.rest);
+    let name = arguments.required("key name")?;
+    arguments.finish()?;
+    let client = connect::connect(args.keys.insecure)?.client;
+    let context = format!("failed to restore key {}: ", quote(name));
+    let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), args.add, &context).await?;
+    let request = RestoreOrPurgeRequest {
+        version: None,
+        id: Some(id),
+        to: args.to.clone(),
+        add: args.add,
+        hmac: args.hmac,
+        skip_member_check: false,
+    };
+    match client.restore_key(name, &request).await {
+        Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
+            Err(Failure::Refused(format!(
+                "{context}there is another key of this name. Use --add to have that one decrypt what the removed key has \
+             encrypted, --add --hmac to also get the former HMACs back (AWS KMS clients need them), or --as to restore the removed key under another name"
+            )))
+        }
+        restored => {
+            restored.or_failure(&context)?;
+            let restored = quote(args.to.as_deref().unwrap_or(name));
+            print_confirmation(&match args.add {
+                true => format!("Key {restored} now also decrypts the data of the removed key"),
+                false => format!("Restored key {restored}"),
+            });
+            Ok(())
+        }
+    }
+}
+
+pub(in crate::cli) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes key purge", &args.keys.rest);
+    let name = arguments.required("key name")?;
+    arguments.finish()?;
+    let client = connect::connect(args.keys.insecure)?.client;
+    let context = format!("failed to purge key {}: ", quote(name));
+    let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await?;
+    if !args.force && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
+        return Ok(());
+    }
+    let request = RestoreOrPurgeRequest {
+        id: Some(id),
+        skip_member_check: args.members.skip_member_check,
+        ..RestoreOrPurgeRequest::default()
+    };
+    let pending = client.purge_key(name, &request).await;
+    report_pending_nodes(&pending.or_failure(&context)?);
+    Ok(())
+}
+
+fn report_pending_nodes(nodes: &[String]) {
+    if !nodes.is_empty() {
+        let names: Vec<_> = nodes
+            .iter()
+            .map(|name| escape_for_display(name).into_owned())
+            .collect();
+        print_stderr(&format!(
+            "The disks of these nodes may still have it: {}. They remove it as soon as they can; 'kes cluster status' \
+             tells when that is done\n",
+            names.join(", ")
+        ));
+    }
+    print_stderr("Snapshots that were saved before still have it\n");
+}
+
+/// Expands an ID prefix to the full ID of a removed key named `name`. Fails if no key or several keys match.
+///
+/// If `with_added` is set and nothing matches, also searches removed keys that have been merged into the current key.
+async fn resolve_deleted_key_id(
+    client: &Client,
+    name: &str,
+    id: Option<&str>,
+    with_added: bool,
+    context: &str,
+) -> Result<String, Failure> {
+    let deleted = client.deleted_keys(name).await.or_failure(context)?;
+    let is_meant = |deleted: &&DeletedKeyDescription| {
+        deleted.name == name && id.is_none_or(|id| deleted.id.starts_with(id))
+    };
+    let found: Vec<_> = deleted.iter().filter(is_meant).collect();
+    // A removed key that has been merged into the current key has no purge time.
+    let on_their_own = found
+        .iter()
+        .filter(|deleted| deleted.purge_in_hours.is_some());
+    let mut on_their_own: Vec<_> = on_their_own.copied().collect();
+    if let ([added, ..], []) = (found.as_slice(), on_their_own.as_slice()) {
+        if !with_added {
+            return Err(Failure::Refused(format!(
+                "{context}the removed key {} is part of the current key, and cannot be restored or purged on its own",
+                escape_for_display(shortest_unique_id(added, &found))
+            )));
+        }
+        on_their_own = found;
+    }
+    match on_their_own.as_slice() {
+        [] => Err(Failure::Refused(format!(
+            "{context}there is no such removed key; 'kes key ls --deleted' lists them"
+        ))),
+        [one] => Ok(one.id.clone()),
+        several => {
+            let lines = several.iter().map(|deleted| {
+                let date = time::format_in_server_zone(&deleted.deleted_at);
+                format!(
+                    "\n  {}  removed {date}",
+                    shortest_unique_id(deleted, several)
+                )
+            });
+            let lines: String = lines.collect();
+            Err(Failure::Refused(format!(
+                "{context}several keys of this name were removed; choose one with --id:{lines}"
+            )))
+        }
+    }
+}
+
+/// Abbreviates a removed key's ID to the shortest prefix that is unique among `others`. Keeps at least
+/// `SHORT_ID_DIGITS_MIN` digits.
+fn shortest_unique_id<'a>(
+    deleted: &'a DeletedKeyDescription,
+    others: &[&DeletedKeyDescription],
+) -> &'a str {
+    let begins = |length: usize| deleted.id.get(..length).unwrap_or(&deleted.id);
+    let is_unique = |length: &usize| {
+        let same = others
+            .iter()
+            .filter(|other| other.id.starts_with(begins(*length)));
+        same.count() <= 1
+    };
+    let length = (SHORT_ID_DIGITS_MIN..deleted.id.len()).find(is_unique);
+    length.map_or(&deleted.id, begins)
+}
+
+pub(in crate::cli) async fn list_deleted(
+    client: &Client,
+    pattern: &str,
+    args: &ListArgs,
+) -> Result<(), Failure> {
+    let deleted = client.deleted_keys(pattern).await;
+    let deleted = deleted.or_failure("failed to list removed keys: ")?;
+    let output = Output::detect();
+    if args.json {
+        return output.print_json(&deleted, false);
+    }
+    let all: Vec<&DeletedKeyDescription> = deleted.iter().collect();
+    let width = all
+        .iter()
+        .map(|one| one.name.len())
+        .max()
+        .unwrap_or(0)
+        .max(4);
+    let mut text = format!(
+        "{:<width$}  {:<9} {:<19} Restorable for\n",
+        "Key", "ID", "Removed"
+    );
+    // A shortened ID only has to be unique among the keys with the same name.
+    for of_name in all.chunk_by(|one, next| one.name == next.name) {
+        for one in of_name {
+            let left = match one.purge_in_hours {
+                Some(hours) => format_hours(hours),
+                None => added_key_text(one),
+            };
+            text.push_str(&format!(
+                "{:<width$}  {:<9} {:<19} {left}\n",
+                escape_for_display(&one.name),
+                escape_for_display(shortest_unique_id(one, of_name)),
+                time::format_in_server_zone(&one.deleted_at)
+            ));
+        }
+    }
+    output.print(&text)
+}
+
+/// Describes a removed key that is part of the current key, with the versions that can be restored in it.
+fn added_key_text(key: &DeletedKeyDescription) -> String {
+    let versions = key
+        .restorable_versions
+        .iter()
+        .map(|one| match one.purge_in_hours {
+            Some(hours) => format!(
+                "; version {} can be restored for {}",
+                one.version,
+                format_hours(hours)
+            ),
+            None => format!("; version {} is disabled", one.version),
+        });
+    format!("is part of the current key{}", String::from_iter(versions))
+}
+
+pub(in crate::cli) async fn list_uses(
+    client: &Client,
+    mut names: Vec<String>,
+    args: &ListArgs,
+) -> Result<(), Failure> {
+    names.sort_unstable();
+    let mut keys = Vec::with_capacity(names.len());
+    for name in &names {
+        match client.describe_key_with_versions(name).await {
+            Ok(key) => keys.push(key),
+            // The key was removed after it was listed.
+            Err(error) if error.is_api(404, KEY_NOT_FOUND) => {}
+            Err(error) => return Err(error).or_failure("failed to describe keys: "),
+        }
+    }
+    let output = Output::detect();
+    if args.json {
+        return output.print_json(&keys, false);
+    }
+    let width = names.iter().map(String::len).max().unwrap_or(0).max(3);
+    let mut text = format!("{:<width$}  Last use\n", "Key");
+    for key in &keys {
+        let last = last_use_text(key.last_use.as_ref());
+        let state = match key.state.as_str() {
+            "" => String::new(),
+            state => format!("  {}", escape_for_display(state)),
+        };
+        text.push_str(&format!(
+            "{:<width$}  {last}{state}\n",
+            escape_for_display(&key.name)
+        ));
+    }
+    output.print(&text)
+}
+
+/// Formats the state, rotation schedule and last use of a key, one line each. Omits values that are not set.
+pub(in crate::cli) fn status_text(key: &KeyDescription) -> String {
+    let mut text = String::new();
+    let mut line = |label: &str, value: &str| text.push_str(&format!("\n{label:<11} {value}"));
+    if !key.state.is_empty() {
+        line("State", &escape_for_display(&key.state));
+    }
+    if let (Some(every), Some(next)) = (key.rotate_every_hours, key.rotate_in_hours) {
+        let (every, next) = (format_hours(u64::from(every)), format_hours(next));
+        line("Rotation", &format!("every {every}, next in {next}"));
+    }
+    if key.last_use.is_some() {
+        line("Last use", &last_use_text(key.last_use.as_ref()));
+    }
+    text
+}
+
+/// Formats the hour in which a key was last used, and for which operations.
+pub(in crate::cli) fn last_use_text(last: Option<&KeyLastUse>) -> String {
+    let Some(last) = last else {
+        return "-".to_owned();
+    };
+    let at = time::format_in_server_zone(&last.at);
+    let at = at.get(..16).unwrap_or(&at);
+    let operations = last.operations.join(", ");
+    let hour = at.get(11..13).unwrap_or_default();
+    format!("{at}-{hour}:59 ({})", escape_for_display(&operations))
+}
+
+/// Formats a number of hours for display, in days where appropriate.
+fn format_hours(hours: u64) -> String {
+    match (hours / 24, hours % 24) {
+        (0, 1) => "1 hour".to_owned(),
+        (0, hours) => format!("{hours} hours"),
+        (1, 0) => "1 day".to_owned(),
+        (days, 0) => format!("{days} days"),
+        (days, _) if days >= 2 => format!("{days} days"),
+        _ => format!("{hours} hours"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hours_are_formatted_as_days() {
+        let told = [0, 1, 23, 24, 30, 48, 720, 721].map(format_hours);
+        let expected = [
+            "0 hours", "1 hour", "23 hours", "1 day", "30 hours", "2 days", "30 days", "30 days",
+        ];
+        assert_eq!(told, expected);
+    }
+
+    #[test]
+    fn ids_are_shortened_to_a_unique_prefix() {
+        let deleted = |id: &str| DeletedKeyDescription {
+            name: "k".to_owned(),
+            id: id.to_owned(),
+            deleted_at: String::new(),
+            purge_in_hours: None,
+            restorable_versions: Vec::new(),
+        };
+        let (a, b, c) = (
+            deleted("0123456789abcdef"),
+            deleted("012345678fabcdef"),
+            deleted("1123456789abcdef"),
+        );
+        let all = [&a, &b, &c];
+        assert_eq!(shortest_unique_id(&a, &all), "0123456789");
+        assert_eq!(shortest_unique_id(&c, &all), "11234567");
+        assert_eq!(shortest_unique_id(&a, &[&a]), "01234567");
+    }
+
+    #[test]
+    fn an_earlier_removal_does_not_make_a_key_restorable() {
+        let deleted = |id: &str| DeletedKeyDescription {
+            name: "k".to_owned(),
+            id: id.to_owned(),
+            deleted_at: String::new(),
+            purge_in_hours: Some(720),
+            restorable_versions: Vec::new(),
+        };
+        let (old, new) = (deleted("1"), deleted("2"));
+        let before = [old.clone()];
+        assert_eq!(restorable_hours("k", &before, &before), None);
+        assert_eq!(restorable_hours("k", &before, &[old, new]), Some(720));
+    }
+
+    #[test]
+    fn an_old_last_use_needs_no_confirmation() {
+        assert!(is_recent(&Timestamp::now().to_rfc3339()));
+        assert!(!is_recent("2020-01-02T03:00:00Z") && !is_recent("yesterday"));
+    }
+}

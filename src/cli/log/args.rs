@@ -1,0 +1,67 @@
+//! Arguments of `kes log` and its `level` subcommand.
+
+use clap::{Args, Subcommand};
+use keswick_base::text::duration::GoDuration;
+
+use crate::cli::args::duration;
+use crate::cli::args::flags::{InsecureFlag, parse_bool};
+
+/// The commands under `kes log`.
+#[derive(Subcommand)]
+pub(in crate::cli) enum LogCommand {
+    Level(LogLevelArgs),
+}
+
+/// Show log levels, or change them temporarily
+#[derive(Args)]
+#[command(
+    override_usage = "kes log level [options] [<module>=<level>...]",
+    after_help = "Modules are api, audit, authz, cache, gateway, ingress, keystore, raft, storage and the other parts\n\
+                  of the server; levels are debug, info, warn, error and off. A change applies only to the server\n\
+                  that is contacted, for at most a day, and only until its next reload. For permanent levels,\n\
+                  set 'log.levels' in its configuration. Only the admin has permission for this command.\n\n\
+                  Examples:\n    $ kes log level\n    $ kes log level raft=debug --for 10m"
+)]
+pub(in crate::cli) struct LogLevelArgs {
+    /// How long the new levels stay in effect
+    #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
+    pub(in crate::cli) time: GoDuration,
+    /// Print JSON
+    #[arg(long)]
+    pub(in crate::cli) json: bool,
+    /// Server to contact; overrides KES_SERVER
+    #[arg(short = 's', long, value_name = "HOST[:PORT]")]
+    pub(in crate::cli) server: Option<String>,
+    #[command(flatten)]
+    pub(in crate::cli) insecure: InsecureFlag,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}
+
+/// Follow the audit events or the error log of all given servers
+#[derive(Args)]
+#[command(
+    override_usage = "kes log [options]",
+    args_conflicts_with_subcommands = true
+)]
+pub(in crate::cli) struct LogArgs {
+    #[command(subcommand)]
+    pub(in crate::cli) command: Option<LogCommand>,
+    /// Show audit events; the default. For the signed audit log, see 'kes audit'
+    // This flag has no default value, because the command needs to know whether it was given.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
+    pub(in crate::cli) audit: Option<bool>,
+    /// Show the error log
+    #[arg(long)]
+    pub(in crate::cli) error: bool,
+    /// Server or comma-separated servers; overrides KES_SERVER
+    #[arg(short = 's', long, value_name = "HOST[:PORT]")]
+    pub(in crate::cli) server: Option<String>,
+    /// Print one JSON object per event
+    #[arg(long)]
+    pub(in crate::cli) json: bool,
+    #[command(flatten)]
+    pub(in crate::cli) insecure: InsecureFlag,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}

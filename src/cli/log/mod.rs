@@ -1,0 +1,180 @@
+//! `kes log`: streams the audit events or the error log of all given servers.
+
+pub(super) mod args;
+pub(super) mod level;
+
+use std::cell::Cell;
+use std::io::{self, IsTerminal as _};
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use keswick_base::text::printable::{
+    escape_for_display, escape_json_for_display, escape_lines_for_display,
+};
+use keswick_client::Client;
+use keswick_wire::log::AuditEvent;
+
+use super::args::duration;
+use super::args::{LogArgs, LogCommand};
+use super::connect::{self, ConnectionFlagOverrides};
+use super::failure::{Failure, OrFailure};
+use super::terminal::output::{Output, Style, print_labeled_error, print_stderr};
+use super::terminal::time;
+
+/// Prefix for connection errors. The audit stream uses the same text, because scripts may match it.
+const CONTEXT: &str = "failed to connect to error log: ";
+
+const HEADER: Style = Style {
+    underline: true,
+    ..Style::BOLD
+};
+const OK: Style = Style::rgb(0x0000_ff00);
+const FAILED: Style = Style::rgb(0x00ff_0000);
+
+/// Runs `kes log` until all servers have ended their streams, or the user presses Ctrl-C.
+pub(super) async fn run(args: &LogArgs) -> Result<(), Failure> {
+    if let Some(LogCommand::Level(args)) = &args.command {
+        return level::run(args).await;
+    }
+    if !args.rest.is_empty() {
+        // The help hint names the wrong command on purpose, for compatibility.
+        return Err(Failure::usage("kes key import", "too many arguments"));
+    }
+    if args.audit == Some(true) && args.error {
+        let message = "cannot display audit and error logs at the same time";
+        return Err(Failure::Refused(message.to_owned()));
+    }
+    let overrides = ConnectionFlagOverrides {
+        server: args.server.as_deref(),
+        api_key: None,
+    };
+    let connection = connect::connect_with(args.insecure, &overrides)?;
+    if args.audit == Some(false) && !args.error {
+        return Err(Failure::Help("kes log".to_owned()));
+    }
+    if io::stderr().is_terminal() && !args.json {
+        print_stderr(&format!(
+            "Following {}; Ctrl-C ends it\n",
+            connection.endpoints.join(", ")
+        ));
+    }
+    let printer = EventPrinter {
+        args,
+        output: Output::detect(),
+        names_servers: connection.endpoints.len() > 1,
+        has_header: Cell::new(false),
+    };
+    let clients = connection.client.into_servers();
+    let following = printer.follow_all(&clients, &connection.endpoints);
+    tokio::select! {
+        result = following => result,
+        _ = tokio::signal::ctrl_c() => match args.json {
+            true => Err(Failure::Interrupted { context: Some(String::new()) }),
+            false => Ok(()),
+        },
+    }
+}
+
+/// Prints the events of one or more servers.
+struct EventPrinter<'a> {
+    args: &'a LogArgs,
+    output: Output,
+    /// Whether each line of text ends with the address of its server.
+    names_servers: bool,
+    /// Whether the header of the table has been printed.
+    has_header: Cell<bool>,
+}
+
+impl EventPrinter<'_> {
+    /// Follows all servers, and returns the result of the last stream. Warns about each stream that ends before that.
+    async fn follow_all(&self, clients: &[Client], servers: &[String]) -> Result<(), Failure> {
+        let streams =
+            clients
+                .iter()
+                .zip(servers)
+                .map(async |(client, server)| match self.args.error {
+                    true => (server, self.follow_errors(client, server).await),
+                    false => (server, self.follow_audit(client, server).await),
+                });
+        let mut streams = FuturesUnordered::from_iter(streams);
+        while let Some((server, result)) = streams.next().await {
+            if streams.is_empty() || matches!(result, Err(Failure::Output(_))) {
+                return result;
+            }
+            let reason = result.map_or_else(
+                |failure| failure.to_string(),
+                |()| "it has ended the stream".to_owned(),
+            );
+            print_labeled_error("WARNING:", &format!("not following {server}: {reason}"));
+        }
+        Ok(())
+    }
+
+    async fn follow_errors(&self, client: &Client, server: &str) -> Result<(), Failure> {
+        let mut events = client.error_log().await.or_failure(CONTEXT)?;
+        while let Some(event) = events.next().await {
+            let event = event.or_failure("")?;
+            match self.args.json {
+                true => self.print_json(&event.to_line())?,
+                false => self.print_text(
+                    &escape_lines_for_display(event.message.trim_end_matches('\n')),
+                    server,
+                )?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn follow_audit(&self, client: &Client, server: &str) -> Result<(), Failure> {
+        let mut events = client.audit_log().await.or_failure(CONTEXT)?;
+        if !self.args.json && !self.has_header.replace(true) {
+            let header = format!(
+                "{:<8}    {:<6}    {:<20}    {:<15}    {:<30}    Latency",
+                "Time", "Status", "Identity", "IP", "API"
+            );
+            self.output
+                .print(&format!("{}\n", self.output.paint(HEADER, &header)))?;
+        }
+        while let Some(event) = events.next().await {
+            let event = event.or_failure("")?;
+            match self.args.json {
+                true => self.print_json(&event.to_client_line())?,
+                false => self.print_text(&audit_line(&self.output, &event), server)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn print_json(&self, line: &[u8]) -> Result<(), Failure> {
+        self.output
+            .print(&escape_json_for_display(&String::from_utf8_lossy(line)))
+    }
+
+    fn print_text(&self, text: &str, server: &str) -> Result<(), Failure> {
+        self.output.print(&match self.names_servers {
+            true => format!("{text}    server={server}\n"),
+            false => format!("{text}\n"),
+        })
+    }
+}
+
+/// Formats an audit event as a table row.
+fn audit_line(output: &Output, event: &AuditEvent) -> String {
+    let style = if event.response.code == 200 {
+        OK
+    } else {
+        FAILED
+    };
+    let status = output.paint(style, &format!("{:<5}", event.response.code));
+    let identity: String = event.request.identity.chars().take(20).collect();
+    let ip = Some(event.request.ip.as_str())
+        .filter(|ip| !ip.is_empty())
+        .unwrap_or("<unknown>");
+    format!(
+        "{}    {status}     {:<20}    {:<15}    {:<30}    {}",
+        time::time_of_day_in_server_zone(&event.time),
+        escape_for_display(&identity),
+        escape_for_display(ip),
+        escape_for_display(&event.request.path),
+        duration::format(event.response.time),
+    )
+}

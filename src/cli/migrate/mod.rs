@@ -1,0 +1,514 @@
+//! `kes migrate`: copies keys from one keystore to another in their stored form.
+//!
+//! The command accesses the keystores directly, and no server should write to the target while it runs. Values are
+//! copied byte for byte, and each copy is read back. Entries that are not keys are not copied.
+//!
+//! No key is ever lost. The source is never written, and each value is read from it before the target is changed.
+//! Keystores have no update operation, so `--force` has to delete a key before creating it:
+//!
+//! * A target value that equals the source value is left alone. It is therefore safe to name the same keystore twice,
+//!   or to start over after an interruption.
+//! * A crash between delete and create leaves the name without a value at the target. The source still has the new
+//!   value, and running the command again writes it.
+//! * If the create fails, the old value is written back.
+//! * After Ctrl-C or an error, copies in flight run to completion.
+//!
+//! A target that was empty is marked as incomplete until all keys are copied, so that no server uses it after an
+//! interruption.
+//!
+//! The names are listed first, and then several keys are copied concurrently. The slower keystore determines the total
+//! time.
+
+pub(super) mod args;
+pub(super) mod report;
+pub(super) mod store;
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use keswick_base::name::{KeyName, has_dots};
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::comparison::{KeyComparison, PAGE_NAMES, find_keys, is_written_value};
+use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};
+use keswick_keystore::{KeyStore, StoreError};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::report::{MigrationCounts, add_one, progress, summary};
+use super::args::MigrateArgs;
+use super::failure::Failure;
+use super::glob::{BadPattern, Glob};
+use super::terminal::output::Output;
+use crate::config::{self, ConfigError};
+
+/// Time between two progress lines.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Number of keys that are copied concurrently.
+const CONCURRENT_COPIES: usize = 16;
+
+/// Maximum number of unreadable source entries that are skipped. More than this indicates a failure of the keystore
+/// itself.
+const UNREADABLE_MAX: usize = 100;
+
+/// Error of a migration.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MigrateError {
+    /// A configuration file is invalid or cannot be read.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// A keystore cannot be opened.
+    #[error("'{}': {reason}", config.display())]
+    Open {
+        /// Configuration file that describes the keystore.
+        config: PathBuf,
+        reason: String,
+    },
+    /// The name pattern is invalid.
+    #[error(transparent)]
+    Pattern(#[from] BadPattern),
+    /// The target keystore already has a key with this name. Scripts match this message.
+    #[error("key already exists")]
+    Exists,
+    /// A keystore operation on one key failed.
+    #[error("key '{name}': {source}")]
+    Key { name: String, source: StoreError },
+    /// The keystore cannot be listed.
+    #[error(transparent)]
+    List(StoreError),
+    /// All keys were copied, but the target is still marked as incomplete.
+    #[error(
+        "all keys were copied, but the entry '{note}', which marks the target as incomplete, could not be removed: {0}; \
+         run this again with '--merge', or remove that entry",
+        note = KeyName::INCOMPLETE
+    )]
+    Note(StoreError),
+    /// The target lacks a key at the end of the migration.
+    #[error(
+        "key '{0}' is not in the target: it was created in the source, or lost in the target, during the migration. The \
+         target stays marked as incomplete; run this again with '--merge'"
+    )]
+    Missing(String),
+    /// Two source keys map to the same name in a case-insensitive target, so one would replace the other.
+    #[error(
+        "key '{0}': the target ignores the case of names, and the source has a different key whose name differs only in \
+         case; select one of them with a pattern"
+    )]
+    SameName(String),
+    /// Reading a key back from the target returned a different value than was written.
+    #[error("key '{0}': the target returns a different value than was written")]
+    Verification(String),
+    /// A key was deleted at the target, and then neither the new nor the old value could be written.
+    #[error("key '{name}': {source}; failed to restore the previous value: {restore}")]
+    Restore {
+        name: String,
+        /// Error from writing the new value.
+        source: StoreError,
+        /// Error from writing the old value back.
+        restore: StoreError,
+    },
+}
+
+/// How to handle a key name that already exists at the target.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum OnConflict {
+    /// Abort the migration.
+    Fail,
+    /// Keep the target's key (`--merge`).
+    Skip,
+    /// Replace the target's key (`--force`).
+    Replace,
+}
+
+/// Runs `kes migrate`.
+pub(super) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
+    let plan = Plan::check(args)?;
+    let from_config = config::load(plan.from).map_err(MigrateError::from)?;
+    let to_config = config::load(plan.to).map_err(MigrateError::from)?;
+    let from = store::open_source(plan.from, from_config).await?;
+    let to = store::open_target(plan.to, to_config).await?;
+    let output = Output::detect();
+    output.print("Starting key migration:\n\n")?;
+    let migration = Migration {
+        from: from.as_ref(),
+        to: to.as_ref(),
+        glob: plan.glob,
+        on_conflict: plan.on_conflict,
+        dry_run: args.dry_run,
+        waits: args.wait && !args.dry_run,
+        counts: MigrationCounts::default(),
+        same_names: RefCell::default(),
+        stopping: Cell::new(false),
+    };
+    let result = migration.run_with_progress(&output).await;
+    from.close().await.map_err(MigrateError::List)?;
+    to.close().await.map_err(MigrateError::List)?;
+    result?;
+    output.print(&summary(&migration))?;
+    match migration.counts.has_unmigrated_keys(plan.on_conflict) {
+        true => Err(Failure::LeftOut),
+        false => Ok(()),
+    }
+}
+
+/// Validated arguments of `kes migrate`.
+struct Plan<'a> {
+    from: &'a PathBuf,
+    to: &'a PathBuf,
+    glob: Glob,
+    on_conflict: OnConflict,
+}
+
+impl<'a> Plan<'a> {
+    /// Validates the arguments, in the same order as MinIO KES.
+    fn check(args: &'a MigrateArgs) -> Result<Self, Failure> {
+        let refused = |message: &str| Failure::Refused(message.to_owned());
+        let pattern = match args.rest.as_slice() {
+            [] => "*",
+            [pattern] => pattern,
+            _ => return Err(refused("too many arguments")),
+        };
+        let from = args
+            .from
+            .as_ref()
+            .ok_or_else(|| refused("no source specified. Use '--from' flag"))?;
+        let given = |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
+        let to = match &args.to {
+            Some(to) => {
+                let conflicts = [
+                    ("-s / --server", given(&args.server)),
+                    ("-e / --enclave", given(&args.enclave)),
+                    ("-a / --api-key", given(&args.api_key)),
+                    ("-k / --insecure", args.insecure),
+                ];
+                if let Some((flag, _)) = conflicts.iter().find(|(_, given)| *given) {
+                    return Err(refused(&format!("cannot use '{flag}' and '--to' flag")));
+                }
+                Ok(to)
+            }
+            None if !given(&args.server) => {
+                return Err(refused(
+                    "missing migration target. Use '--to' or '--server'",
+                ));
+            }
+            None if !given(&args.enclave) => {
+                return Err(refused("no KMS enclave specified. Use '--enclave'"));
+            }
+            None if !given(&args.api_key) => {
+                return Err(refused("no KMS API key specified. Use '--api-key'"));
+            }
+            None => Err(refused(
+                "a MinIO KMS server cannot be a migration target: it is another product with another protocol; use '--to'",
+            )),
+        };
+        let on_conflict = match (args.force, args.merge) {
+            (true, true) => {
+                return Err(refused(
+                    "'--force' and '--merge' flags are mutually exclusive",
+                ));
+            }
+            (true, false) => OnConflict::Replace,
+            (false, true) => OnConflict::Skip,
+            (false, false) => OnConflict::Fail,
+        };
+        Ok(Self {
+            from,
+            to: to?,
+            glob: Glob::parse(pattern).map_err(MigrateError::from)?,
+            on_conflict,
+        })
+    }
+}
+
+/// State of a running migration.
+pub(super) struct Migration<'a> {
+    pub(super) from: &'a dyn KeyStore,
+    to: &'a dyn KeyStore,
+    glob: Glob,
+    pub(super) on_conflict: OnConflict,
+    /// Whether to only report what would be copied, without writing.
+    pub(super) dry_run: bool,
+    /// Whether to wait for recently created keys to appear in the source's listing, and then list it again (`--wait`).
+    pub(super) waits: bool,
+    pub(super) counts: MigrationCounts,
+    /// Lowercased names of source keys that differ only in case. Empty if the target keystore is case-sensitive.
+    same_names: RefCell<HashSet<String>>,
+    /// Whether the migration has stopped starting new copies, after Ctrl-C or the first error.
+    stopping: Cell<bool>,
+}
+
+impl Migration<'_> {
+    /// Runs the migration while printing progress and handling Ctrl-C.
+    async fn run_with_progress(&self, output: &Output) -> Result<(), Failure> {
+        let mut copying = std::pin::pin!(self.run());
+        let mut interrupts = signal(SignalKind::interrupt()).map_err(|source| Failure::System {
+            what: "failed to listen for Ctrl-C",
+            source,
+        })?;
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+        ticks.tick().await; // The first tick completes immediately.
+        let mut shown = false;
+        let result = loop {
+            tokio::select! {
+                biased;
+                result = &mut copying => break result,
+                _ = interrupts.recv() => self.stopping.set(true),
+                _ = ticks.tick() => {
+                    output.print(&progress(output, &self.counts))?;
+                    shown = true;
+                }
+            }
+        };
+        if shown && output.terminal {
+            output.print("\r\x1b[2K")?;
+        }
+        result
+    }
+
+    /// Copies every key that the pattern selects.
+    async fn run(&self) -> Result<(), Failure> {
+        let is_whole = !self.dry_run && self.glob.matches_everything();
+        if is_whole {
+            let noted = mark_incomplete(self.to, self.from).await;
+            noted.map_err(MigrateError::List)?;
+        }
+        let names = self.names().await?;
+        let known: HashSet<String> = names.iter().cloned().collect();
+        if self.to.properties().ignores_case {
+            let mut seen = HashSet::new();
+            let lower = names.iter().map(|name| name.to_ascii_lowercase());
+            let same = lower.filter(|name| !seen.insert(name.clone()));
+            self.same_names.borrow_mut().extend(same);
+        }
+        self.copy_all(names).await?;
+        if self.waits && !self.from.properties().listing_lag.is_zero() {
+            let mut left = self.from.properties().listing_lag;
+            while !left.is_zero() && !self.stopping.get() {
+                let pause = left.min(PROGRESS_INTERVAL);
+                tokio::time::sleep(pause).await;
+                left -= pause;
+            }
+            let mut names = self.names().await?;
+            names.retain(|name| !known.contains(name));
+            self.copy_all(names).await?;
+        }
+        // A server would report an unread key as absent, and let clients create it again.
+        if is_whole && self.counts.unreadable.get() == 0 && check_in_use(self.to).await.is_err() {
+            self.check_complete().await?;
+            mark_complete(self.to).await.map_err(MigrateError::Note)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the target has every valid key that the source has now.
+    async fn check_complete(&self) -> Result<(), Failure> {
+        let is_missing = |key: &KeyComparison| matches!(key, KeyComparison::OnlyInOld(value) if KeyVersion::decode(value.expose()).is_ok());
+        let missing = find_keys(self.from, self.to, self.names().await?, is_missing, 1).await;
+        match missing.map_err(MigrateError::List)?.pop() {
+            Some((name, _)) => Err(MigrateError::Missing(name).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Copies the named keys concurrently, starting them in order. On failure, waits for the copies in flight and
+    /// returns the first error.
+    async fn copy_all(&self, names: Vec<String>) -> Result<(), Failure> {
+        let total = self.counts.total.get().unwrap_or_default();
+        self.counts.total.set(Some(total + names.len() as u64));
+        let names = stream::iter(names).take_while(|_| std::future::ready(!self.stopping.get()));
+        let copied = names.map(|name| async move {
+            let copied = match KeyName::parse(&name) {
+                Some(key) => self.copy(key).await,
+                // Not a valid key name, so no server can have used this entry.
+                None => {
+                    self.counts.foreign.borrow_mut().push(name);
+                    Ok(())
+                }
+            };
+            add_one(&self.counts.done);
+            copied
+        });
+        let mut copied = copied.buffer_unordered(CONCURRENT_COPIES);
+        let mut failed = None;
+        while let Some(result) = copied.next().await {
+            if let Err(error) = result {
+                self.stopping.set(true);
+                failed.get_or_insert(error);
+            }
+        }
+        match failed {
+            Some(error) => Err(error.into()),
+            None if self.stopping.get() => Err(Failure::Interrupted { context: None }),
+            None => Ok(()),
+        }
+    }
+
+    /// Lists the source names that match the pattern.
+    async fn names(&self) -> Result<Vec<String>, Failure> {
+        let prefix = self.glob.prefix();
+        let (mut names, mut start) = (Vec::new(), None);
+        loop {
+            let page = self.from.list(&prefix, start.as_deref(), PAGE_NAMES);
+            let page = page.await.map_err(MigrateError::List)?;
+            names.extend(
+                page.names
+                    .into_iter()
+                    .filter(|name| self.glob.matches(name)),
+            );
+            match page.next {
+                _ if self.stopping.get() => return Err(Failure::Interrupted { context: None }),
+                Some(next) => start = Some(next),
+                None => return Ok(names),
+            }
+        }
+    }
+
+    /// Reads a key from the source keystore. Returns `None` if the entry is missing, unreadable or not a valid key.
+    ///
+    /// Such entries are skipped and listed in the summary. They neither stop the migration nor replace a key at the
+    /// target.
+    async fn read(&self, name: KeyName<'_>) -> Result<Option<SecretBytes>, MigrateError> {
+        let problem = match self.from.get_newest(name).await {
+            Ok(value) => match KeyVersion::decode(value.expose()) {
+                Ok(_) => return Ok(Some(value)),
+                Err(error) => error.to_string(),
+            },
+            // Keys with dots in their names are stored under other entry names, so this entry belongs to another program.
+            Err(StoreError::NotFound) if has_dots(name.as_str()) => {
+                self.counts.foreign.borrow_mut().push(name.to_string());
+                return Ok(None);
+            }
+            // A keystore that deletes in the background still lists keys that it no longer has.
+            Err(
+                StoreError::NotFound
+                | StoreError::Deleted {
+                    frees_itself: true, ..
+                },
+            ) => {
+                self.counts.absent.borrow_mut().push(name.to_string());
+                return Ok(None);
+            }
+            // The key is soft-deleted in the source keystore, and a migration can't recover it.
+            Err(error @ StoreError::Deleted { .. }) => error.to_string(),
+            Err(error @ (StoreError::Failed { .. } | StoreError::NotAuthentic { .. }))
+                if self.counts.unreadable.get() < UNREADABLE_MAX =>
+            {
+                self.counts.unreadable.set(self.counts.unreadable.get() + 1);
+                error.to_string()
+            }
+            Err(source) => return Err(key_error(name, source)),
+        };
+        let mut damaged = self.counts.damaged.borrow_mut();
+        damaged.push(format!("{name}: {problem}"));
+        Ok(None)
+    }
+
+    /// Copies one key, and resolves the conflict if the target already has the name.
+    async fn copy(&self, name: KeyName<'_>) -> Result<(), MigrateError> {
+        let Some(value) = self.read(name).await? else {
+            return Ok(());
+        };
+        let created = match self.dry_run {
+            true => match self.to.get_newest(name).await {
+                Err(StoreError::NotFound | StoreError::Deleted { .. }) => Ok(()),
+                Ok(_) | Err(StoreError::NotAuthentic { .. }) => Err(StoreError::Exists),
+                Err(error) => Err(error),
+            },
+            false => self.to.create(name, value.clone()).await,
+        };
+        match created {
+            Ok(()) if self.dry_run => {}
+            Ok(()) => self.verify(name, &value).await?,
+            Err(StoreError::Exists) => return self.resolve(name, value).await,
+            Err(source) => return Err(key_error(name, source)),
+        }
+        add_one(&self.counts.migrated);
+        Ok(())
+    }
+
+    /// Handles a key that already exists in the target keystore, according to `on_conflict`.
+    async fn resolve(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), MigrateError> {
+        if self.on_conflict == OnConflict::Fail && !self.dry_run {
+            return Err(MigrateError::Exists);
+        }
+        let compared = KeyComparison::of(Ok(value.clone()), self.to.get_newest(name).await);
+        let is_same = !compared
+            .map_err(|source| key_error(name, source))?
+            .is_difference();
+        if !is_same {
+            self.counts.differing.borrow_mut().push(name.to_string());
+        }
+        match self.on_conflict {
+            OnConflict::Replace if !is_same && self.has_case_collision(name) => {
+                return Err(MigrateError::SameName(name.to_string()));
+            }
+            OnConflict::Replace => {
+                if !self.dry_run && !is_same {
+                    self.replace(name, value).await?;
+                }
+                add_one(&self.counts.migrated);
+            }
+            OnConflict::Fail | OnConflict::Skip if is_same => add_one(&self.counts.same),
+            OnConflict::Fail | OnConflict::Skip => {}
+        }
+        Ok(())
+    }
+
+    /// Returns whether `name` collides with another source key because the target keystore is case-insensitive.
+    fn has_case_collision(&self, name: KeyName<'_>) -> bool {
+        let lower = name.as_str().to_ascii_lowercase();
+        self.same_names.borrow().contains(&lower)
+    }
+
+    /// Replaces the target's value for `name`. Writes the old value back if creating the new one fails.
+    async fn replace(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), MigrateError> {
+        let previous = match self.to.get_newest(name).await {
+            Ok(previous) if previous == value => return Ok(()),
+            Ok(previous) => Some(previous),
+            // The old value is corrupted or was deleted in the meantime, so there is nothing to write back.
+            Err(
+                StoreError::NotFound | StoreError::Deleted { .. } | StoreError::NotAuthentic { .. },
+            ) => None,
+            Err(source) => return Err(key_error(name, source)),
+        };
+        match self.to.delete(name).await {
+            Ok(()) | Err(StoreError::NotFound) => {}
+            Err(source) => return Err(key_error(name, source)),
+        }
+        let Err(source) = self.to.create(name, value.clone()).await else {
+            return self.verify(name, &value).await;
+        };
+        if let Some(previous) = previous
+            && let Err(restore) = self.to.create(name, previous).await
+        {
+            return Err(MigrateError::Restore {
+                name: name.to_string(),
+                source,
+                restore,
+            });
+        }
+        Err(key_error(name, source))
+    }
+
+    /// Reads the key back from the target keystore and checks that it equals `value`.
+    async fn verify(&self, name: KeyName<'_>, value: &SecretBytes) -> Result<(), MigrateError> {
+        match is_written_value(self.to.get_newest(name).await, value) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(MigrateError::Verification(name.to_string())),
+            Err(source) => Err(key_error(name, source)),
+        }
+    }
+}
+
+fn key_error(name: KeyName<'_>, source: StoreError) -> MigrateError {
+    MigrateError::Key {
+        name: name.to_string(),
+        source,
+    }
+}
+
+#[cfg(test)]
+mod tests;

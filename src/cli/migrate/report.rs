@@ -1,0 +1,127 @@
+//! Progress output and final summary of `kes migrate`.
+
+use std::cell::{Cell, RefCell};
+
+use super::{Migration, OnConflict};
+use crate::cli::terminal::output::Output;
+
+/// Width of the progress bar on a terminal.
+const BAR_COLUMNS: u64 = 30;
+
+/// Progress and results of a migration.
+#[derive(Default)]
+pub(in crate::cli) struct MigrationCounts {
+    /// Number of keys to process, or `None` until the source has been listed.
+    pub(in crate::cli) total: Cell<Option<u64>>,
+    /// Number of keys processed so far.
+    pub(in crate::cli) done: Cell<u64>,
+    /// Number of keys copied. With `--force`, this includes keys that were already identical at the target.
+    pub(in crate::cli) migrated: Cell<u64>,
+    /// Number of keys skipped because the target has an identical key.
+    pub(in crate::cli) same: Cell<u64>,
+    /// Names of keys that differ between source and target, including those that `--force` has replaced.
+    pub(in crate::cli) differing: RefCell<Vec<String>>,
+    /// Key names that appear in the source's listing but have no value.
+    pub(in crate::cli) absent: RefCell<Vec<String>>,
+    /// Names in the source that are not valid key names.
+    pub(in crate::cli) foreign: RefCell<Vec<String>>,
+    /// Names whose source value is corrupted or unreadable, each with the reason.
+    pub(in crate::cli) damaged: RefCell<Vec<String>>,
+    /// Number of entries in `damaged` that could not be read at all.
+    pub(in crate::cli) unreadable: Cell<usize>,
+}
+
+impl MigrationCounts {
+    /// Returns whether any source key is missing from the target or differs there.
+    pub(in crate::cli) fn has_unmigrated_keys(&self, on_conflict: OnConflict) -> bool {
+        let stay = on_conflict != OnConflict::Replace && !self.differing.borrow().is_empty();
+        stay || !self.damaged.borrow().is_empty()
+    }
+}
+
+pub(in crate::cli) fn add_one(count: &Cell<u64>) {
+    count.set(count.get() + 1);
+}
+
+/// Formats the final summary. After a successful migration, scripts match its first line.
+pub(in crate::cli) fn summary(migration: &Migration<'_>) -> String {
+    let counts = &migration.counts;
+    let (migrated, same) = (counts.migrated.get(), counts.same.get());
+    let is_all = !counts.has_unmigrated_keys(migration.on_conflict);
+    let mut text = match (migration.dry_run, migrated) {
+        (true, _) => format!("Would migrate {migrated:6} keys. Nothing was changed.\n"),
+        (false, _) if !is_all => format!("Migrated {migrated:6} keys, but not all:\n"),
+        (false, 0) => "Migration succeeded! No keys migrated.\n".to_owned(),
+        (false, _) => format!("Migrated {migrated:6} keys successfully!\n"),
+    };
+    if same > 0 {
+        text.push_str(&format!(
+            "         {same:6} keys already exist in the target, and are the same.\n"
+        ));
+    }
+    let mut tell = |names: &RefCell<Vec<String>>, what: &str| {
+        let names = names.borrow();
+        if !names.is_empty() {
+            text.push_str(&format!("         {:6} keys {what}:\n", names.len()));
+            for name in &*names {
+                text.push_str(&format!("         {name}\n"));
+            }
+        }
+    };
+    let stay = match (migration.on_conflict, migration.dry_run) {
+        (OnConflict::Replace, true) => "in the target would be replaced by different ones",
+        (OnConflict::Replace, false) => "in the target were replaced by different ones",
+        _ => "are different in the target, and were not replaced",
+    };
+    tell(&counts.differing, stay);
+    tell(
+        &counts.damaged,
+        "are corrupted or unreadable in the source, and were not copied",
+    );
+    tell(
+        &counts.absent,
+        "are listed in the source, but were deleted there",
+    );
+    tell(&counts.foreign, "have invalid names, and were skipped");
+    if counts.unreadable.get() > 0 && !migration.dry_run {
+        text.push_str(
+            "Make these keys readable and run this again with '--merge'. Until then, no server starts with a target that was \
+             empty, unless it has `allow_missing_keys: true`.\n",
+        );
+    }
+    let lag = migration
+        .from
+        .properties()
+        .listing_lag
+        .as_secs()
+        .div_ceil(60);
+    if lag > 0 && !migration.waits {
+        text.push_str(&format!(
+            "The source may list new keys late: usually {lag} minutes, with GCP sometimes hours. If keys were created \
+             recently, run this again after that time with '--merge', or use '--wait'.\n"
+        ));
+    }
+    text
+}
+
+/// Formats the progress: a bar that is redrawn in place on a terminal, otherwise a plain line.
+pub(in crate::cli) fn progress(output: &Output, counts: &MigrationCounts) -> String {
+    let count = counts.migrated.get();
+    let noun = if count <= 1 { "key " } else { "keys" };
+    if !output.terminal {
+        return format!("Migrated {count:6} {noun} ...\n");
+    }
+    let Some(total) = counts.total.get().filter(|total| *total > 0) else {
+        return "\r\x1b[2KListing keys ...".to_owned();
+    };
+    let done = counts.done.get().min(total);
+    let filled = done * BAR_COLUMNS / total;
+    let bar: String = (0..BAR_COLUMNS)
+        .map(|column| if column < filled { '█' } else { '░' })
+        .collect();
+    format!(
+        "\r\x1b[2K{bar} {:3}% {done}/{total}, migrated {count} {}",
+        done * 100 / total,
+        noun.trim_end()
+    )
+}

@@ -1,0 +1,78 @@
+//! Opens the keystores that a migration reads and writes.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use keswick_keystore::KeyStore;
+use keswick_keystore::migration::check_in_use;
+
+use super::MigrateError;
+use crate::config::{Config, KeystoreConfig};
+use crate::node::NodeError;
+use crate::node::keystore::open;
+
+/// Opens the source keystore, which must already exist. An incomplete keystore is accepted only with
+/// `allow_missing_keys`.
+///
+/// # Errors
+///
+/// [`MigrateError`] if the keystore is missing, is incomplete or cannot be opened.
+pub(in crate::cli) async fn open_source(
+    path: &Path,
+    config: Config,
+) -> Result<Arc<dyn KeyStore>, MigrateError> {
+    let allows_missing_keys = config.allow_missing_keys;
+    let store = open(path, config, true).await?;
+    if !allows_missing_keys {
+        let checked = check_in_use(&*store).await;
+        checked.map_err(|error| MigrateError::Open {
+            config: path.to_owned(),
+            reason: error.to_string(),
+        })?;
+    }
+    Ok(store)
+}
+
+/// Opens the target keystore, creating it if necessary.
+///
+/// # Errors
+///
+/// [`MigrateError`] if the keystore cannot be opened.
+pub(in crate::cli) async fn open_target(
+    path: &Path,
+    config: Config,
+) -> Result<Arc<dyn KeyStore>, MigrateError> {
+    open(path, config, false).await
+}
+
+async fn open(
+    path: &Path,
+    config: Config,
+    must_exist: bool,
+) -> Result<Arc<dyn KeyStore>, MigrateError> {
+    let failed = |reason: String| MigrateError::Open {
+        config: path.to_owned(),
+        reason,
+    };
+    match config.keystore {
+        KeystoreConfig::Cluster => Err(failed(
+            "its keys are in the cluster, which only its nodes can open; see 'kes cluster migrate --help'"
+                .to_owned(),
+        )),
+        KeystoreConfig::Kes(_) => Err(failed(
+            "a central KES server neither exports keys nor imports them as they are stored; run the migration with \
+             the configuration of that server"
+                .to_owned(),
+        )),
+        keystore => {
+            let opened = match must_exist {
+                true => open::open_existing(keystore).await,
+                false => open::open(keystore).await,
+            };
+            opened.map_err(|error| match error {
+                NodeError::Config(error) => error.into(),
+                error => failed(error.to_string()),
+            })
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The commands under `kes policy`.
+
+use clap::{Args, Subcommand};
+
+use crate::cli::args::flags::{DescribeArgs, EnclaveFlag, InsecureFlag, ListArgs, NamesArgs};
+
+/// The commands under `kes policy`.
+#[derive(Subcommand)]
+pub(in crate::cli) enum PolicyCommand {
+    /// Create or replace a policy from a JSON file or standard input (cluster only)
+    #[command(
+        override_usage = "kes policy create [options] <name> <file> | -",
+        after_help = "The file is a JSON object with the path lists 'allow' and 'deny'.\n\n\
+                      Examples:\n    $ kes policy create my-app my-app.json\n    \
+                      $ kes policy show my-app | kes policy create my-copy -"
+    )]
+    Create(NamesArgs),
+    /// Assign a policy to identities, replacing their current one (cluster only)
+    #[command(override_usage = "kes policy assign [options] <name> <identity>...")]
+    Assign(NamesArgs),
+    /// Show a policy's creator and creation time
+    #[command(override_usage = "kes policy info [options] <name>")]
+    Info(DescribeArgs),
+    /// List policies
+    #[command(alias = "list", override_usage = "kes policy ls [options] [<pattern>]")]
+    Ls(ListArgs),
+    /// Delete policies (cluster only)
+    #[command(
+        aliases = ["delete", "remove"], override_usage = "kes policy rm [options] <name>...",
+        after_help = "On a terminal, policies that are assigned to identities are deleted only with '--force'."
+    )]
+    Rm(PolicyRmArgs),
+    /// Show the rules of a policy
+    #[command(override_usage = "kes policy show [options] <name>")]
+    Show(PolicyShowArgs),
+}
+
+/// Arguments of `kes policy rm`.
+#[derive(Args)]
+pub(in crate::cli) struct PolicyRmArgs {
+    #[command(flatten)]
+    pub(in crate::cli) names: NamesArgs,
+    /// Delete policies even if they are assigned, and unassign them from all identities
+    #[arg(long)]
+    pub(in crate::cli) force: bool,
+}
+
+/// Arguments of `kes policy show`.
+#[derive(Args)]
+pub(in crate::cli) struct PolicyShowArgs {
+    #[command(flatten)]
+    pub(in crate::cli) insecure: InsecureFlag,
+    /// Print JSON
+    #[arg(long)]
+    pub(in crate::cli) json: bool,
+    #[command(flatten)]
+    pub(in crate::cli) enclave: EnclaveFlag,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}

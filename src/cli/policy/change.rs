@@ -1,0 +1,294 @@
+//! Commands that change a cluster's policies and assignments: `kes policy create`, `assign` and `rm`, and
+//! `kes identity rm`.
+//!
+//! A standalone server reads policies only from its configuration file, and rejects these requests.
+
+use std::fmt;
+use std::path::Path;
+
+use keswick_access::authz::policy::Policy;
+use keswick_api::ineffective_rules;
+use keswick_base::secret::SecretBytes;
+use keswick_base::text::{decoding, user_input};
+use keswick_client::ClientError;
+use keswick_wire::error::POLICY_IN_USE;
+use keswick_wire::policy::Patterns;
+use keswick_wire::policy_request::{WritePolicyRequest, parse_policy_request};
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use crate::cli::args::NamesArgs;
+use crate::cli::args::positional::Arguments;
+use crate::cli::connect;
+use crate::cli::failure::{Failure, OrFailure};
+use crate::cli::files::{self, FileError};
+use crate::cli::terminal::output::{print_labeled_error, quote};
+
+/// File argument that selects standard input.
+const STDIN: &str = "-";
+
+/// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and older clients write.
+///
+/// Unknown fields are rejected, because ignoring a misspelled `deny` would grant too much access.
+const POLICY_FILE_FIELDS: [&str; 6] = ["allow", "deny", "name", "created_at", "created_by", "info"];
+
+/// Error while reading a policy file.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cli) enum PolicyFileError {
+    /// The file cannot be read.
+    #[error("{0}")]
+    File(#[from] FileError),
+    /// The file is not a valid JSON object.
+    #[error("{0}")]
+    Json(#[from] serde_json::Error),
+    /// The file contains an unknown JSON field.
+    #[error("unknown member {}", quote(.0))]
+    UnknownMember(String),
+    /// `allow` or `deny` occurs twice with different rules.
+    #[error("member {} occurs twice, and only the last one would count; combine them", quote(.0))]
+    Repeated(String),
+    /// A path in `allow` has a value that seems to turn the rule off.
+    #[error("{} in 'allow' has the value false, but would be allowed; remove it, or move it to 'deny'", quote(.0))]
+    AllowedDespiteFalse(String),
+    /// `allow` or `deny` has the wrong JSON type.
+    #[error("'allow' and 'deny' must be lists of paths, or objects with paths as names")]
+    Shape,
+}
+
+/// Runs `kes policy create`. An existing policy with the same name is replaced.
+pub(in crate::cli) async fn create(args: &NamesArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes policy create", &args.rest);
+    let name = arguments.required("policy name")?;
+    let file = arguments.required("policy file")?;
+    arguments.finish()?;
+    let content = match file {
+        STDIN => files::read_stdin(),
+        file => files::read(Path::new(file)),
+    };
+    let policy = content.map_err(PolicyFileError::from);
+    let policy = policy
+        .and_then(|content| parse(&content))
+        .map_err(|error| {
+            let file = quote(file);
+            Failure::Refused(format!("failed to read policy from {file}: {error}"))
+        })?;
+    let client = connect::connect(args.insecure)?.client;
+    let context = format!("failed to create policy {}: ", quote(name));
+    client
+        .write_policy(name, &policy)
+        .await
+        .or_failure(&context)?;
+    for rule in ineffective_rules(&Policy::new(policy.allow.0, policy.deny.0)) {
+        print_labeled_error("WARNING:", &rule.to_string());
+    }
+    Ok(())
+}
+
+/// Runs `kes policy assign`.
+pub(in crate::cli) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes policy assign", &args.rest);
+    let policy = arguments.required("policy name")?;
+    let first = arguments.required("identity")?;
+    let client = connect::connect(args.insecure)?.client;
+    let others = std::iter::from_fn(|| arguments.optional());
+    for identity in std::iter::once(first).chain(others) {
+        let identity = user_input::trim_input(identity);
+        let context = format!(
+            "failed to assign policy {} to {}: ",
+            quote(policy),
+            quote(identity)
+        );
+        client
+            .assign_policy(policy, identity)
+            .await
+            .or_failure(&context)?;
+    }
+    Ok(())
+}
+
+/// Runs `kes policy rm`. With `only_unused`, a policy that is still assigned to identities is kept.
+pub(in crate::cli) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Failure> {
+    Arguments::new("kes policy rm", &args.rest).required("policy name")?;
+    let client = connect::connect(args.insecure)?.client;
+    for name in &args.rest {
+        let context = format!("failed to remove policy {}: ", quote(name));
+        let removed = match only_unused {
+            true => client.delete_unused_policy(name).await,
+            false => client.delete_policy(name).await,
+        };
+        match removed {
+            Err(ClientError::Api {
+                status: 409,
+                message,
+            }) if message.contains(POLICY_IN_USE) => {
+                let hint = "use '--force' to unassign and delete the policy";
+                return Err(Failure::Refused(format!("{context}{message}; {hint}")));
+            }
+            removed => removed.or_failure(&context)?,
+        }
+    }
+    Ok(())
+}
+
+/// Runs `kes identity rm`.
+pub(in crate::cli) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
+    Arguments::new("kes identity rm", &args.rest).required("identity")?;
+    let client = connect::connect(args.insecure)?.client;
+    for identity in &args.rest {
+        let identity = user_input::trim_input(identity);
+        let context = format!("failed to remove identity {}: ", quote(identity));
+        client
+            .delete_identity(identity)
+            .await
+            .or_failure(&context)?;
+    }
+    Ok(())
+}
+
+/// Parses a policy file strictly, because the server would silently ignore the parts that it doesn't recognize.
+fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
+    let content = decoding::utf8(content.expose());
+    let Members(members) = serde_json::from_slice(&content)?;
+    for (index, (name, value)) in members.iter().enumerate() {
+        let is = |other: &str| other.eq_ignore_ascii_case(name);
+        if !POLICY_FILE_FIELDS.into_iter().any(is) {
+            return Err(PolicyFileError::UnknownMember(name.clone()));
+        }
+        let differs = |(other, rules): &(String, Value)| is(other) && rules != value;
+        if (is("allow") || is("deny")) && members[..index].iter().any(differs) {
+            return Err(PolicyFileError::Repeated(name.clone()));
+        }
+        let mut rules = value
+            .as_object()
+            .filter(|_| is("allow"))
+            .into_iter()
+            .flatten();
+        if let Some((path, _)) =
+            rules.find(|(_, value)| **value == false || **value == "false" || **value == 0)
+        {
+            return Err(PolicyFileError::AllowedDespiteFalse(path.clone()));
+        }
+    }
+    let mut policy = parse_policy_request(&content).map_err(|_| PolicyFileError::Shape)?;
+    // Trim the rules. API paths never start or end with whitespace, so an untrimmed rule would never match.
+    for Patterns(patterns) in [&mut policy.allow, &mut policy.deny] {
+        *patterns = patterns.iter().map(|rule| rule.trim().to_owned()).collect();
+    }
+    Ok(policy)
+}
+
+/// The members of a JSON object in their order, including repeated names.
+struct Members(Vec<(String, Value)>);
+
+impl<'de> Deserialize<'de> for Members {
+    fn deserialize<D: Deserializer<'de>>(object: D) -> Result<Self, D::Error> {
+        object.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<Self, A::Error> {
+        while let Some(member) = object.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::args::{Command, IdentityCommand, PolicyCommand};
+
+    async fn usage_error_text(line: &str) -> String {
+        let arguments: Vec<_> = line.split(' ').map(Into::into).collect();
+        let command = crate::cli::args::usage::parse(&arguments).map(|cli| cli.command);
+        let result = match command {
+            Ok(Some(Command::Policy { command })) => match command {
+                PolicyCommand::Create(args) => create(&args).await,
+                PolicyCommand::Assign(args) => assign(&args).await,
+                PolicyCommand::Rm(args) => remove(&args.names, false).await,
+                _ => panic!("{line}"),
+            },
+            Ok(Some(Command::Identity(args))) => match args.command {
+                Some(IdentityCommand::Rm(args)) => remove_identity(&args).await,
+                _ => panic!("{line}"),
+            },
+            _ => panic!("{line}"),
+        };
+        result.expect_err("a complaint").to_string()
+    }
+
+    #[tokio::test]
+    async fn arguments_are_checked_before_anything_else() {
+        for (command, message) in [
+            ("policy create", "no policy name specified"),
+            ("policy create -k p", "no policy file specified"),
+            ("policy create p f x", "too many arguments"),
+            ("policy assign", "no policy name specified"),
+            ("policy assign p", "no identity specified"),
+            ("policy rm -e x", "no policy name specified"),
+            ("identity rm", "no identity specified"),
+        ] {
+            let path: Vec<&str> = command.split(' ').take(2).collect();
+            let expected = format!("{message}. See 'kes {} --help'", path.join(" "));
+            let line = format!("kes {command}");
+            assert_eq!(usage_error_text(&line).await, expected, "{line}");
+        }
+        assert_eq!(
+            usage_error_text("kes policy create p nofile").await,
+            "failed to read policy from \"nofile\": open nofile: no such file or directory"
+        );
+    }
+
+    #[test]
+    fn a_policy_file_is_read_strictly() {
+        let read = |text: &str| {
+            let content = SecretBytes::new(text.as_bytes().to_vec());
+            parse(&content).map_err(|error| error.to_string())
+        };
+        let shown = r#"{"allow":{"/v1/a":{}},"created_at":"t","created_by":"x"}"#;
+        let policy = read(shown).expect("what `kes policy show` prints");
+        assert_eq!(policy.allow, ["/v1/a"].into_iter().collect());
+        assert!(policy.deny.is_empty());
+        let utf16 = "\u{feff}".encode_utf16().chain(shown.encode_utf16());
+        let utf16 = SecretBytes::new(utf16.flat_map(u16::to_le_bytes).collect());
+        assert_eq!(
+            parse(&utf16).expect("a file of Windows").allow,
+            policy.allow
+        );
+        let older = read(r#"{"Allow":[],"Deny":["/v1/b"]}"#).expect("an older file");
+        assert_eq!(older.deny, ["/v1/b"].into_iter().collect());
+        let spaced = read(r#"{"deny":[" /v1/key/create/ab* "]}"#).expect("a policy");
+        assert_eq!(spaced.deny, ["/v1/key/create/ab*"].into_iter().collect());
+        for (text, message) in [
+            (
+                r#"{"allow":["/v1/a"],"denny":["/v1/b"]}"#,
+                "unknown member \"denny\"",
+            ),
+            (
+                r#"{"allow":"/v1/a"}"#,
+                "'allow' and 'deny' must be lists of paths, or objects with paths as names",
+            ),
+            (
+                r#"{"deny":["/v1/b"],"allow":["/v1/*"],"Deny":[]}"#,
+                "member \"Deny\" occurs twice, and only the last one would count; combine them",
+            ),
+            (
+                r#"{"allow":{"/v1/a":true,"/v1/b":false}}"#,
+                "\"/v1/b\" in 'allow' has the value false, but would be allowed; remove it, or move it to 'deny'",
+            ),
+            ("", "EOF while parsing a value at line 1 column 0"),
+            ("{} x", "trailing characters at line 1 column 4"),
+        ] {
+            assert_eq!(read(text), Err(message.to_owned()), "{text}");
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! `kes server --check`: validates a configuration without starting a server.
+
+use std::process::ExitCode;
+
+use crate::cli::args::ServerArgs;
+use crate::cli::terminal::output::{Output, print_labeled_error};
+use crate::node::check;
+use crate::node::{NodeError, harden, run_system};
+
+/// Checks the configuration file given in `args`. Fails if a server would not start with it, and prints warnings for
+/// suspicious settings.
+pub(in crate::cli) fn run(args: &ServerArgs) -> ExitCode {
+    harden(false);
+    let Some(path) = args.config.as_deref().filter(|_| !args.dev) else {
+        print_labeled_error(
+            "Error:",
+            "'--check' requires a configuration; add '--config FILE'",
+        );
+        return ExitCode::FAILURE;
+    };
+    let checked = run_system(check(path, args.addr.as_deref()));
+    let findings = match checked.and_then(|checked: Result<_, NodeError>| checked) {
+        Ok(findings) => findings,
+        Err(error) => {
+            print_labeled_error("Error:", &error.to_string());
+            return ExitCode::FAILURE;
+        }
+    };
+    for warning in &findings.warnings {
+        print_labeled_error("Warning:", warning);
+    }
+    let mut text = format!("A server can start with '{}'\n", path.display());
+    for item in &findings.unchecked {
+        text.push_str(&format!("Not checked: {item}\n"));
+    }
+    match Output::detect().print(&text) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.report(),
+    }
+}

@@ -1,0 +1,570 @@
+//! `kes server`: starts a node, prints its startup banner, and handles signals until the node stops.
+
+pub(super) mod args;
+pub(super) mod check;
+
+use std::io::Write as _;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::mpsc;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::identity::Identity;
+use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::tasks::task;
+use keswick_base::text::redaction::redact_keys;
+use keswick_crypto::api_key::ApiKey;
+use keswick_providers::rejected_credentials;
+use keswick_telemetry::console::Console;
+use keswick_telemetry::error_log::ErrorLog;
+use keswick_telemetry::process::Uptime;
+use keswick_telemetry::slog::Severity;
+use keswick_telemetry::traces::TracingState;
+use tokio::runtime::Handle;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::args::ServerArgs;
+use super::connect::dev_trust;
+use super::terminal::output::{ColorSupport, Output, Style, print_labeled_error};
+use super::version;
+use crate::node::{
+    AppliedSettings, DEFAULT_ADDRESS, DevCredentials, EnabledProtections, FatalFailure, Node,
+    NodeError, PreparedConfig, Telemetry, harden, listen_address, local_addresses, run_system,
+};
+
+/// Lowest acceptable open file limit. Enough for the server's and the cluster's files, plus a few connections.
+const OPEN_FILES_MIN: u64 = 64;
+
+/// Exit code used when an actor (a long-running server task) dies. MinIO KES doesn't use this code, so orchestrators
+/// can recognize the cause.
+const EXIT_ACTOR_DIED: u8 = 70;
+
+/// Exit code used when a cluster node's disk fails. This is `EX_TEMPFAIL`, because the operator can repair the disk and
+/// no acknowledged write is lost.
+const EXIT_STORAGE_FAILED: u8 = 75;
+
+/// Signal that a process receives when it writes beyond its file size limit.
+const FILE_SIZE_LIMIT_SIGNAL: rustix::process::Signal = rustix::process::Signal::XFSZ;
+
+/// Runs the server until a signal stops it, an actor dies or its storage fails.
+pub(super) fn run(args: &ServerArgs) -> ExitCode {
+    #[cfg(debug_assertions)]
+    apply_test_overrides();
+    if args.check {
+        return check::run(args);
+    }
+    if let Some(cache) = cache_directory() {
+        rejected_credentials::remember_in(&cache);
+    }
+    let hardening = harden(!args.dev);
+    if let Some(files) = hardening.open_files
+        && files < OPEN_FILES_MIN
+    {
+        print_exit_reason(&format!(
+            "the limit for open files is {files}, and a server needs at least {OPEN_FILES_MIN}; \
+             raise the limit ('ulimit -n', 'LimitNOFILE=')"
+        ));
+        return ExitCode::FAILURE;
+    }
+    let outcome = run_system(serve(args, hardening)).and_then(|outcome| outcome);
+    match outcome {
+        Ok(StopReason::Signal) => ExitCode::SUCCESS,
+        Ok(StopReason::Died(death)) => {
+            let (what, code) = match death {
+                FatalFailure::Actor(actor) => (
+                    format!("the {actor} actor stopped unexpectedly"),
+                    EXIT_ACTOR_DIED,
+                ),
+                FatalFailure::Storage(reason) => (
+                    format!("the storage of this node failed ({reason})"),
+                    EXIT_STORAGE_FAILED,
+                ),
+            };
+            print_exit_reason(&format!("{what}; exiting for a restart"));
+            ExitCode::from(code)
+        }
+        Err(error) => {
+            print_exit_reason(&error.to_string());
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Prints the reason for exiting to standard error, and waits at most `SHUTDOWN_GRACE` for the write.
+///
+/// The write runs on its own thread, so that the process exits even if standard error is blocked.
+fn print_exit_reason(reason: &str) {
+    let (done, told) = mpsc::channel::<()>();
+    let text = reason.to_owned();
+    let thread = std::thread::Builder::new().spawn(move || {
+        print_labeled_error("Error:", &text);
+        drop(done);
+    });
+    match thread {
+        Ok(_) => {
+            let _ = told.recv_timeout(SHUTDOWN_GRACE);
+        }
+        Err(_) => print_labeled_error("Error:", reason),
+    }
+}
+
+/// Standard output and standard error of a running server. Writes go through the logging threads, so that a blocked
+/// console doesn't delay signals and reloads.
+struct OutputStreams {
+    stdout: Console,
+    stderr: Console,
+}
+
+impl OutputStreams {
+    fn print(&self, text: &str) {
+        self.stdout.write(text.to_owned());
+    }
+
+    /// Writes `text` to standard error, redacting API keys that were passed as names.
+    fn print_stderr(&self, text: &str) {
+        self.stderr.write(redact_keys(text).into_owned());
+    }
+
+    /// Reports a failed reload. The error log doesn't get `error`, which may quote the configuration.
+    fn print_reload_failure(&self, summary: &str, error: &NodeError) {
+        tracing::error!("the reload has failed; the server's standard error has the reason");
+        self.print_stderr(&format!("{summary}: {error}\n"));
+    }
+}
+
+/// Applies test overrides from environment variables. Tests can change the feature level to simulate a mixed-version
+/// cluster, and speed up the cluster clock.
+#[cfg(debug_assertions)]
+fn apply_test_overrides() {
+    let level = std::env::var("KES_TEST_LEVEL").ok();
+    if let Some(level) = level.and_then(|level| level.parse().ok()) {
+        keswick_machine::level::override_supported(level);
+    }
+    let millis = std::env::var("KES_TEST_HOUR_MS").ok();
+    if let Some(millis) = millis.and_then(|millis| millis.parse().ok()) {
+        keswick_cluster::ClusterHourDuration::override_for_tests(std::time::Duration::from_millis(
+            millis,
+        ));
+    }
+}
+
+/// Reason why a server stopped.
+enum StopReason {
+    Signal,
+    Died(FatalFailure),
+}
+
+/// Files of a development server, removed when it stops.
+struct DevServerTempFiles {
+    api_key: PathBuf,
+    port: u16,
+}
+
+impl Drop for DevServerTempFiles {
+    fn drop(&mut self) {
+        // Ignore the error: the next development server overwrites leftover files.
+        let _ = std::fs::remove_file(&self.api_key);
+        dev_trust::remove(self.port);
+    }
+}
+
+async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopReason, NodeError> {
+    let (telemetry, consoles) = start_telemetry()?;
+    let mut signals = Signals::listen(args.dev)?;
+    let mut banner = Banner {
+        hardening: Some(hardening),
+        ..Banner::default()
+    };
+    let (node, _files) = match &args.config {
+        _ if args.dev => start_development(args, telemetry, &mut banner).await?,
+        config => {
+            let path = config.clone().unwrap_or_default();
+            // Loading may block on the keystore, so listen for stop signals too. With our handlers installed, they no
+            // longer terminate the process by default.
+            let mut prepared = tokio::select! {
+                prepared = PreparedConfig::load_to_start(&path, &telemetry) => prepared?,
+                () = signals.stop() => return Ok(StopReason::Signal),
+            };
+            prepared.warnings.extend(hardening.warning());
+            let configured = prepared.address.clone();
+            let address = args.addr.clone().or(configured);
+            let text = address.unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+            let address = listen_address(&text)?;
+            banner.addresses = banner_addresses(&text, address)?;
+            banner.fill(&prepared);
+            // Startup may block until the keystore, disk space or the root key is available.
+            let (mut starting, mut has_postponed_reload) =
+                (Box::pin(Node::start(prepared, address, telemetry)), false);
+            let node = loop {
+                tokio::select! {
+                    node = &mut starting => break node?,
+                    () = wait_for_stop_signal(&mut signals.interrupt, &mut signals.terminate) => return Ok(StopReason::Signal),
+                    () = signals.hangup.received() => {
+                        consoles.print_stderr("SIGHUP signal received. The configuration is reloaded when the server has started. If the start needs a corrected configuration, restart the server.\n");
+                        has_postponed_reload = true;
+                    }
+                }
+            };
+            signals.hangup.is_pending = has_postponed_reload;
+            (node, None)
+        }
+    };
+    banner.print(&consoles);
+    let config = args.config.as_deref();
+    handle_signals(node, config, &mut signals, &mut banner, &consoles).await
+}
+
+/// Returns the cache directory of the systemd service or of the user, or `None` if the environment names neither.
+fn cache_directory() -> Option<PathBuf> {
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
+    let of_user = || variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+    variable("CACHE_DIRECTORY").or_else(|| Some(of_user()?.join("kes")))
+}
+
+fn start_telemetry() -> Result<(Telemetry, OutputStreams), NodeError> {
+    let console_error = |source| NodeError::System {
+        what: "the console",
+        source,
+    };
+    let stderr = Console::start("stderr", std::io::stderr()).map_err(console_error)?;
+    let stdout = Console::start("stdout", std::io::stdout()).map_err(console_error)?;
+    let error_log = ErrorLog::new(stderr.clone());
+    let traces = TracingState::default();
+    error_log.install(&traces);
+    let telemetry = Telemetry {
+        error_log,
+        traces,
+        audit_console: stdout.clone(),
+        started_at: Timestamp::now(),
+        uptime: Uptime::start(),
+    };
+    Ok((telemetry, OutputStreams { stdout, stderr }))
+}
+
+async fn start_development(
+    args: &ServerArgs,
+    telemetry: Telemetry,
+    banner: &mut Banner,
+) -> Result<(Node, Option<DevServerTempFiles>), NodeError> {
+    let text = args
+        .addr
+        .clone()
+        .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+    let address = listen_address(&text)?;
+    banner.addresses = banner_addresses(&text, address)?;
+    let development = DevCredentials::new(&local_addresses(address)?)?;
+    let api_key = development.api_key.clone();
+    let certificate = development.certificate.clone();
+    let prepared = PreparedConfig::development(development, telemetry.started_at)?;
+    banner.fill(&prepared);
+    banner.api_key = Some(api_key.clone());
+    banner.hardening = None;
+    banner.is_exposed_development_server = address.ip().is_unspecified();
+    let node = Node::start(prepared, address, telemetry).await?;
+    let port = node.address().port();
+    let files_error = |source| NodeError::System {
+        what: "the development files",
+        source,
+    };
+    dev_trust::store(port, &certificate).map_err(files_error)?;
+    let files = DevServerTempFiles {
+        api_key: dev_trust::api_key_path(),
+        port,
+    };
+    write_private(&files.api_key, &api_key).map_err(files_error)?;
+    Ok((node, Some(files)))
+}
+
+/// Writes the API key to a file that only this user can read, for use in scripts.
+fn write_private(path: &Path, api_key: &ApiKey) -> std::io::Result<()> {
+    use std::os::unix::fs::OpenOptionsExt as _;
+    // Never write into an existing file: it may be a symlink or belong to another user.
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = std::fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    file.write_all(api_key.to_text().expose().as_bytes())
+}
+
+/// The signals that a server handles.
+struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: ReloadSignal,
+}
+
+/// The signal SIGHUP, which requests a reload of the configuration.
+struct ReloadSignal {
+    /// `None` for a development server, which exits on SIGHUP.
+    signal: Option<Signal>,
+    /// Whether the signal arrived during startup and has not been acted on.
+    is_pending: bool,
+}
+
+impl ReloadSignal {
+    /// Waits for the signal. It also allows rejected logins again, because the operator may have fixed their cause.
+    async fn received(&mut self) {
+        match &mut self.signal {
+            Some(_) if self.is_pending => self.is_pending = false,
+            Some(signal) => {
+                signal.recv().await;
+                rejected_credentials::forget_logins();
+            }
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl Signals {
+    fn listen(is_development: bool) -> Result<Self, NodeError> {
+        let listen = |kind| {
+            signal(kind).map_err(|source| NodeError::System {
+                what: "signal handling",
+                source,
+            })
+        };
+        // Install a handler for SIGXFSZ, so that a write beyond the file size limit (`ulimit -f`) fails instead of
+        // ending the process.
+        drop(listen(SignalKind::from_raw(
+            FILE_SIZE_LIMIT_SIGNAL.as_raw(),
+        ))?);
+        Ok(Self {
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            hangup: ReloadSignal {
+                signal: (!is_development)
+                    .then(|| listen(SignalKind::hangup()))
+                    .transpose()?,
+                is_pending: false,
+            },
+        })
+    }
+
+    async fn stop(&mut self) {
+        wait_for_stop_signal(&mut self.interrupt, &mut self.terminate).await;
+    }
+}
+
+async fn handle_signals(
+    node: Node,
+    config: Option<&Path>,
+    signals: &mut Signals,
+    banner: &mut Banner,
+    consoles: &OutputStreams,
+) -> Result<StopReason, NodeError> {
+    let Signals {
+        interrupt,
+        terminate,
+        hangup,
+    } = signals;
+    loop {
+        tokio::select! {
+            () = wait_for_stop_signal(interrupt, terminate) => break,
+            () = hangup.received() => {
+                let Some(path) = config else { continue };
+                // A hanging file system must not keep the node from stopping.
+                tokio::select! {
+                    () = reload(&node, path, banner, consoles) => {}
+                    () = wait_for_stop_signal(interrupt, terminate) => break,
+                    death = node.until_fatal_failure() => return shut_down_after_actor_death(node, death).await,
+                }
+            }
+            death = node.until_fatal_failure() => return shut_down_after_actor_death(node, death).await,
+        }
+    }
+    consoles.print("\n=> Stopping server... ");
+    let mut again = Signals::listen(true)?;
+    tokio::select! {
+        () = node.shut_down() => {}
+        // A second signal during shutdown stops the server immediately.
+        () = again.stop() => {}
+    }
+    consoles.print("Goodbye.\n");
+    consoles.stdout.flush(SHUTDOWN_GRACE);
+    Ok(StopReason::Signal)
+}
+
+/// Waits for a signal that stops the server.
+async fn wait_for_stop_signal(interrupt: &mut Signal, terminate: &mut Signal) {
+    tokio::select! {
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+}
+
+async fn shut_down_after_actor_death(
+    node: Node,
+    death: FatalFailure,
+) -> Result<StopReason, NodeError> {
+    node.shut_down().await;
+    Ok(StopReason::Died(death))
+}
+
+async fn reload(node: &Node, path: &Path, banner: &mut Banner, consoles: &OutputStreams) {
+    consoles.print_stderr("SIGHUP signal received. Reloading configuration...\n");
+    let prepared = match prepare_off_thread(path, node.applied_settings()).await {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            node.record_reload(true);
+            return consoles.print_reload_failure("Failed to reload server config", &error);
+        }
+    };
+    let mut reloaded = banner.clone();
+    reloaded.fill(&prepared);
+    let result = node.reload(prepared).await;
+    node.record_reload(result.is_err());
+    match result {
+        Ok(()) => {
+            *banner = reloaded;
+            banner.print(consoles);
+            consoles.print("=> Reloading configuration after SIGHUP signal completed.\n");
+        }
+        Err(error) => {
+            consoles.print_reload_failure("Failed to update server configuration", &error);
+        }
+    }
+}
+
+/// Loads the configuration on a blocking thread, so that file reads don't stall the actors.
+async fn prepare_off_thread(
+    path: &Path,
+    applied: Arc<AppliedSettings>,
+) -> Result<PreparedConfig, NodeError> {
+    let path = path.to_owned();
+    let runtime = Handle::current();
+    task::spawn_blocking(move || runtime.block_on(PreparedConfig::load(&path, &applied)))
+        .await
+        .unwrap_or(Err(NodeError::ActorUnresponsive("configuration")))
+}
+
+/// Formats the listen addresses for the banner.
+fn banner_addresses(text: &str, address: SocketAddr) -> Result<Vec<String>, NodeError> {
+    let port = text.rsplit_once(':').map_or("", |(_, port)| port);
+    let show = |ip: IpAddr| match ip {
+        IpAddr::V4(ip) => format!("{ip}:{port}"),
+        IpAddr::V6(ip) => format!("[{ip}]:{port}"),
+    };
+    Ok(local_addresses(address)?.into_iter().map(show).collect())
+}
+
+/// Startup banner, which a server prints when it is ready.
+#[derive(Clone, Default)]
+struct Banner {
+    store: String,
+    addresses: Vec<String>,
+    admin: String,
+    api_key: Option<ApiKey>,
+    error_severity: Option<Severity>,
+    audit_severity: Option<Severity>,
+    hardening: Option<EnabledProtections>,
+    /// Whether this is a development server that listens on all network interfaces.
+    is_exposed_development_server: bool,
+}
+
+impl Banner {
+    fn fill(&mut self, prepared: &PreparedConfig) {
+        self.store = prepared.store_description().to_string();
+        self.admin.clone_from(&prepared.admin);
+        self.error_severity = Some(prepared.error_levels.default);
+        self.audit_severity = Some(prepared.audit_severity);
+    }
+
+    fn print(&self, consoles: &OutputStreams) {
+        consoles.print(&self.to_text(&Output::detect()));
+    }
+
+    fn to_text(&self, output: &Output) -> String {
+        let mut text = String::new();
+        let mut line = |label: &str, rest: String| {
+            text.push_str(&self.label(output, label));
+            text.push_str(rest.trim_end());
+            text.push('\n');
+        };
+        for [label, value, remark] in version::rows() {
+            line(
+                &label,
+                format!("{value:<23} {}", output.paint(Style::FAINT, &remark)),
+            );
+        }
+        text.push('\n');
+        let mut line = |label: &str, rest: String| {
+            text.push_str(&self.label(output, label));
+            text.push_str(&rest);
+            text.push('\n');
+        };
+        line("KMS", self.store.clone());
+        for (index, address) in self.addresses.iter().enumerate() {
+            line(
+                if index == 0 { "API" } else { "" },
+                format!("· https://{address}"),
+            );
+        }
+        text.push('\n');
+        let mut line = |label: &str, rest: String| {
+            text.push_str(&self.label(output, label));
+            text.push_str(&rest);
+            text.push('\n');
+        };
+        if let Some(api_key) = &self.api_key {
+            line("API Key", api_key.to_text().expose().to_owned());
+        }
+        line("Admin", self.admin_text());
+        if let Some(severity) = self.error_severity {
+            line("Logs", format!("error=stderr level={severity}"));
+        }
+        if let Some(severity) = self
+            .audit_severity
+            .filter(|severity| *severity <= Severity::INFO)
+        {
+            line("", format!("audit=stdout level={severity}"));
+        }
+        if self
+            .hardening
+            .is_some_and(|hardening| hardening.memory_locked)
+        {
+            line("MLock", "enabled".to_owned());
+        }
+        // Scripts read the plain text, so only a terminal gets this line.
+        if self.is_exposed_development_server && output.terminal {
+            line(
+                "Network",
+                "all interfaces; restrict with '--addr 127.0.0.1:7373'".to_owned(),
+            );
+        }
+        text.push_str("\n=> Server is up and running...\n\n");
+        text
+    }
+
+    /// Pads a label to 11 columns on a color terminal. Plain text uses 33 columns, because scripts may rely on that
+    /// width.
+    fn label(&self, output: &Output, label: &str) -> String {
+        const BLUE: Style = Style::rgb(0x0026_8bd2);
+        match (label, output.palette) {
+            ("", _) => " ".repeat(12),
+            (label, ColorSupport::None) => format!("{label:<33} "),
+            (label, _) => {
+                let padding = " ".repeat(11_usize.saturating_sub(label.len()));
+                format!("{}{padding} ", output.paint(BLUE, label))
+            }
+        }
+    }
+
+    /// Returns the admin identity, or `<disabled>` if no client key can match the configured value.
+    fn admin_text(&self) -> String {
+        match Identity::from(self.admin.as_str()).is_key_hash() {
+            true => self.admin.clone(),
+            false => "<disabled>".to_owned(),
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Advice that follows an error message at a terminal. The messages themselves can't change, because scripts match them.
+
+use keswick_client::ClientError;
+use keswick_wire::error::NOT_ALLOWED;
+
+use crate::cli::connect::ConnectError;
+use crate::cli::failure::Failure;
+
+/// Returns what the user can do about `failure`, or `None` if there is nothing to add to its message.
+pub(in crate::cli) fn hint_for(failure: &Failure) -> Option<&'static str> {
+    match failure {
+        Failure::Connect(ConnectError::NoCredentials) => Some(
+            "KES_API_KEY works as well. After 'kes init', load the file 'admin.env' into this shell",
+        ),
+        Failure::Connect(ConnectError::ApiKey(_)) => {
+            Some("KES_API_KEY takes the key itself (kes:v1:...), not the name of its file")
+        }
+        Failure::Server { source, .. } => hint_for_request(source),
+        _ => None,
+    }
+}
+
+fn hint_for_request(error: &ClientError) -> Option<&'static str> {
+    Some(match error {
+        ClientError::Tls { cause, .. } if cause.contains("unknown authority") => {
+            "set KES_CA_FILE to the certificate of the server, or of its CA; if it is set, check the port in KES_SERVER"
+        }
+        ClientError::Connection { url, .. } if !has_port(url) => {
+            "an address without a port means port 443; servers listen on port 7373 by default"
+        }
+        ClientError::Connection { .. } => {
+            "check that the server runs, and that KES_SERVER has its address"
+        }
+        ClientError::Api { status: 503, .. } => "'kes diagnose' shows the cause",
+        ClientError::Api { message, .. } if message == NOT_ALLOWED => {
+            "the error log of the server names the missing policy or rule"
+        }
+        ClientError::Api {
+            status: 400,
+            message,
+        } if message.starts_with("identity '") => {
+            "'kes identity of FILE' prints the identity of an API key or a certificate"
+        }
+        ClientError::Api { message, .. } if message.ends_with("contains invalid characters") => {
+            "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_', and does not begin or end with '-'"
+        }
+        _ => return None,
+    })
+}
+
+fn has_port(url: &str) -> bool {
+    url.parse::<http::Uri>()
+        .is_ok_and(|url| url.port().is_some())
+}

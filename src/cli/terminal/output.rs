@@ -1,0 +1,457 @@
+//! Command output: terminal mode, colors and Go-compatible JSON.
+//!
+//! Layout and colors are chosen independently. The *layout* is human-readable in terminal mode and machine-readable
+//! otherwise. *Colors* depend on what standard output supports.
+
+use std::io::{self, IsTerminal, Write};
+
+use keswick_base::text::printable::{
+    escape_for_display, escape_json_for_display, escape_lines_for_display,
+};
+use keswick_base::text::redaction::redact_keys;
+use serde::Serialize;
+
+use crate::cli::args::When;
+use crate::cli::failure::Failure;
+
+/// The range of colors that a terminal supports.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(in crate::cli) enum ColorSupport {
+    /// No escape sequences at all, not even for bold.
+    None,
+    /// The 16 basic ANSI colors.
+    Ansi16,
+    /// The 6 × 6 × 6 color cube of 256-color terminals.
+    Ansi256,
+    /// 24-bit color.
+    True,
+}
+
+/// Looks up an environment variable. Tests substitute their own environment.
+pub(in crate::cli) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+impl ColorSupport {
+    /// Detects the color support of standard output from environment variables.
+    fn detect(env: EnvLookup<'_>, stdout_is_terminal: bool) -> Self {
+        let is = |name: &str, value: &str| env(name).as_deref() == Some(value);
+        let forced = env("CLICOLOR_FORCE").is_some_and(|value| !value.is_empty() && value != "0");
+        if env("NO_COLOR").is_some_and(|value| !value.is_empty())
+            || (is("CLICOLOR", "0") && !forced)
+        {
+            return Self::None;
+        }
+        let palette = if stdout_is_terminal {
+            Self::of_terminal(env)
+        } else {
+            Self::None
+        };
+        if forced {
+            palette.max(Self::Ansi16)
+        } else {
+            palette
+        }
+    }
+
+    fn of_terminal(env: EnvLookup<'_>) -> Self {
+        let term = env("TERM").unwrap_or_default();
+        match env("COLORTERM").unwrap_or_default().to_lowercase().as_str() {
+            "truecolor" | "24bit" if term.starts_with("screen") => return Self::Ansi256,
+            "truecolor" | "24bit" => return Self::True,
+            "yes" | "true" => return Self::Ansi256,
+            _ => {}
+        }
+        match term.as_str() {
+            "linux" => Self::Ansi16,
+            term if term.contains("256color") => Self::Ansi256,
+            term if term.contains("color") || term.contains("ansi") => Self::Ansi16,
+            _ => Self::None,
+        }
+    }
+}
+
+/// Text attributes and foreground color.
+#[derive(Clone, Copy, Default)]
+pub(in crate::cli) struct Style {
+    pub(in crate::cli) bold: bool,
+    pub(in crate::cli) faint: bool,
+    pub(in crate::cli) underline: bool,
+    pub(in crate::cli) rgb: Option<[u8; 3]>,
+}
+
+impl Style {
+    pub(in crate::cli) const BOLD: Self = Self {
+        bold: true,
+        ..Self::PLAIN
+    };
+    pub(in crate::cli) const FAINT: Self = Self {
+        faint: true,
+        ..Self::PLAIN
+    };
+    /// Style of list headers.
+    pub(in crate::cli) const UNDERLINE: Self = Self {
+        underline: true,
+        ..Self::PLAIN
+    };
+    /// Style of table headings.
+    pub(in crate::cli) const HEADING: Self = Self {
+        bold: true,
+        faint: true,
+        ..Self::PLAIN
+    };
+    const PLAIN: Self = Self {
+        bold: false,
+        faint: false,
+        underline: false,
+        rgb: None,
+    };
+
+    /// Creates a style with the foreground color `0xRRGGBB`.
+    pub(in crate::cli) const fn rgb(rgb: u32) -> Self {
+        let [_, r, g, b] = rgb.to_be_bytes();
+        Self {
+            rgb: Some([r, g, b]),
+            ..Self::PLAIN
+        }
+    }
+
+    /// Returns this style with bold added.
+    pub(in crate::cli) const fn bold(self) -> Self {
+        Self { bold: true, ..self }
+    }
+
+    /// Wraps `text` in this style's escape sequences, using only those that `palette` supports.
+    pub(in crate::cli) fn paint(self, palette: ColorSupport, text: &str) -> String {
+        let mut codes: Vec<String> = Vec::new();
+        if palette != ColorSupport::None && !text.is_empty() {
+            let attributes = [(self.bold, "1"), (self.faint, "2"), (self.underline, "4")];
+            codes.extend(
+                attributes
+                    .iter()
+                    .filter(|(on, _)| *on)
+                    .map(|(_, code)| (*code).to_owned()),
+            );
+            codes.extend(self.rgb.map(|rgb| color_code(palette, rgb)));
+        }
+        if codes.is_empty() {
+            return text.to_owned();
+        }
+        format!("\x1b[{}m{text}\x1b[0m", codes.join(";"))
+    }
+}
+
+/// Returns the escape sequence parameters for the foreground color nearest to `rgb`.
+fn color_code(palette: ColorSupport, rgb: [u8; 3]) -> String {
+    match palette {
+        ColorSupport::None => String::new(),
+        ColorSupport::Ansi16 => {
+            // A color component counts as on if it exceeds a third of full intensity. The color is bright if any
+            // component exceeds three quarters.
+            let bit = |component: u8, value: u8| if component > 85 { value } else { 0 };
+            let [r, g, b] = rgb;
+            let base = if rgb.iter().any(|&component| component > 191) {
+                90
+            } else {
+                30
+            };
+            (base + bit(r, 1) + bit(g, 2) + bit(b, 4)).to_string()
+        }
+        ColorSupport::Ansi256 => {
+            const LEVELS: [u8; 6] = [0, 95, 135, 175, 215, 255];
+            let nearest = |component: u8| {
+                let distances = (0u8..6).zip(LEVELS.map(|level| level.abs_diff(component)));
+                distances
+                    .min_by_key(|(_, distance)| *distance)
+                    .map_or(0, |(index, _)| index)
+            };
+            let [r, g, b] = rgb.map(nearest);
+            format!("38;5;{}", 16 + 36 * r + 6 * g + b)
+        }
+        ColorSupport::True => format!("38;2;{};{};{}", rgb[0], rgb[1], rgb[2]),
+    }
+}
+
+/// Layout and color settings for standard output.
+#[derive(Clone, Copy)]
+pub(in crate::cli) struct Output {
+    /// Whether to use the human-readable layout (terminal mode).
+    pub(in crate::cli) terminal: bool,
+    /// Color support of standard output.
+    pub(in crate::cli) palette: ColorSupport,
+}
+
+impl Output {
+    /// Detects the output settings. Terminal mode is on if standard output *or* standard error is a terminal.
+    pub(in crate::cli) fn detect() -> Self {
+        let stdout = io::stdout().is_terminal();
+        Self {
+            terminal: stdout || io::stderr().is_terminal(),
+            palette: ColorSupport::detect(&|name| std::env::var(name).ok(), stdout),
+        }
+    }
+
+    /// Detects the output settings, with terminal mode on only if standard output is a terminal.
+    ///
+    /// Use this for commands whose output is often captured with `$(...)` or a pipe in an interactive shell.
+    pub(in crate::cli) fn detect_captured() -> Self {
+        Self {
+            terminal: io::stdout().is_terminal(),
+            ..Self::detect()
+        }
+    }
+
+    /// Applies the `--color` flag to these settings.
+    pub(in crate::cli) fn with_color(self, when: When) -> Self {
+        let palette = match when {
+            When::Auto => self.palette,
+            When::Always => self.palette.max(ColorSupport::Ansi256),
+            When::Never => ColorSupport::None,
+        };
+        Self { palette, ..self }
+    }
+
+    /// Applies `style` to `text`, limited to what standard output supports.
+    pub(in crate::cli) fn paint(&self, style: Style, text: &str) -> String {
+        style.paint(self.palette, text)
+    }
+
+    /// Writes `text` to standard output and flushes it.
+    ///
+    /// # Errors
+    ///
+    /// [`Failure::Output`] if the write fails, for example on a closed pipe or a full disk.
+    pub(in crate::cli) fn print(&self, text: &str) -> Result<(), Failure> {
+        let mut stdout = io::stdout().lock();
+        stdout
+            .write_all(text.as_bytes())
+            .and_then(|()| stdout.flush())
+            .map_err(Failure::Output)
+    }
+
+    /// Writes `value` as JSON. The output is indented only in terminal mode and if `may_indent` is set.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `value` cannot be serialized or standard output cannot be written.
+    pub(in crate::cli) fn print_json<T: Serialize>(
+        &self,
+        value: &T,
+        may_indent: bool,
+    ) -> Result<(), Failure> {
+        let mut text = json(value, may_indent && self.terminal)?;
+        text.push('\n');
+        self.print(&text)
+    }
+}
+
+/// Writes a line to standard error with a colored label such as `Error:` or `WARNING:`.
+///
+/// For compatibility, color support is detected on standard output. Control characters are escaped, because parts of
+/// the message may come from a server.
+pub(in crate::cli) fn print_labeled_error(label: &str, message: &str) {
+    const RED: Style = Style::rgb(0x00ac_0000);
+    let label = RED.paint(Output::detect().palette, &format!("{label} "));
+    print_stderr(&format!("{label}{}\n", escape_lines_for_display(message)));
+}
+
+/// Writes `text` to standard error and ignores write errors, which cannot be reported anywhere.
+///
+/// API keys are redacted, so that a key that was passed as a name doesn't end up in the user's logs.
+pub(in crate::cli) fn print_stderr(text: &str) {
+    let _ = io::stderr().lock().write_all(redact_keys(text).as_bytes());
+}
+
+/// Returns whether the session is interactive: standard input and standard error are terminals.
+pub(in crate::cli) fn is_interactive_session() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Reports a successful change in an interactive session. For compatibility, scripts get no output.
+pub(in crate::cli) fn print_confirmation(line: &str) {
+    if is_interactive_session() {
+        print_stderr(&format!("{line}\n"));
+    }
+}
+
+/// Serializes `value` like Go's JSON encoder: with `<`, `>` and `&` escaped, and without a trailing newline. Also
+/// escapes characters that could mislead a reader on a terminal.
+///
+/// # Errors
+///
+/// [`Failure::Json`] if `value` cannot be serialized.
+pub(in crate::cli) fn json<T: Serialize>(value: &T, indent: bool) -> Result<String, Failure> {
+    let text = if indent {
+        serde_json::to_string_pretty(value)
+    } else {
+        serde_json::to_string(value)
+    };
+    // A plain replacement is safe, because these characters only occur inside JSON strings.
+    let text = text
+        .map_err(Failure::Json)?
+        .replace('<', "\\u003c")
+        .replace('>', "\\u003e")
+        .replace('&', "\\u0026");
+    Ok(escape_json_for_display(&text).into_owned())
+}
+
+/// Quotes `text` like Go's `%q` does for printable text.
+pub(in crate::cli) fn quote(text: &str) -> String {
+    let mut quoted = String::with_capacity(text.len() + 2);
+    quoted.push('"');
+    for c in text.chars() {
+        match c {
+            '"' => quoted.push_str("\\\""),
+            '\\' => quoted.push_str("\\\\"),
+            '\n' => quoted.push_str("\\n"),
+            '\r' => quoted.push_str("\\r"),
+            '\t' => quoted.push_str("\\t"),
+            c if c.is_ascii_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(c))),
+            c if c.is_control() => quoted.push_str(&format!("\\u{:04x}", u32::from(c))),
+            c => quoted.push(c),
+        }
+    }
+    quoted.push('"');
+    quoted
+}
+
+/// Formats a header followed by one name per line. Returns an empty string if there are no names.
+pub(in crate::cli) fn name_list(header: &str, names: &[String]) -> String {
+    if names.is_empty() {
+        return String::new();
+    }
+    let mut text = format!("{header}\n");
+    for name in names {
+        text.push_str(&escape_for_display(name));
+        text.push('\n');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn detect(variables: &[(&str, &str)], terminal: bool) -> ColorSupport {
+        let env = |name: &str| {
+            variables
+                .iter()
+                .find(|(key, _)| *key == name)
+                .map(|(_, value)| (*value).to_owned())
+        };
+        ColorSupport::detect(&env, terminal)
+    }
+
+    #[test]
+    fn color_support_is_detected_from_the_terminal() {
+        for (variables, palette) in [
+            (&[("TERM", "dumb")][..], ColorSupport::None),
+            (&[("TERM", "xterm")], ColorSupport::None),
+            (&[("TERM", "screen")], ColorSupport::None),
+            (&[], ColorSupport::None),
+            (&[("TERM", "linux")], ColorSupport::Ansi16),
+            (&[("TERM", "xterm-256color")], ColorSupport::Ansi256),
+            (
+                &[("TERM", "xterm-256color"), ("COLORTERM", "truecolor")],
+                ColorSupport::True,
+            ),
+            (
+                &[("TERM", "xterm-256color"), ("NO_COLOR", "1")],
+                ColorSupport::None,
+            ),
+            (
+                &[("TERM", "xterm-256color"), ("CLICOLOR", "0")],
+                ColorSupport::None,
+            ),
+            (
+                &[("TERM", "xterm"), ("CLICOLOR_FORCE", "1")],
+                ColorSupport::Ansi16,
+            ),
+        ] {
+            assert_eq!(detect(variables, true), palette, "{variables:?}");
+        }
+        assert_eq!(
+            detect(&[("TERM", "xterm-256color")], false),
+            ColorSupport::None
+        );
+        assert_eq!(
+            detect(&[("CLICOLOR_FORCE", "1")], false),
+            ColorSupport::Ansi16
+        );
+    }
+
+    #[test]
+    fn rgb_colors_map_to_the_expected_256_color_codes() {
+        for (rgb, code) in [
+            (0x00ac_0000, "38;5;124"),
+            (0x0026_8bd2, "38;5;32"),
+            (0x0000_f700, "38;5;46"),
+            (0x0000_afaf, "38;5;37"),
+            (0x002e_42d1, "38;5;26"),
+            (0x00fe_de00, "38;5;220"),
+            (0x00fe_0000, "38;5;196"),
+        ] {
+            let painted = Style::rgb(rgb).paint(ColorSupport::Ansi256, "x");
+            assert_eq!(painted, format!("\x1b[{code}mx\x1b[0m"));
+        }
+    }
+
+    #[test]
+    fn styles_combine_and_are_omitted_without_color_support() {
+        let style = Style::rgb(0x0000_f700).bold();
+        assert_eq!(
+            style.paint(ColorSupport::Ansi256, "●"),
+            "\x1b[1;38;5;46m●\x1b[0m"
+        );
+        assert_eq!(
+            style.paint(ColorSupport::True, "●"),
+            "\x1b[1;38;2;0;247;0m●\x1b[0m"
+        );
+        assert_eq!(style.paint(ColorSupport::None, "●"), "●");
+        assert_eq!(Style::default().paint(ColorSupport::True, "x"), "x");
+    }
+
+    #[test]
+    fn color_always_forces_colors_and_color_never_disables_them() {
+        let plain = Output {
+            terminal: false,
+            palette: ColorSupport::None,
+        };
+        assert_eq!(
+            plain.with_color(When::Always).palette,
+            ColorSupport::Ansi256
+        );
+        assert_eq!(plain.with_color(When::Auto).palette, ColorSupport::None);
+        let colorful = Output {
+            terminal: true,
+            palette: ColorSupport::True,
+        };
+        assert_eq!(
+            colorful.with_color(When::Always).palette,
+            ColorSupport::True
+        );
+        assert_eq!(colorful.with_color(When::Never).palette, ColorSupport::None);
+    }
+
+    #[test]
+    fn json_is_escaped_for_html() {
+        assert_eq!(
+            json(&["<a&b>"], false).ok().as_deref(),
+            Some("[\"\\u003ca\\u0026b\\u003e\"]")
+        );
+        let deceptive = json(&["\u{2028}\u{202e}\u{85}"], true).ok();
+        let expected = "[\n  \"\\u2028\\u202e\\u0085\"\n]";
+        assert_eq!(deceptive.as_deref(), Some(expected));
+    }
+
+    #[test]
+    fn quotes_as_go_does() {
+        assert_eq!(quote("a\"b\\c\n\u{1}"), "\"a\\\"b\\\\c\\n\\x01\"");
+    }
+
+    #[test]
+    fn an_empty_list_prints_nothing() {
+        assert_eq!(name_list("Key", &[]), "");
+        assert_eq!(name_list("Key", &["a".into(), "b".into()]), "Key\na\nb\n");
+        let deceptive = name_list("Key", &["a\u{1b}[2K".into()]);
+        assert_eq!(deceptive, "Key\na\\u{1b}[2K\n");
+    }
+}

@@ -1,0 +1,65 @@
+//! Formats timestamps for command output: `2026-11-22 01:02:15`, without a time zone.
+//!
+//! Servers send RFC 3339. For compatibility, some commands show the time in the server's zone and others in the local
+//! zone.
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use keswick_base::text::printable::escape_for_display;
+
+/// Timestamp that servers send for an unknown time.
+const UNKNOWN: &str = "0001-01-01T00:00:00Z";
+
+/// Returns whether a timestamp is set, meaning it is neither empty nor the "unknown time" placeholder.
+pub(in crate::cli) fn is_known(rfc3339: &str) -> bool {
+    rfc3339 != UNKNOWN && !rfc3339.is_empty()
+}
+
+/// Formats the date and time in the server's time zone.
+pub(in crate::cli) fn format_in_server_zone(rfc3339: &str) -> String {
+    let date = rfc3339.get(..10).unwrap_or_default();
+    escape_for_display(&format!("{date} {}", time_of_day_in_server_zone(rfc3339))).into_owned()
+}
+
+/// Returns the time of day in the server's time zone.
+pub(in crate::cli) fn time_of_day_in_server_zone(rfc3339: &str) -> &str {
+    rfc3339.get(11..19).unwrap_or_default()
+}
+
+/// Formats date and time in the local time zone.
+pub(in crate::cli) fn format_in_local_zone(rfc3339: &str) -> String {
+    format_in_zone(rfc3339, TimeZone::system())
+}
+
+fn format_in_zone(rfc3339: &str, zone: TimeZone) -> String {
+    match rfc3339.parse::<Timestamp>() {
+        Ok(time) => time
+            .to_zoned(zone)
+            .strftime("%Y-%m-%d %H:%M:%S")
+            .to_string(),
+        Err(_) => format_in_server_zone(rfc3339),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIME: &str = "2026-11-22T01:02:15.765870131+02:00";
+
+    #[test]
+    fn times_have_no_zone_and_no_fraction() {
+        assert_eq!(format_in_server_zone(TIME), "2026-11-22 01:02:15");
+        assert_eq!(time_of_day_in_server_zone(TIME), "01:02:15");
+        assert_eq!(format_in_zone(TIME, TimeZone::UTC), "2026-11-21 23:02:15");
+        let east = TimeZone::fixed(jiff::tz::offset(9));
+        assert_eq!(format_in_zone(TIME, east), "2026-11-22 08:02:15");
+    }
+
+    #[test]
+    fn malformed_timestamps_are_tolerated() {
+        assert_eq!(format_in_server_zone("é"), " ");
+        assert_eq!(format_in_local_zone("yesterday"), " ");
+        assert!(!is_known("0001-01-01T00:00:00Z") && !is_known("") && is_known(TIME));
+    }
+}
