@@ -125,7 +125,7 @@ const THREAD_EXCEPTIONS: &[&str] = &[
 const BLACK_BOX: &str = "cluster-tests/";
 const WHITE_BOX: &[&str] = &[
     "cluster-tests/simulation/",
-    "cluster-tests/access_matrix.rs",
+    "cluster-tests/security/access_matrix.rs",
 ];
 
 /// A source file and the violations found in it.

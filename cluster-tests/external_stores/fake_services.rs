@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use super::openbao::{assert_recovers, config, create, send_request, startup_error};
-use crate::audit::requests;
 use crate::harness::certs::{hex, server_tls};
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::otlp::{Receiver, Span};
 use crate::harness::server::{Server, TestDirectory};
+use crate::harness::services::otlp::{Receiver, Span};
 use crate::harness::wait::pace;
+use crate::security::audit::requests;
 
 /// A faked keystore service and its configuration.
 struct Case {

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 use self::site::{Keystore, Site};
 use crate::faults::number_from_env;
-use crate::harness::proxy::LinkMode;
+use crate::harness::machine::proxy::LinkMode;
 use crate::harness::rng::Rng;
 use crate::harness::wait::pace;
 

@@ -4,10 +4,10 @@
 use serde_json::json;
 
 use super::openbao::{documented_block, documented_store};
-use crate::harness::bao::Bao;
 use crate::harness::server::TestDirectory;
-use crate::live_migration::StandaloneMigration;
-use crate::migration::MigrationBlocker;
+use crate::harness::services::bao::Bao;
+use crate::keystores::live_migration::StandaloneMigration;
+use crate::keystores::migration::MigrationBlocker;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]

@@ -14,8 +14,8 @@ use super::openbao::{
 };
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::moto::Moto;
 use crate::harness::server::{Server, TestDirectory};
+use crate::harness::services::moto::Moto;
 use crate::harness::wait::pace;
 
 /// Returns the documented configuration, pointed at `moto`.

@@ -10,13 +10,13 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::config_check::check;
-use crate::harness::bao::Bao;
+use crate::harness::clients::load::BackgroundClient;
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request, Response};
-use crate::harness::load::BackgroundClient;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
+use crate::harness::services::bao::Bao;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::server::config_check::check;
 
 /// Time within which requests must be served again after the keystore returns.
 const RECOVERY: Duration = Duration::from_secs(20);

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::openbao::{assert_recovers, create_uncached_keys, set_up, usual_role, witness};
-use crate::harness::bao::Bao;
 use crate::harness::certs::{client_pem, server_pem};
 use crate::harness::server::{Server, TestDirectory};
+use crate::harness::services::bao::Bao;
 
 /// Replaces the certificate of OpenBao, and the client certificate with one of the test identity `client`.
 fn renew_certificates(run: &TestDirectory, client: &str) {

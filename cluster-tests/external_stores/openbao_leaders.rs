@@ -11,13 +11,13 @@ use tokio::time::Instant;
 use super::openbao::{config, documented_block, documented_store};
 use crate::faults::number_from_env;
 use crate::harness::access::{Access, CallOutcome, Endpoints};
-use crate::harness::bao::Bao;
 use crate::harness::cluster_limit::ClusterPermit;
 use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::http_access::{NodeHttpConnections, interpret_response, request};
 use crate::harness::rng::Rng;
 use crate::harness::server::{Server, TestDirectory};
+use crate::harness::services::bao::Bao;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::harness::workload::Load;
 

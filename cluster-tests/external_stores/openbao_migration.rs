@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use super::openbao::{documented_block, documented_store};
-use crate::harness::bao::Bao;
 use crate::harness::server::TestDirectory;
-use crate::migration::ClusterMigration;
+use crate::harness::services::bao::Bao;
+use crate::keystores::migration::ClusterMigration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]

@@ -6,12 +6,12 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::openbao::{config, documented_block, documented_store, send_request};
-use crate::harness::bao::Bao;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::server::{Server, TestDirectory};
+use crate::harness::services::bao::Bao;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
-use crate::shared_keystore::request_with_retries;
+use crate::keystores::shared_keystore::request_with_retries;
 
 /// Number of keys to test per version of the KV engine. It is enough to detect a server that trusts stale reads, which
 /// would lose a few keys in a hundred.

@@ -8,7 +8,7 @@ use super::openbao::{create, send_request, set_up, startup_error, usual_role};
 use crate::harness::cluster::Cluster;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
-use crate::start_order::{assert_serves, assert_waits_for};
+use crate::server::start_order::{assert_serves, assert_waits_for};
 
 /// Returns the section `keystore` of a configuration that ends with it.
 fn keystore_section(config: &str) -> &str {

@@ -10,18 +10,18 @@ use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::auto_unseal::{
+use crate::harness::cluster::{Cluster, Node};
+use crate::harness::machine::tap::RecordingRelay;
+use crate::harness::server::TestDirectory;
+use crate::harness::services::bao::Bao;
+use crate::harness::services::moto::Moto;
+use crate::harness::services::otlp::Receiver;
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::keys::rotation::{assert_decrypts, encrypt, send_ok};
+use crate::root_keys::auto_unseal::{
     PLAIN_ROOT_KEY, contains_root_key, has_root_key, rotate_root_key, use_key,
 };
-use crate::harness::bao::Bao;
-use crate::harness::cluster::{Cluster, Node};
-use crate::harness::moto::Moto;
-use crate::harness::otlp::Receiver;
-use crate::harness::server::TestDirectory;
-use crate::harness::tap::RecordingRelay;
-use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::hsm::SoftHsm;
-use crate::rotation::{assert_decrypts, encrypt, send_ok};
+use crate::root_keys::hsm::SoftHsm;
 
 /// An unseal service and the configuration that nodes need for it.
 struct Service {

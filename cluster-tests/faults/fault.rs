@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::test_cluster::TestCluster;
-use crate::harness::faulty_disk::DiskFault;
-use crate::harness::proxy::LinkMode;
+use crate::harness::machine::faulty_disk::DiskFault;
+use crate::harness::machine::proxy::LinkMode;
 use crate::harness::rng::Rng;
 
 const MEAN: Duration = Duration::from_millis(75);

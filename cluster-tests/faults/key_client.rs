@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::harness::access::Endpoints as _;
-use crate::harness::aws::AwsClient;
 use crate::harness::certs::{decode_base64, encode_base64};
+use crate::harness::clients::aws::AwsClient;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::http_access::NodeHttpConnections;
 use crate::harness::key_group::KeyGroup;
 use crate::harness::key_model::{RestoreMode, SettingChange, Step, VersionChange};
-use crate::rotation::version_of;
+use crate::keys::rotation::version_of;
 
 /// Request timeout. A change waits several seconds for members that don't respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,9 +11,9 @@ use super::rounds::heal;
 use super::test_cluster::{NODES, TestCluster};
 use crate::harness::key_group::ChangeResult;
 use crate::harness::key_model::{RestoreMode, SettingChange, Step, VersionChange};
-use crate::harness::proxy::LinkMode;
+use crate::harness::machine::proxy::LinkMode;
+use crate::harness::machine::volume::DiskCopy;
 use crate::harness::rng::Rng;
-use crate::harness::volume::DiskCopy;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 /// Number of random changes between the last backup and the loss of the disks.

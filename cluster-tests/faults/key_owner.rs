@@ -14,13 +14,13 @@ use tokio::time::Instant;
 
 use super::key_client::{Api, KeyClient};
 use super::test_cluster::NODES;
-use crate::harness::aws::AwsClient;
+use crate::harness::clients::aws::AwsClient;
 use crate::harness::http::ClientSettings;
 use crate::harness::key_group::{ChangeResult, KeyGroup};
 use crate::harness::key_model::{NAMES, Origin, RestoreMode, Step};
 use crate::harness::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
-use crate::rotation::{send, version_of};
+use crate::keys::rotation::{send, version_of};
 
 /// Delay between two changes, and before a request is repeated.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);

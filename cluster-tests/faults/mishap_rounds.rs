@@ -22,9 +22,9 @@ use super::rounds::{FAULT_DURATION_MILLIS, heal};
 use super::test_cluster::{MembershipCommand, NODES, TestCluster};
 use crate::harness::cluster::FEATURE_LEVEL;
 use crate::harness::history::{Call, CallResponse};
+use crate::harness::machine::volume::{DiskCopy, UnmountedVolume};
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
-use crate::harness::volume::{DiskCopy, UnmountedVolume};
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::Client;
 

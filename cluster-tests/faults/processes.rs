@@ -8,15 +8,15 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::test_cluster::{MembershipCommand, TestCluster};
-use crate::access::OTHER_APIS;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::faulty_disk::{self, DiskFault};
 use crate::harness::http::ClientSettings;
-use crate::harness::proxy::Network;
+use crate::harness::machine::faulty_disk::{self, DiskFault};
+use crate::harness::machine::proxy::Network;
+use crate::harness::machine::volume::DiskCopy;
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
-use crate::harness::volume::DiskCopy;
 use crate::harness::wait::WAIT_TIMEOUT;
+use crate::security::access::OTHER_APIS;
 
 /// Timeout for querying the state of a node, which may have to query other nodes first.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);

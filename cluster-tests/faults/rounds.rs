@@ -8,7 +8,7 @@ use super::operator::RoundStatistics;
 use super::test_cluster::{NODES, TestCluster};
 use super::{mishap_rounds, number_from_env};
 use crate::harness::history::{Call, CallResponse, OperationCounts};
-use crate::harness::proxy::LinkMode;
+use crate::harness::machine::proxy::LinkMode;
 use crate::harness::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::{Client, Load};

@@ -6,9 +6,9 @@ use tokio::time::Instant;
 
 use super::test_cluster::{NODES, TestCluster};
 use crate::harness::access::{Access, CallOutcome, Endpoints};
-use crate::harness::faulty_disk::DiskFault;
 use crate::harness::history::{Call, CallResponse};
-use crate::harness::proxy::LinkMode;
+use crate::harness::machine::faulty_disk::DiskFault;
+use crate::harness::machine::proxy::LinkMode;
 use crate::harness::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::harness::faulty_disk::DiskFault;
 use crate::harness::http::ClientSettings;
-use crate::harness::proxy::Network;
+use crate::harness::machine::faulty_disk::DiskFault;
+use crate::harness::machine::proxy::Network;
+use crate::harness::machine::volume::DiskCopy;
 use crate::harness::rng::Rng;
-use crate::harness::volume::DiskCopy;
 
 /// Number of nodes in a cluster.
 pub(crate) const NODES: usize = 3;

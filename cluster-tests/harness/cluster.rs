@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use super::certs::api_key;
 use super::cluster_limit::ClusterPermit;
 use super::http::{ClientSettings, Request, Response};
-use super::proxy::Network;
+use super::machine::proxy::Network;
+use super::machine::tap::RecordingRelay;
 use super::rng::Rng;
 use super::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use super::single_node::generate_root_key;
-use super::tap::RecordingRelay;
 use super::wait::{WAIT_TIMEOUT, pace};
 
 /// The feature level of this program.

@@ -1,39 +1,29 @@
 //! Test harness: processes, certificates, raw clients and waiting with timeouts.
 
 pub(crate) mod access;
-pub(crate) mod aws;
-pub(crate) mod bao;
 pub(crate) mod certs;
+pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod cluster_limit;
 pub(crate) mod documented;
-pub(crate) mod faulty_disk;
 pub(crate) mod files;
-pub(crate) mod frames;
 pub(crate) mod history;
 pub(crate) mod http;
 pub(crate) mod http_access;
+pub(crate) mod isolation;
 #[expect(dead_code, reason = "the simulation uses more of it")]
 pub(crate) mod key_group;
 #[expect(dead_code, reason = "the unit tests use more of it")]
 #[path = "../../src/cluster/in_memory/tests/model.rs"]
 pub(crate) mod key_model;
-pub(crate) mod load;
-pub(crate) mod migration_load;
-pub(crate) mod moto;
-pub(crate) mod mount;
-pub(crate) mod otlp;
+pub(crate) mod machine;
 pub(crate) mod policy_register;
 pub(crate) mod ports;
 pub(crate) mod prerequisite;
-pub(crate) mod prometheus;
-pub(crate) mod proxy;
 pub(crate) mod pty;
 pub(crate) mod rng;
 pub(crate) mod server;
+pub(crate) mod services;
 pub(crate) mod single_node;
-mod standin;
-pub(crate) mod tap;
-pub(crate) mod volume;
 pub(crate) mod wait;
 pub(crate) mod workload;

@@ -1,7 +1,7 @@
 //! Follows the manual for a server that stores its keys in OpenBao.
 
-use crate::harness::bao::Bao;
 use crate::harness::server::free_port;
+use crate::harness::services::bao::Bao;
 
 use super::reader::{Manual, Reader};
 

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::checks::{self, ActualResponse};
 use super::exchange::{ServerSetupSteps, request_of};
 use super::{Report, parse_recorded_cases, strings, tls};
-use crate::central::edge_config;
+use crate::edge::central::edge_config;
 use crate::harness::certs::{Credentials, api_key};
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, ConnectionEnd, Request};
 use crate::harness::server::{Server, TestDirectory, recorded_config};

@@ -6,7 +6,7 @@
 #
 # While its disk is nearly full, a node accepts no log entries, and doesn't lead if another node can. The cluster keeps
 # working, and the node catches up when it has space again.
-# `cluster-tests/disk.rs` tests that a failed write makes a node exit with code 75.
+# `cluster-tests/durability/disk.rs` tests that a failed write makes a node exit with code 75.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::clients::Clients;
 use crate::external_stores::openbao::{config, documented_block, documented_store, usual_role};
-use crate::harness::bao::Bao;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::proxy::Network;
+use crate::harness::machine::proxy::Network;
 use crate::harness::rng::Rng;
 use crate::harness::server::{TestDirectory, free_port, output_within};
+use crate::harness::services::bao::Bao;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, poll, wait_for};
 
 /// Pause before an operator repeats a command or looks at the status again.

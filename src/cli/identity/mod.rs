@@ -25,7 +25,6 @@ use rustls_pki_types::CertificateDer;
 use super::args::{IdentityArgs, IdentityCommand, IdentityNewArgs};
 use super::failure::Failure;
 use super::files::{self, FileError};
-
 use super::policy::change;
 use super::terminal::output::{Output, Style};
 use super::terminal::password;

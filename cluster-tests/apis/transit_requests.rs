@@ -1,0 +1,237 @@
+//! Tests batches, large bodies and unsupported requests of the Vault transit API.
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::apis::transit::{Client, single_node_server};
+use crate::apis::transit_keys::edge_with_transit;
+use crate::edge::central::central;
+use crate::harness::certs::encode_base64;
+use crate::harness::http::Request;
+use crate::harness::server::{Server, TestDirectory};
+use crate::harness::wait::WAIT_TIMEOUT;
+
+/// Starts a server with the key `k`.
+async fn start() -> (Server, Client) {
+    let server = single_node_server(&TestDirectory::new());
+    let client = Client::admin(server.port);
+    client.send_ok("POST", "transit/keys/k", &json!({})).await;
+    (server, client)
+}
+
+async fn batch(client: &Client, operation: &str, items: &[Value]) -> Vec<Value> {
+    let (path, body) = (
+        format!("transit/{operation}/k"),
+        json!({ "batch_input": items }),
+    );
+    let data = client.send_ok("POST", &path, &body).await;
+    data["batch_results"].as_array().expect("results").clone()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_has_one_result_for_each_item_in_order() {
+    let (_server, client) = start().await;
+    let text = |number: usize| encode_base64(number.to_string().as_bytes());
+    let item = |number| json!({ "plaintext": text(number), "context": text(number), "reference": number.to_string() });
+    let mut items = Vec::from_iter((0..10_000).map(item));
+    for operation in ["encrypt", "rewrap", "decrypt"] {
+        items = batch(&client, operation, &items).await;
+        for (number, result) in items.iter_mut().enumerate() {
+            result["context"] = text(number).into();
+            // A request must not name a version.
+            result
+                .as_object_mut()
+                .expect("an object")
+                .remove("key_version");
+        }
+    }
+    assert!(items == Vec::from_iter((0..10_000).map(item)));
+
+    items.push(item(0));
+    for (body, problem) in [
+        (json!({ "batch_input": items }), "more than 10000 items"),
+        (
+            json!({ "batch_input": [item(0)], "context": "YQ==" }),
+            "in each item",
+        ),
+        (
+            json!({ "batch_input": [item(0)], "partial_failure_response_code": 204 }),
+            "allows a body",
+        ),
+    ] {
+        let response = client.send("POST", "transit/encrypt/k", &body).await;
+        assert_eq!(response.status, 400, "{problem}");
+        assert!(response.text().contains(problem), "{}", response.text());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_nonce_is_ignored_and_the_response_of_encrypt_can_be_decrypted() {
+    let (_server, client) = start().await;
+    let mut body = json!({ "plaintext": "aGk=", "nonce": encode_base64(&[7; 12]) });
+    let mut encrypted = client.send_ok("POST", "transit/encrypt/k", &body).await;
+    assert_eq!(encrypted["key_version"], 1);
+    encrypted["nonce"] = body["nonce"].clone();
+    let decrypted = client
+        .send_ok("POST", "transit/decrypt/k", &encrypted)
+        .await;
+    assert_eq!(decrypted["plaintext"], "aGk=");
+    assert_eq!(
+        batch(&client, "decrypt", &[encrypted]).await[0]["plaintext"],
+        "aGk="
+    );
+
+    body["key_version"] = 1.into();
+    assert_eq!(
+        client.send("POST", "transit/encrypt/k", &body).await.status,
+        400
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_in_place_of_a_number_is_not_kept_in_memory() {
+    let (server, client) = start().await;
+    let before = server.peak_bytes();
+    let list = "{\"a\":0},".repeat(250_000);
+    for field in ["key_version", "bits", "partial_failure_response_code"] {
+        let mut request = Request::new("PUT", "/v1/transit/datakey/wrapped/k")
+            .header("X-Vault-Token", &client.token)
+            .body(format!("{{\"{field}\":[{list}0]}}"));
+        request.timeout = WAIT_TIMEOUT;
+        let response = client.dial.request(&request).await.expect("a response");
+        assert!(response.status <= 400, "{field}: {}", response.text());
+    }
+    // As JSON values, the 2 MB of the list would take more than 100 MiB.
+    let growth = server.peak_bytes().saturating_sub(before);
+    assert!(growth < 50 << 20, "{growth} bytes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_responses_that_clients_do_not_read_hold_limited_memory() {
+    let (server, client) = start().await;
+    let before = server.peak_bytes();
+    let item = format!(
+        r#"{{"plaintext":"","reference":"{}"}}"#,
+        "a".repeat(1 << 20)
+    );
+    let request = Request::new("PUT", "/v1/transit/encrypt/k")
+        .header("X-Vault-Token", &client.token)
+        .body(format!(
+            r#"{{"batch_input":[{}]}}"#,
+            vec![item; 30].join(",")
+        ))
+        .encode();
+    let send = async || {
+        let mut connection = client.dial.connect().await.expect("a connection");
+        connection.send(&request).await;
+        let head = connection.read_head(Instant::now() + WAIT_TIMEOUT).await;
+        (head.map_or(0, |head| head.status), connection)
+    };
+    // A busy machine can make requests time out, which also frees their memory.
+    let (mut held, deadline) = (Vec::new(), Instant::now() + WAIT_TIMEOUT);
+    while ![200, 503]
+        .iter()
+        .all(|wanted| held.iter().any(|(status, _)| status == wanted))
+    {
+        assert!(
+            Instant::now() < deadline,
+            "no request was served, or none was rejected"
+        );
+        held.extend(join_all([send(), send()]).await);
+        let growth = server.peak_bytes().saturating_sub(before);
+        assert!(growth < 512 << 20, "{growth} bytes");
+    }
+    batch(&client, "encrypt", &[json!({ "plaintext": "aGk=" })]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_invalid_item_fails_only_its_own_result() {
+    let (server, client) = start().await;
+    assert_only_the_invalid_item_fails(&server, &client).await;
+
+    let central = central();
+    let edge = edge_with_transit(&central);
+    let client = Client::admin(edge.port);
+    client.send_ok("POST", "transit/keys/k", &json!({})).await;
+    assert_only_the_invalid_item_fails(&edge, &client).await;
+    let too_large = encode_base64(&vec![0; 1 << 20]);
+    let body = json!({ "batch_input": [{ "plaintext": too_large }, { "plaintext": "aGk=" }] });
+    let response = client.send("POST", "transit/encrypt/k", &body).await;
+    let results = &response.json()["data"]["batch_results"];
+    assert!(
+        results[0]["error"].is_string() && results[1]["ciphertext"].is_string(),
+        "{}",
+        response.text()
+    );
+}
+
+async fn assert_only_the_invalid_item_fails(server: &Server, client: &Client) {
+    let ciphertext =
+        &batch(client, "encrypt", &[json!({ "plaintext": "aGk=" })]).await[0]["ciphertext"];
+    let items =
+        json!([{ "ciphertext": ciphertext, "context": "YQ==" }, { "ciphertext": ciphertext }]);
+    for (code, status) in [(Value::Null, 400), (json!("207"), 207)] {
+        let body = json!({ "batch_input": items, "partial_failure_response_code": code });
+        let response = client.send("POST", "transit/decrypt/k", &body).await;
+        assert_eq!(response.status, status);
+        let results = &response.json()["data"]["batch_results"];
+        assert_eq!(results[0]["error"], "cipher: message authentication failed");
+        assert_eq!(results[1]["plaintext"], "aGk=");
+    }
+    server.until_logged(&["key 'k' cannot decrypt a ciphertext"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bodies_may_exceed_the_limit_of_the_kes_api_and_an_oversized_one_is_named() {
+    let (_server, client) = start().await;
+    let plaintext = json!({ "plaintext": encode_base64(&vec![7; 3 << 20]) });
+    let encrypted = client
+        .send_ok("POST", "transit/encrypt/k", &plaintext)
+        .await;
+    let body = json!({ "ciphertext": encrypted["ciphertext"] });
+    assert!(client.send_ok("POST", "transit/decrypt/k", &body).await == plaintext);
+
+    let response = client
+        .send(
+            "POST",
+            "transit/keys/k/config",
+            &json!({ "type": "x".repeat(5000) }),
+        )
+        .await;
+    assert_eq!(response.status, 413);
+    assert!(
+        response.text().contains("larger than 4096 bytes"),
+        "{}",
+        response.text()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_for_response_wrapping_gets_no_key() {
+    let (_server, client) = start().await;
+    for (ttl, status) in [("5m", 400), ("300", 400), ("soon", 400), ("0", 200)] {
+        let request = Request::new("PUT", "/v1/transit/datakey/plaintext/k")
+            .header("X-Vault-Token", &client.token)
+            .header("X-Vault-Wrap-TTL", ttl)
+            .body("null");
+        let response = client.dial.request(&request).await.expect("a response");
+        assert_eq!(response.status, status, "{ttl}");
+        assert_eq!(
+            response.text().contains("plaintext"),
+            status == 200,
+            "{ttl}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_largest_plaintext_can_be_decrypted_again() {
+    let (_server, client) = start().await;
+    let plaintext = json!({ "plaintext": "A".repeat((32 << 20) - r#"{"plaintext":""}"#.len()) });
+    let encrypted = client
+        .send_ok("POST", "transit/encrypt/k", &plaintext)
+        .await;
+    let body = json!({ "ciphertext": encrypted["ciphertext"] });
+    assert!(client.send_ok("POST", "transit/decrypt/k", &body).await == plaintext);
+}

@@ -1,0 +1,7 @@
+//! Tests of clusters that start, change their members and are upgraded.
+
+pub(crate) mod cluster;
+pub(crate) mod membership;
+pub(crate) mod new_cluster;
+pub(crate) mod single_node;
+pub(crate) mod upgrades;

@@ -1,0 +1,7 @@
+//! Special clients: signed requests, raw frames and steady load.
+
+pub(crate) mod aws;
+pub(crate) mod frames;
+pub(crate) mod load;
+pub(crate) mod migration_load;
+pub(super) mod standin;

@@ -1,0 +1,6 @@
+//! Other servers that the tests run.
+
+pub(crate) mod bao;
+pub(crate) mod moto;
+pub(crate) mod otlp;
+pub(crate) mod prometheus;

@@ -1,0 +1,208 @@
+//! Tests root keys that an external service unwraps. The services are other KES servers, each with its own key.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::edge::central::{EDGE, central, restart_central};
+use crate::harness::certs::api_key;
+use crate::harness::cluster::{Cluster, Node};
+use crate::harness::files::{contains_bytes, files_below};
+use crate::harness::http::ClientSettings;
+use crate::harness::server::Server;
+use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::keys::rotation::{assert_decrypts, encrypt, send_ok};
+
+/// Root key setting without an unseal service.
+pub(crate) const PLAIN_ROOT_KEY: &str = "    file: {RUN}/root.key\n";
+
+/// Returns the root key settings with `services` as unseal services.
+fn services(services: &[(&str, &Server)]) -> String {
+    let mut settings = format!("{PLAIN_ROOT_KEY}    unseal:\n");
+    for (name, server) in services {
+        settings.push_str(&service_settings(name, server));
+    }
+    settings
+}
+
+/// Returns the entry of `cluster.root_key.unseal` that names `server` as the service `name`.
+pub(crate) fn service_settings(name: &str, server: &Server) -> String {
+    format!(
+        "      {name}:
+        kes:
+          endpoint: https://127.0.0.1:{}
+          key: predefined-key
+          credentials: {{ key: \"{}\" }}
+          tls: {{ ca: {} }}
+",
+        server.port,
+        api_key(EDGE),
+        server.run.path("server.crt").display()
+    )
+}
+
+/// Returns whether `content` contains the root key `key`, as text or as raw bytes.
+pub(crate) fn contains_root_key(content: &[u8], key: &str) -> bool {
+    let text = key.trim().trim_start_matches("kes:root:v1:");
+    let raw = URL_SAFE_NO_PAD.decode(text).expect("a root key");
+    contains_bytes(content, text.as_bytes()) || contains_bytes(content, &raw[..16])
+}
+
+/// Returns whether any file of `node`, inside or outside its data directory, contains the root key `key`.
+pub(crate) fn has_root_key(node: &Node, key: &str) -> bool {
+    let mut files = files_below(node.run.dir()).into_iter();
+    files.any(|(_, content)| contains_root_key(&content, key))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_waits_for_its_unseal_service_while_the_others_serve() {
+    let mut service = central();
+    let mut cluster = Cluster::prepare(3);
+    let settings = services(&[("other", &service)]);
+    for node in &mut cluster.nodes {
+        node.replace_in_config(PLAIN_ROOT_KEY, &settings);
+    }
+    assert!(has_root_key(&cluster.nodes[0], &cluster.root_key));
+    let wrapped = cluster.nodes[0].wrapped_root_key("wrap", "other");
+    assert!(wrapped.starts_with("kes:wrapped:v1:"), "{wrapped}");
+    for node in &cluster.nodes {
+        node.run.write("root.key", &wrapped);
+    }
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    let dials = cluster.dials();
+    send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+    let ciphertext = encrypt(&dials[0], "k").await;
+
+    service.kill();
+    // A reload doesn't need the service for a root key that is already in memory.
+    cluster.nodes[0].reload();
+    let mut away = cluster.nodes.pop().expect("a node");
+    away.kill();
+    let (run, log) = (Arc::clone(&away.run), format!("{}.err", away.port));
+    let starting = std::thread::spawn(move || {
+        away.start();
+        away
+    });
+    wait_for("a node that waits", WAIT_TIMEOUT, || {
+        run.read(&log).contains("the node waits").then_some(())
+    });
+    for dial in &dials[..2] {
+        assert_decrypts(dial, "k", &ciphertext).await;
+    }
+    let _service = restart_central(&service.run, service.port);
+    let back = tokio::task::spawn_blocking(|| starting.join().expect("a node"));
+    cluster.nodes.push(back.await.expect("a node"));
+    cluster.until_all_ready().await;
+    assert_decrypts(&dials[2], "k", &ciphertext).await;
+    for node in &cluster.nodes {
+        assert!(!has_root_key(node, &cluster.root_key), "{}", node.name);
+    }
+}
+
+/// A node that waits for its unseal service must stop on SIGTERM.
+#[test]
+fn a_node_that_waits_for_its_unseal_service_can_be_stopped() {
+    let mut service = central();
+    let mut cluster = Cluster::prepare(1);
+    let node = &mut cluster.nodes[0];
+    node.replace_in_config(PLAIN_ROOT_KEY, &services(&[("other", &service)]));
+    let wrapped = node.wrapped_root_key("wrap", "other");
+    node.run.write("root.key", &wrapped);
+    service.kill();
+    let log = std::fs::File::create(node.run.path("waiting.err")).expect("a file");
+    let mut command = node.run.command(&["server", "--config", "server.yml"]);
+    let mut waiting = command.stderr(log).spawn().expect("a process");
+    wait_for("a node that waits", WAIT_TIMEOUT, || {
+        let log = node.run.read("waiting.err");
+        log.contains("the node waits").then_some(())
+    });
+    let pid = Pid::from_child(&waiting);
+    kill_process(pid, Signal::TERM).expect("a signal");
+    let status = wait_for("its end", WAIT_TIMEOUT, || {
+        waiting.try_wait().expect("a process")
+    });
+    assert_eq!(status.code(), Some(0));
+}
+
+/// Rotates the root key from `current` to `new` as the manual describes, until the nodes no longer need `current`.
+pub(crate) fn rotate_root_key(cluster: &mut Cluster, current: &str, new: &str) {
+    for keys in [format!("{current}{new}"), format!("{new}{current}")] {
+        for node in &mut cluster.nodes {
+            node.run.write("root.key", &keys);
+            node.reload();
+        }
+    }
+    let rotated = cluster.nodes[1].kes(&["cluster", "root-key", "rotate", "-k"]);
+    assert!(rotated.status.success(), "{rotated:?}");
+}
+
+/// Encrypts and decrypts until `is_over` is set. Returns the number of rounds.
+pub(crate) async fn use_key(dial: ClientSettings, is_over: Arc<AtomicBool>) -> u64 {
+    let mut uses = 0;
+    while !is_over.load(Ordering::Relaxed) {
+        let ciphertext = encrypt(&dial, "k").await;
+        assert_decrypts(&dial, "k", &ciphertext).await;
+        uses += 1;
+        pace(Duration::from_millis(5)).await;
+    }
+    uses
+}
+
+/// Follows the manual to switch from a plaintext root key to an unseal service, and then to a second service.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_service_is_changed_while_clients_use_keys() {
+    let (first, second) = (central(), central());
+    let mut cluster = Cluster::start(3).await;
+    let dials = cluster.dials();
+    send_ok(&dials[0], "PUT", "/v1/key/create/k", &Value::Null).await;
+    let ciphertext = encrypt(&dials[0], "k").await;
+    let is_over = Arc::new(AtomicBool::new(false));
+    let users = dials.iter().map(|dial| {
+        let user = use_key(dial.clone(), Arc::clone(&is_over));
+        tokio::spawn(user)
+    });
+    let users: Vec<_> = users.collect();
+
+    let mut settings = PLAIN_ROOT_KEY.to_owned();
+    let mut current = cluster.root_key.clone();
+    let plain = current.clone();
+    let both = [("first", &first), ("second", &second)];
+    for (name, during) in [("first", &both[..1]), ("second", &both)] {
+        let (before, during) = (settings, services(during));
+        let after = match name {
+            "first" => during.clone(),
+            _ => services(&both[1..]),
+        };
+        for node in &mut cluster.nodes {
+            node.replace_in_config(&before, &during);
+        }
+        let new = cluster.nodes[0].wrapped_root_key("new", name);
+        rotate_root_key(&mut cluster, &current, &new);
+        for node in &mut cluster.nodes {
+            node.run.write("root.key", &new);
+            node.replace_in_config(&during, &after);
+            node.reload();
+        }
+        (settings, current) = (after, new);
+    }
+    is_over.store(true, Ordering::Relaxed);
+    for user in users {
+        assert!(user.await.expect("no failed request") > 0);
+    }
+
+    // The cluster must restart without the first service and without the plaintext root key.
+    drop(first);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    for (node, dial) in cluster.nodes.iter().zip(&dials) {
+        assert_decrypts(dial, "k", &ciphertext).await;
+        assert!(!has_root_key(node, &plain), "{}", node.name);
+    }
+}

@@ -1,0 +1,91 @@
+//! Tests that servers use renewed certificates without a signal.
+
+use std::time::Duration;
+
+use crate::edge::central::{EDGE, central, edge_config, restart_central};
+use crate::harness::certs::{api_key, client_pem, server_pem};
+use crate::harness::clients::load::BackgroundClient;
+use crate::harness::cluster::Cluster;
+use crate::harness::http::{ClientSettings, Request};
+use crate::harness::server::{Server, TestDirectory, output_within};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::security::lock_outs::{cluster_with_all_apis, services_of, unseal_with};
+
+pub(crate) fn renew_server_certificate(run: &TestDirectory) {
+    let (certificate, key) = server_pem();
+    run.write("server.key", key);
+    run.write("server.crt", certificate);
+}
+
+/// Returns whether `kes key ls` succeeds at `server` if it trusts only the certificate in the server's directory.
+fn lists_keys(server: &Server) -> bool {
+    let mut command = server.run.command(&["key", "ls"]);
+    command
+        .env("SSL_CERT_FILE", "server.crt")
+        .env("KES_API_KEY", api_key("admin"));
+    command.env("KES_SERVER", server.address().to_string());
+    output_within(&mut command, WAIT_TIMEOUT).status.success()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_edge_and_its_central_server_use_renewed_certificates() {
+    let mut central = central();
+    let run = TestDirectory::new();
+    let use_identity = |name: &str| {
+        let (certificate, key) = client_pem(name);
+        run.write("edge.key", key);
+        run.write("edge.crt", certificate);
+    };
+    use_identity(EDGE);
+    let ca = central.run.path("server.crt").display().to_string();
+    let config = edge_config(&[central.port], &ca, "API-KEY");
+    let (before, _) = config.split_once("    credentials:").expect("credentials");
+    let config = format!("{before}    tls: {{ key: edge.key, cert: edge.crt, ca: {ca} }}\n");
+    let edge = Server::with_config(&run, "edge.yml", &config);
+    let generate = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
+    let client = BackgroundClient::start(ClientSettings::named(edge.port, "admin"), generate);
+    for _ in 0..2 {
+        use_identity(EDGE);
+        for server in [&central, &edge] {
+            renew_server_certificate(&server.run);
+            wait_for("the new certificate", Duration::from_secs(30), || {
+                lists_keys(server).then_some(())
+            });
+        }
+    }
+    client
+        .assert_served("during renewals", Duration::from_secs(10))
+        .await;
+
+    // A restart of the central server ends the connections that were made with the former files.
+    for (identity, is_allowed) in [(EDGE, true), ("empty", false), (EDGE, true)] {
+        use_identity(identity);
+        central.kill();
+        central = restart_central(&central.run, central.port);
+        wait_for("a new connection", Duration::from_secs(30), || {
+            (lists_keys(&edge) == is_allowed).then_some(())
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_node_trusts_the_renewed_certificate_of_each_kind_of_unseal_service() {
+    let mut services = cluster_with_all_apis().await;
+    let service = &mut services.nodes[0];
+    let ca = service.run.path("server.crt").display().to_string();
+    for settings in services_of(service) {
+        let mut cluster = Cluster::start(1).await;
+        let node = &mut cluster.nodes[0];
+        // The AWS client has no setting for a CA.
+        node.run.set_variable("SSL_CERT_FILE", &ca);
+        unseal_with(node, &settings);
+        node.stop();
+        for _ in 0..2 {
+            service.stop();
+            let waiting = Server::start_blocked(&node.run, node.port);
+            renew_server_certificate(&service.run);
+            service.start();
+            waiting.until_up();
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Tests of the start, the reload, the shutdown and the limits of a server.
+
+pub(crate) mod blocked_responses;
+pub(crate) mod config_check;
+pub(crate) mod docker;
+pub(crate) mod hostile;
+pub(crate) mod lifecycle;
+pub(crate) mod reload;
+pub(crate) mod start_order;
+pub(crate) mod timeouts_and_limits;
