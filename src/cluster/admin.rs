@@ -188,7 +188,7 @@ impl ClusterAdmin {
 
     /// Returns the name of this node and its view of the cluster, without contacting other nodes.
     pub fn own_view(&self) -> (&str, Arc<ClusterView>) {
-        (&self.raft.settings().name, self.raft.view())
+        (&self.raft.local().settings().name, self.raft.local().view())
     }
 
     /// Returns the ID of the cluster, or `None` if the cluster is not founded or its keys are in an external keystore,
@@ -197,6 +197,7 @@ impl ClusterAdmin {
     /// Hot path.
     pub fn id_as_key_holder(&self) -> Option<ClusterId> {
         self.raft
+            .local()
             .with_state(|state| state.cluster_id().filter(|_| !state.keys_elsewhere()))
     }
 
@@ -212,6 +213,7 @@ impl ClusterAdmin {
     /// cluster with the same ID is detected.
     pub fn problem(&self) -> Option<String> {
         self.raft
+            .recovery()
             .duplicate_cluster_error()
             .map(|duplicate| duplicate.to_string())
     }
@@ -229,20 +231,20 @@ impl ClusterAdmin {
     /// Returns the status of the cluster as this node sees it. Contacts the other members to check for a quorum.
     pub async fn overview(&self) -> ClusterStatusView {
         let (quorum, (reachable, unreachable), level) = futures_util::future::join3(
-            self.raft.read_barrier(),
-            self.raft.member_reports(),
-            self.raft.level_view(),
+            self.raft.reads().read_barrier(),
+            self.raft.members().member_reports(),
+            self.raft.levels().level_view(),
         )
         .await;
-        let view = self.raft.view();
-        let is_disk_full = self.raft.is_disk_full();
+        let view = self.raft.local().view();
+        let is_disk_full = self.raft.local().is_disk_full();
         let is_any_disk_full = is_disk_full || reachable.iter().any(|member| member.is_disk_full);
         let is_anybody_gone = reachable.len() + 1 < view.members.len();
         let phase = self.raft.phase();
         let own_phase = phase.map_or("", Phase::as_str);
         let mut phases = reachable.iter().map(|member| member.phase.as_str());
         let can_anybody_not = !can_serve(own_phase) || !phases.all(can_serve);
-        let state = self.raft.state();
+        let state = self.raft.local().state();
         let root = state.current_root().map(|root| {
             let is_rotating = state.roots().len() > 1;
             (root.epoch, RootKeyId(root.key_id), is_rotating)
@@ -252,7 +254,7 @@ impl ClusterAdmin {
         let problem = problem.or_else(|| self.kept.join_secret_problem());
         let old_records = match state.current_root() {
             Some(root) => {
-                let own = self.raft.clean_epoch();
+                let own = self.raft.old_records().clean_epoch();
                 members_with_old_records(&view, &reachable, own, root.epoch, state.purge_count())
             }
             None => Vec::new(),
@@ -273,7 +275,7 @@ impl ClusterAdmin {
         };
         ClusterStatusView {
             cluster_id: state.cluster_id(),
-            node: self.raft.settings().name.clone(),
+            node: self.raft.local().settings().name.clone(),
             health,
             view,
             counts: state.counts(),
@@ -285,14 +287,14 @@ impl ClusterAdmin {
             reachable,
             unreachable,
             is_disk_full,
-            rejects_leader: self.raft.conflicts_with_leader(),
+            rejects_leader: self.raft.recovery().conflicts_with_leader(),
             phase,
             level,
             // Different settings don't make the cluster degraded, because they also occur during a rolling restart.
             problem: problem
-                .or_else(|| self.raft.bootstrap_wait_reason())
-                .or_else(|| self.raft.read_deadline_warning())
-                .or_else(|| self.raft.settings_difference())
+                .or_else(|| self.raft.founding().bootstrap_wait_reason())
+                .or_else(|| self.raft.reads().read_deadline_warning())
+                .or_else(|| self.raft.members().settings_difference())
                 .or_else(|| key_limit_warning(state.counts().keys)),
         }
     }
@@ -303,7 +305,7 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError`] unless all initial members respond and have no data.
     pub async fn bootstrap(&self) -> Result<(), MembershipError> {
-        self.raft.bootstrap().await
+        self.raft.founding().bootstrap().await
     }
 
     /// Adds the new node at `address` to the cluster, under the given `name`.
@@ -317,7 +319,7 @@ impl ClusterAdmin {
         address: &str,
         as_voter: bool,
     ) -> Result<(), MembershipError> {
-        self.raft.admit(name, address, as_voter).await
+        self.raft.membership().admit(name, address, as_voter).await
     }
 
     /// Promotes the learner `name` to voter. With `force`, the learner may be unreachable.
@@ -326,7 +328,7 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn promote(&self, name: &str, force: bool) -> Result<(), MembershipError> {
-        self.raft.promote(name, force).await
+        self.raft.membership().promote(name, force).await
     }
 
     /// Removes a member from the cluster. `force` allows the removal even if it leaves the cluster unable to commit
@@ -336,7 +338,7 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
-        self.raft.remove(name, force).await
+        self.raft.membership().remove(name, force).await
     }
 
     /// Removes this node from its cluster. `force` allows this even if it leaves the cluster unable to commit changes.
@@ -345,7 +347,7 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn leave(&self, force: bool) -> Result<(), MembershipError> {
-        self.raft.leave(force).await
+        self.raft.membership().leave(force).await
     }
 
     /// Returns the cluster's current feature level.
@@ -354,9 +356,9 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError::Cluster`] if this node can't catch up with the leader.
     pub async fn feature_level(&self) -> Result<Level, MembershipError> {
-        self.raft.until_first_level().await?;
-        self.raft.read_barrier().await?;
-        Ok(self.raft.with_state(State::level))
+        self.raft.levels().until_first_level().await?;
+        self.raft.reads().read_barrier().await?;
+        Ok(self.raft.local().with_state(State::level))
     }
 
     /// Raises the feature level to the highest one that all members support, and returns that level.
@@ -365,7 +367,7 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError::Conflict`] if a member is unreachable, is outdated or objects.
     pub async fn raise_level(&self) -> Result<Level, MembershipError> {
-        self.raft.raise_level().await
+        self.raft.levels().raise_level().await
     }
 
     /// Rotates to the root key that all members list first in their configuration. The rotation continues even if the

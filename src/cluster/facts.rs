@@ -36,27 +36,29 @@ impl ClusterAdmin {
         scope: ReportScope,
         timeout: Duration,
     ) -> Vec<SurveyedMember> {
-        self.raft().collect_reports(scope, timeout).await
+        self.raft().members().collect_reports(scope, timeout).await
     }
 
     /// Describes when this node will stop serving keys for lack of a quorum. Returns `None` if that is not ahead.
     pub fn read_deadline_warning(&self) -> Option<String> {
-        self.raft().read_deadline_warning()
+        self.raft().reads().read_deadline_warning()
     }
 
     /// Returns why this node is not a member yet. Returns `None` if it is one, or has only just started to wait.
     pub fn bootstrap_wait_reason(&self) -> Option<String> {
-        self.raft().bootstrap_wait_reason()
+        self.raft().founding().bootstrap_wait_reason()
     }
 
     /// Returns whether this node's disk is too full to accept changes.
     pub fn is_disk_full(&self) -> bool {
-        self.raft().is_disk_full()
+        self.raft().local().is_disk_full()
     }
 
     /// Returns whether this node's state has a current key `name`.
     pub fn has_key(&self, name: &str) -> bool {
-        self.raft().with_state(|state| state.key(name).is_some())
+        self.raft()
+            .local()
+            .with_state(|state| state.key(name).is_some())
     }
 
     /// Returns when the key `name` was last removed, and for how many more hours it can be restored. Returns `None` if no
@@ -64,6 +66,7 @@ impl ClusterAdmin {
     pub fn latest_removal(&self, name: &str) -> Option<(Timestamp, u64)> {
         let removed = self
             .raft()
+            .local()
             .with_state(|state| deleted_keys_newest_first(state, name));
         removed
             .iter()
@@ -73,6 +76,7 @@ impl ClusterAdmin {
     /// Returns the stage of a version of the key `name`, or `None` if the cluster has no record of that version.
     pub fn version_stage(&self, name: &str, number: u32) -> Option<VersionStage> {
         self.raft()
+            .local()
             .with_state(|state| Some(state.version(name, number)?.stage))
     }
 }

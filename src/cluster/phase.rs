@@ -23,7 +23,7 @@ impl ClusterAdmin {
         if self.local_phase() == Some(Phase::DiskFull) {
             return Some(Phase::DiskFull);
         }
-        match raft.read_barrier().await {
+        match raft.reads().read_barrier().await {
             Ok(()) => Some(Phase::Ready),
             Err(_) => Some(no_quorum_phase(raft)),
         }
@@ -39,8 +39,8 @@ impl ClusterAdmin {
         if self.uses_external_keystore() {
             return None;
         }
-        let silence_max = raft.settings().election_timeout_max();
-        match raft.contact_age() {
+        let silence_max = raft.local().settings().election_timeout_max();
+        match raft.local().contact_age() {
             Some(age) if age <= silence_max => Some(Phase::Ready),
             _ => Some(no_quorum_phase(raft)),
         }
@@ -55,13 +55,14 @@ impl ClusterAdmin {
     /// Returns whether the keys are in an external keystore, or are being migrated.
     pub fn uses_external_keystore(&self) -> bool {
         self.raft()
+            .local()
             .with_state(|state| state.key_location() != KeyLocation::InCluster)
     }
 
     /// Returns this node's phase (whether it can serve keys), or `None` if that depends on a quorum check.
     fn phase_without_quorum_check(&self) -> Option<Phase> {
         let raft = self.raft();
-        let (is_founded, is_restoring, is_open) = raft.with_state(|state| {
+        let (is_founded, is_restoring, is_open) = raft.local().with_state(|state| {
             (
                 state.cluster_id().is_some(),
                 state.restore_in_progress().is_some(),
@@ -69,23 +70,23 @@ impl ClusterAdmin {
             )
         });
         match () {
-            () if !is_founded || !raft.view().is_member() => Some(Phase::Starting),
+            () if !is_founded || !raft.local().view().is_member() => Some(Phase::Starting),
             () if is_restoring => Some(Phase::Restoring),
-            () if raft.is_outdated() => Some(Phase::Outdated),
+            () if raft.local().is_outdated() => Some(Phase::Outdated),
             () if !is_open => Some(Phase::Sealed),
-            () if raft.is_excluded() => Some(Phase::Excluded),
-            () if raft.is_removed() => Some(Phase::Removed),
-            () if raft.refuses_leader() => Some(Phase::Stale),
+            () if raft.recovery().is_excluded() => Some(Phase::Excluded),
+            () if raft.recovery().is_removed() => Some(Phase::Removed),
+            () if raft.recovery().refuses_leader() => Some(Phase::Stale),
             () => None,
         }
     }
 }
 
 fn no_quorum_phase(raft: &RaftHandle) -> Phase {
-    match raft.contact_age() {
+    match raft.local().contact_age() {
         None => Phase::Starting,
-        Some(_) if raft.is_stale() => Phase::Stale,
-        Some(_) if raft.is_disk_full() => Phase::DiskFull,
+        Some(_) if raft.reads().is_stale() => Phase::Stale,
+        Some(_) if raft.local().is_disk_full() => Phase::DiskFull,
         Some(_) => Phase::NoQuorum,
     }
 }

@@ -137,13 +137,13 @@ impl EnforcedRevisionTracker {
 
     /// Waits until every policy change that was committed before this call is in force.
     async fn catch_up(&self) -> Result<(), ClusterError> {
-        self.raft.read_barrier().await?;
+        self.raft.reads().read_barrier().await?;
         self.until_applied().await
     }
 
     /// Waits until every policy change that this node has applied is in force.
     async fn until_applied(&self) -> Result<(), ClusterError> {
-        let (_, changes) = self.raft.state_of_policies();
+        let (_, changes) = self.raft.local().state_of_policies();
         let applied = changes.revision();
         let mut revision = self.revision.clone();
         let reached = revision.wait_for(|in_force| *in_force >= applied);
@@ -159,14 +159,14 @@ impl EnforcedRevisionTracker {
 
 impl ClusterPolicySource for EnforcedRevisionTracker {
     fn is_outdated(&self) -> bool {
-        self.raft.is_stale()
+        self.raft.reads().is_stale()
     }
 
     fn catch_up(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
             // Replicated policies are not enforced while a snapshot is being restored.
             let is_restoring = |state: &State| state.restore_in_progress().is_some();
-            Self::catch_up(self).await.is_ok() && !self.raft.with_state(is_restoring)
+            Self::catch_up(self).await.is_ok() && !self.raft.local().with_state(is_restoring)
         })
     }
 }
@@ -233,6 +233,7 @@ impl PolicyAdmin {
         self.catch_up().await?;
         let assignees = self
             .raft
+            .local()
             .with_state(|state| AssignedIdentities::of(name, state));
         let policy = name.to_owned();
         if only_unused && !assignees.is_empty() {
@@ -318,9 +319,9 @@ impl PolicyAdmin {
         Ok(caught_up.map_err(ProposeError::from)?)
     }
 
-    /// Returns whether this node has been out of contact with a quorum for too long. See [`RaftHandle::is_stale`].
+    /// Returns whether this node has been out of contact with a quorum for too long. See [`keswick_raft::Reads::is_stale`].
     pub fn is_stale(&self) -> bool {
-        self.raft.is_stale()
+        self.raft.reads().is_stale()
     }
 
     /// Rejects a policy that is defined in the configuration file.
@@ -345,7 +346,7 @@ impl PolicyAdmin {
 
     /// Commits a change and waits until it is in force on this node, so that the client's next request sees it.
     async fn change(&self, op: Op) -> Result<(), PolicyChangeError> {
-        self.raft.propose(op).await?;
+        self.raft.writes().propose(op).await?;
         let in_force = self.in_force.until_applied().await;
         Ok(in_force.map_err(ProposeError::from)?)
     }
@@ -362,7 +363,7 @@ fn replace_not_found(error: PolicyChangeError, not_found: PolicyChangeError) -> 
 /// Returns the policy changes applied since revision `known`, along with the new revision. Returns all policies if
 /// `known` is `None`.
 pub fn replicated_update(raft: &RaftHandle, known: Option<u64>) -> (ReplicatedUpdate, u64) {
-    let (state, changes) = raft.state_of_policies();
+    let (state, changes) = raft.local().state_of_policies();
     (update_since(known, &state, &changes), changes.revision())
 }
 

@@ -13,41 +13,41 @@ use crate::admin::members_with_old_records;
 
 /// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory substitutes.
 pub trait Replica: Send + Sync + 'static {
-    /// Proposes `op` under `request_id` and returns its outcome. See [`RaftHandle::propose_with_id`].
+    /// Proposes `op` under `request_id` and returns its outcome. See [`keswick_raft::Writes::propose_with_id`].
     fn propose(
         &self,
         request_id: RequestId,
         op: Op,
     ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send;
 
-    /// Calls `read` with this node's current state. See [`RaftHandle::with_state`].
+    /// Calls `read` with this node's current state. See [`keswick_raft::LocalNode::with_state`].
     fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T;
 
-    /// Returns the index of the last log entry that this node has applied. See [`RaftHandle::applied_index`].
+    /// Returns the index of the last log entry that this node has applied. See [`keswick_raft::LocalNode::applied_index`].
     fn applied_index(&self) -> u64;
 
     /// Waits until this node has applied the entry `index`. Returns `false` if it never will. See
-    /// [`RaftHandle::wait_for_applied`].
+    /// [`keswick_raft::LocalNode::wait_for_applied`].
     fn wait_for_applied(&self, index: u64) -> impl Future<Output = bool> + Send;
 
     /// Returns whether this node is the leader.
     fn is_leader(&self) -> bool;
 
-    /// Waits until this node has applied everything that the leader has committed. See [`RaftHandle::read_barrier`].
+    /// Waits until this node has applied everything that the leader has committed. See [`keswick_raft::Reads::read_barrier`].
     fn read_barrier(&self) -> impl Future<Output = Result<(), ClusterError>> + Send;
 
-    /// Waits until a cluster that has just been founded has its feature level. See [`RaftHandle::until_first_level`].
+    /// Waits until a cluster that has just been founded has its feature level. See [`keswick_raft::FeatureLevels::until_first_level`].
     fn until_first_level(&self) -> impl Future<Output = Result<(), ClusterError>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// Returns whether this node has been out of contact with a quorum for too long. See [`RaftHandle::is_stale`].
+    /// Returns whether this node has been out of contact with a quorum for too long. See [`keswick_raft::Reads::is_stale`].
     fn is_stale(&self) -> bool;
 
-    /// Fails if this node refuses to follow the current leader. See [`RaftHandle::check_leader`].
+    /// Fails if this node refuses to follow the current leader. See [`keswick_raft::Recovery::check_leader`].
     fn check_leader(&self) -> Result<(), ClusterError>;
 
-    /// Returns whether this node knows that it was removed from the cluster. See [`RaftHandle::is_removed`].
+    /// Returns whether this node knows that it was removed from the cluster. See [`keswick_raft::Recovery::is_removed`].
     fn is_removed(&self) -> bool {
         false
     }
@@ -57,24 +57,24 @@ pub trait Replica: Send + Sync + 'static {
         std::future::ready(true)
     }
 
-    /// Returns an error if a second cluster with the same ID has been detected. See [`RaftHandle::duplicate_cluster_error`].
+    /// Returns an error if a second cluster with the same ID has been detected. See [`keswick_raft::Recovery::duplicate_cluster_error`].
     fn duplicate_cluster_error(&self) -> Option<ClusterError> {
         None
     }
 
     /// Waits, with a timeout, for the other members to catch up with this node. See
-    /// [`RaftHandle::until_applied_by_all`].
+    /// [`keswick_raft::Members::until_applied_by_all`].
     fn until_applied_by_all(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 
-    /// Returns the names of members that may be lagging behind this node. See [`RaftHandle::members_behind`].
+    /// Returns the names of members that may be lagging behind this node. See [`keswick_raft::Members::members_behind`].
     fn members_behind(&self) -> impl Future<Output = Vec<String>> + Send {
         std::future::ready(Vec::new())
     }
 
     /// Returns the names of members that may still serve a removed key or version of `name`. See
-    /// [`RaftHandle::members_unaware_of`].
+    /// [`keswick_raft::Members::members_unaware_of`].
     fn members_that_may_use(&self, _name: &str) -> impl Future<Output = Vec<String>> + Send {
         self.members_behind()
     }
@@ -84,7 +84,7 @@ pub trait Replica: Send + Sync + 'static {
         0
     }
 
-    /// Asks every member whether it objects to a step that can't be undone. See [`RaftHandle::check_objections`].
+    /// Asks every member whether it objects to a step that can't be undone. See [`keswick_raft::Recovery::check_objections`].
     fn check_objections(&self) -> impl Future<Output = Result<(), MemberObjection>> + Send {
         std::future::ready(Ok(()))
     }
@@ -100,7 +100,7 @@ pub trait Replica: Send + Sync + 'static {
         std::future::ready(Vec::new())
     }
 
-    /// Proposes several operations and returns the outcome of each. See [`RaftHandle::propose_batch_with_ids`].
+    /// Proposes several operations and returns the outcome of each. See [`keswick_raft::Writes::propose_batch_with_ids`].
     fn propose_batch_with_ids(
         &self,
         proposals: Vec<Proposal>,
@@ -140,67 +140,69 @@ pub(crate) async fn check_name_level(
 
 impl Replica for RaftHandle {
     fn duplicate_cluster_error(&self) -> Option<ClusterError> {
-        Self::duplicate_cluster_error(self)
+        self.recovery().duplicate_cluster_error()
     }
 
     async fn propose(&self, request_id: RequestId, op: Op) -> Result<Outcome, ProposeError> {
-        self.propose_with_id(request_id, op).await
+        self.writes().propose_with_id(request_id, op).await
     }
 
     fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        Self::with_state(self, read)
+        self.local().with_state(read)
     }
 
     fn applied_index(&self) -> u64 {
-        Self::applied_index(self)
+        self.local().applied_index()
     }
 
     async fn wait_for_applied(&self, index: u64) -> bool {
-        Self::wait_for_applied(self, index).await
+        self.local().wait_for_applied(index).await
     }
 
     fn is_leader(&self) -> bool {
-        self.view().is_leader()
+        self.local().view().is_leader()
     }
 
     async fn read_barrier(&self) -> Result<(), ClusterError> {
-        Self::read_barrier(self).await
+        self.reads().read_barrier().await
     }
 
     async fn until_first_level(&self) -> Result<(), ClusterError> {
-        Self::until_first_level(self).await
+        self.levels().until_first_level().await
     }
 
     fn is_stale(&self) -> bool {
-        Self::is_stale(self)
+        self.reads().is_stale()
     }
 
     fn check_leader(&self) -> Result<(), ClusterError> {
-        Self::check_leader(self)
+        self.recovery().check_leader()
     }
 
     fn is_removed(&self) -> bool {
-        Self::is_removed(self)
+        self.recovery().is_removed()
     }
 
     async fn until_key_cache_is_current(&self) -> bool {
-        Self::until_key_cache_is_current(self).await
+        self.reads().until_key_cache_is_current().await
     }
 
     async fn until_applied_by_all(&self) {
-        Self::until_applied_by_all(self).await;
+        self.members().until_applied_by_all().await;
     }
 
     async fn members_behind(&self) -> Vec<String> {
-        Self::members_behind(self).await
+        self.members().members_behind().await
     }
 
     async fn members_that_may_use(&self, name: &str) -> Vec<String> {
-        self.members_unaware_of(Withdrawal::OfKey(name)).await
+        self.members()
+            .members_unaware_of(Withdrawal::OfKey(name))
+            .await
     }
 
     fn longest_retention_hours(&self) -> u32 {
-        let reported = self.reported_settings().into_iter();
+        let reported = self.members().reported_settings().into_iter();
         reported
             .map(|settings| settings.keep_deleted_hours)
             .max()
@@ -208,29 +210,29 @@ impl Replica for RaftHandle {
     }
 
     async fn check_objections(&self) -> Result<(), MemberObjection> {
-        Self::check_objections(self).await
+        self.recovery().check_objections().await
     }
 
     fn stale_reads_max(&self) -> Duration {
-        let reported = self.reported_settings().into_iter();
+        let reported = self.members().reported_settings().into_iter();
         let reported = reported.map(|settings| settings.stale_reads);
-        reported.fold(self.settings().stale_reads_max, Duration::max)
+        reported.fold(self.local().settings().stale_reads_max, Duration::max)
     }
 
     async fn until_wiped(&self) -> Vec<String> {
-        let purged_at = self.applied_index();
-        Self::until_applied_by_all(self).await;
+        let purged_at = self.local().applied_index();
+        self.members().until_applied_by_all().await;
         let deadline = Instant::now() + WIPE_TIMEOUT;
         loop {
-            let mut reachable = self.reachable_members().await;
+            let mut reachable = self.members().reachable_members().await;
             // Ignore members that haven't applied the purge yet. They don't know that they have keys to wipe.
             reachable.retain(|member| member.applied.is_some_and(|index| index >= purged_at));
-            let (epoch, purges) = self.with_state(|state| {
+            let (epoch, purges) = self.local().with_state(|state| {
                 let root = state.current_root().map_or(0, |root| root.epoch);
                 (root, state.purge_count())
             });
-            let view = self.view();
-            let own = self.clean_epoch();
+            let view = self.local().view();
+            let own = self.old_records().clean_epoch();
             let left = members_with_old_records(&view, &reachable, own, epoch, purges);
             if left.is_empty() || Instant::now() >= deadline {
                 return left;
@@ -243,10 +245,10 @@ impl Replica for RaftHandle {
         &self,
         proposals: Vec<Proposal>,
     ) -> Result<Vec<Outcome>, ProposeError> {
-        Self::propose_batch_with_ids(self, proposals).await
+        self.writes().propose_batch_with_ids(proposals).await
     }
 
     fn node_name(&self) -> String {
-        self.settings().name.clone()
+        self.local().settings().name.clone()
     }
 }

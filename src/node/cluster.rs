@@ -212,18 +212,27 @@ impl RunningCluster {
         running
             .node
             .handle()
+            .root_keys()
             .set_root_key_request_handler(move |node, request| {
                 node_key::handle_root_key_request(&known.keyring(), node, request)
             });
         running.offer_key_shares();
-        drop(task::spawn(running.node.handle().clone().watch_members()));
         drop(task::spawn(
-            running.node.handle().clone().correct_wildcard_addresses(),
+            running.node.handle().members().clone().watch_members(),
         ));
         drop(task::spawn(
             running
                 .node
                 .handle()
+                .membership()
+                .clone()
+                .correct_wildcard_addresses(),
+        ));
+        drop(task::spawn(
+            running
+                .node
+                .handle()
+                .members()
                 .clone()
                 .watch_clocks_and_round_trips(Timestamp::now),
         ));
@@ -239,15 +248,19 @@ impl RunningCluster {
         let external = external.map(|external| running.shared_keystore(external));
         running.external.publish(external.clone());
         let known = running.external.clone();
-        running.node.handle().set_probe_handler(move |probe| {
-            let external = known.load_full();
-            async move {
-                match &*external {
-                    Some(external) => Arc::clone(external).respond_to_probe(probe).await,
-                    None => KeystoreProbeResult::Away,
+        running
+            .node
+            .handle()
+            .members()
+            .set_probe_handler(move |probe| {
+                let external = known.load_full();
+                async move {
+                    match &*external {
+                        Some(external) => Arc::clone(external).respond_to_probe(probe).await,
+                        None => KeystoreProbeResult::Away,
+                    }
                 }
-            }
-        });
+            });
         // Write `node.key` only after installing the request handlers, because other nodes may be waiting for a
         // response.
         running
@@ -261,10 +274,10 @@ impl RunningCluster {
     /// cluster, because other nodes or a restore may be waiting for this node.
     pub(super) fn is_ready_single_node(&self) -> bool {
         let raft = self.node.handle();
-        let view = raft.view();
+        let view = raft.local().view();
         let can_change =
             |state: &State| state.cluster_id().is_some() && state.restore_in_progress().is_none();
-        view.is_leader() && view.members.len() == 1 && raft.with_state(can_change)
+        view.is_leader() && view.members.len() == 1 && raft.local().with_state(can_change)
     }
 
     pub(super) fn raft(&self) -> RaftHandle {
@@ -302,7 +315,7 @@ impl RunningCluster {
     ) -> Result<PolicyAdmin, NodeError> {
         let raft = self.node.handle().clone();
         let revision = policies::follow(raft.clone(), authz.clone(), watch).await?;
-        raft.register_policy_progress(revision.clone());
+        raft.reads().register_policy_progress(revision.clone());
         let in_force = EnforcedRevisionTracker::new(raft, revision);
         authorizer.set_policy_source(in_force.clone());
         Ok(PolicyAdmin::new(authorizer.clone(), in_force))
@@ -310,7 +323,7 @@ impl RunningCluster {
 
     /// Returns the error message if the storage has failed.
     pub(super) fn storage_failure(&self) -> Option<String> {
-        self.node.handle().storage_failure()
+        self.node.handle().local().storage_failure()
     }
 
     /// Stops the Raft node.

@@ -69,7 +69,7 @@ pub(super) fn unmatched_rule_warnings(policies: &PolicySet) -> Vec<String> {
 /// Logs the permissions that the cluster's policies grant implicitly. Operators may be unaware of them, because neither
 /// older releases nor a restore warn about them.
 fn log_implied_rights(raft: &RaftHandle) {
-    let replicated = replicated_policies(&raft.state());
+    let replicated = replicated_policies(&raft.local().state());
     let policies = replicated.policies();
     let mut implied =
         implied_rights_warnings(policies.map(|(name, defined)| (&**name, &*defined.policy)));
@@ -93,13 +93,15 @@ pub(super) async fn follow(
 ) -> Result<watch::Receiver<u64>, NodeError> {
     // Catch up first, so that changes made while this node was down apply from its first request. Without a quorum, use
     // the local policies. A node that has never been in the cluster has missed nothing.
-    let has_past = raft.with_state(|state| state.cluster_id().is_some());
+    let has_past = raft
+        .local()
+        .with_state(|state| state.cluster_id().is_some());
     if let Err(error) = catch_up(&raft).await
         && (has_past || !matches!(error, ClusterError::NotMember))
     {
         tracing::warn!(%error, "failed to confirm the cluster policies with a quorum; they may be stale");
     }
-    let mut changes = raft.watch_policies();
+    let mut changes = raft.local().watch_policies();
     changes.mark_unchanged();
     let mut revision = apply_policy_changes(&raft, &authz, None).await?;
     let known = raft.clone();
@@ -124,11 +126,13 @@ pub(super) async fn follow(
 
 /// Waits briefly until this node has applied what the cluster committed while the node was down.
 async fn catch_up(raft: &RaftHandle) -> Result<(), ClusterError> {
-    let has_history = raft.with_state(|state| state.cluster_id().is_some());
+    let has_history = raft
+        .local()
+        .with_state(|state| state.cluster_id().is_some());
     let deadline = Instant::now() + BARRIER_TIMEOUT;
-    let mut view = raft.watch_view();
+    let mut view = raft.local().watch_view();
     loop {
-        match raft.read_barrier().await {
+        match raft.reads().read_barrier().await {
             // Raft has just started and has not loaded its membership yet.
             Err(error @ ClusterError::NotMember) if has_history => {
                 let changed = tokio::time::timeout_at(deadline, view.changed()).await;

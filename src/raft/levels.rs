@@ -3,8 +3,8 @@
 //! After that, no node can be downgraded to a release without that level. The leader therefore first waits for
 //! `cluster.raise_level_after`, during which an upgrade can be rolled back.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keswick_base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
@@ -12,10 +12,15 @@ use keswick_machine::level::{Level, supported};
 use keswick_machine::{MinimumRelease, Op};
 use tokio::time::Instant;
 
+use crate::election::Elections;
 use crate::error::{ClusterError, ProposeError};
-use crate::handle::RaftHandle;
+use crate::local_node::LocalNode;
+use crate::members::Members;
 use crate::membership::changes::MembershipError;
 use crate::peers::NodeDescription;
+use crate::recovery::Recovery;
+use crate::requests::propose::Writes;
+use crate::requests::reads::Reads;
 use crate::requests::retry::until_view_changes;
 use crate::view::MemberView;
 
@@ -196,7 +201,40 @@ fn lacking_members_error(level: Level, lacking: &[String]) -> MembershipError {
     ))
 }
 
-impl RaftHandle {
+/// Reports and raises the cluster's feature level.
+pub struct FeatureLevels {
+    local: Arc<LocalNode>,
+    members: Arc<Members>,
+    elections: Arc<Elections>,
+    recovery: Arc<Recovery>,
+    reads: Arc<Reads>,
+    writes: Arc<Writes>,
+    pub(crate) tracker: FeatureLevelTracker,
+}
+
+impl FeatureLevels {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        members: &Arc<Members>,
+        elections: &Arc<Elections>,
+        recovery: &Arc<Recovery>,
+        reads: &Arc<Reads>,
+        writes: &Arc<Writes>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            members: Arc::clone(members),
+            elections: Arc::clone(elections),
+            recovery: Arc::clone(recovery),
+            reads: Arc::clone(reads),
+            writes: Arc::clone(writes),
+            tracker: FeatureLevelTracker::new(
+                local.settings.level_age,
+                local.settings.raise_level_after,
+            ),
+        })
+    }
+
     /// Waits until a cluster that has just been founded has its feature level. Returns immediately in other clusters.
     ///
     /// Without the level, the cluster would reject rotations and restores, and deletions would be final.
@@ -208,10 +246,10 @@ impl RaftHandle {
         if !self.awaits_first_level() {
             return Ok(());
         }
-        self.read_barrier().await?;
+        self.reads.read_barrier().await?;
         let raised = async {
             while self.awaits_first_level() {
-                until_view_changes(&self.shared.view, VIEW_INTERVAL).await;
+                until_view_changes(&self.local.view, VIEW_INTERVAL).await;
             }
         };
         let raised = tokio::time::timeout(PROPOSE_TIMEOUT, raised).await;
@@ -219,8 +257,8 @@ impl RaftHandle {
     }
 
     fn awaits_first_level(&self) -> bool {
-        let deadline = self.shared.levels.first_level_deadline.get();
-        self.with_state(|state| state.level() == 0)
+        let deadline = self.tracker.first_level_deadline.get();
+        self.local.with_state(|state| state.level() == 0)
             && deadline.is_none_or(|deadline| Instant::now() < *deadline)
     }
 
@@ -242,14 +280,14 @@ impl RaftHandle {
         &self,
         trigger: RaiseTrigger,
     ) -> (Level, Option<(Level, Option<LevelWaitReason>)>) {
-        let level = self.with_state(|state| state.level());
-        let own = self.shared.levels.support();
+        let level = self.local.with_state(|state| state.level());
+        let own = self.tracker.support();
         if own.level <= level {
             return (level, None);
         }
-        let others = supported_levels(&self.query_members().await);
+        let others = supported_levels(&self.members.query_members().await);
         let after = match trigger {
-            RaiseTrigger::Time => self.shared.levels.raise_delay(&others),
+            RaiseTrigger::Time => self.tracker.raise_delay(&others),
             RaiseTrigger::Command => Some(Duration::ZERO),
         };
         (level, next_level(level, own, &others, after))
@@ -262,7 +300,7 @@ impl RaftHandle {
     /// [`MembershipError::Conflict`] if a member is unreachable, is outdated or objects, and
     /// [`MembershipError::Cluster`] if the cluster is unavailable.
     pub async fn raise_level(&self) -> Result<Level, MembershipError> {
-        self.read_barrier().await?;
+        self.reads.read_barrier().await?;
         let next = match self.next_level(RaiseTrigger::Command).await {
             (level, Some((_, Some(LevelWaitReason::Members(lacking))))) => {
                 return Err(lacking_members_error(level, &lacking));
@@ -270,8 +308,8 @@ impl RaftHandle {
             (_, Some((next, _))) => next,
             (level, None) => return Ok(level),
         };
-        self.check_objections().await?;
-        match self.propose(Op::RaiseLevel { level: next }).await {
+        self.recovery.check_objections().await?;
+        match self.writes.propose(Op::RaiseLevel { level: next }).await {
             Ok(_) => tracing::info!(level = next, "feature level of the cluster raised"),
             Err(ProposeError::Cluster(error)) => return Err(error.into()),
             Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),
@@ -281,7 +319,9 @@ impl RaftHandle {
 
     /// Raises the feature level if this node is the leader and the next level is due.
     pub(crate) async fn raise_level_if_due(&self) {
-        if !self.view().is_leader() || self.with_state(|state| state.cluster_id().is_none()) {
+        if !self.local.view().is_leader()
+            || self.local.with_state(|state| state.cluster_id().is_none())
+        {
             return;
         }
         if let (_, Some((_, None))) = self.next_level(RaiseTrigger::Time).await
@@ -299,10 +339,10 @@ impl RaftHandle {
         let is_due = |state: &keswick_machine::State| {
             state.level() >= keswick_machine::level::TEST_ONLY_LEVEL && state.note().is_empty()
         };
-        if self.with_state(is_due) {
-            let text = format!("written by {}", self.settings().name);
+        if self.local.with_state(is_due) {
+            let text = format!("written by {}", self.local.settings().name);
             // Ignore the error: the leader retries at its next check.
-            let _ = self.propose(Op::Note { text }).await;
+            let _ = self.writes.propose(Op::Note { text }).await;
         }
     }
 }
@@ -311,13 +351,13 @@ impl RaftHandle {
 ///
 /// If this release can't apply a committed entry, the task makes the node step down and stop campaigning, and then
 /// exits.
-pub(crate) async fn manage_feature_level(handle: RaftHandle) {
+pub(crate) async fn manage_feature_level(levels: Arc<FeatureLevels>) {
     let began = Instant::now();
-    let (storage, elections) = (&handle.shared.storage, &handle.shared.elections);
+    let (storage, elections) = (&levels.local.storage, &levels.elections.campaigns);
     loop {
-        handle.raise_level_if_due().await;
+        levels.raise_level_if_due().await;
         // Check often at first, because the nodes of a new cluster start at about the same time.
-        let pause = match began.elapsed() < LEVEL_INTERVAL || handle.awaits_first_level() {
+        let pause = match began.elapsed() < LEVEL_INTERVAL || levels.awaits_first_level() {
             true => LEVEL_INTERVAL_AT_FIRST,
             false => LEVEL_INTERVAL,
         };

@@ -1,7 +1,7 @@
 //! Raft consensus: elections, committing changes, and communication between nodes.
 //!
-//! Other crates use [`RaftHandle`] to propose changes through the leader, to wait for read barriers, and to read the
-//! applied state. An actor batches proposals into log entries.
+//! [`RaftHandle`] leads to the components of a node: [`LocalNode`] has the applied state, [`Writes`] proposes changes through
+//! an actor that batches them, [`Reads`] makes read barriers, and [`Membership`] changes the members.
 //!
 //! Start with [`ClusterNode::start`], which connects all parts and starts the background tasks.
 
@@ -9,6 +9,7 @@ mod election;
 mod error;
 mod handle;
 mod levels;
+mod local_node;
 mod log_purge;
 mod members;
 mod membership;
@@ -20,6 +21,7 @@ mod service;
 mod settings;
 mod start;
 mod stats;
+mod status;
 pub mod transport;
 mod view;
 mod view_updates;
@@ -27,14 +29,24 @@ mod view_updates;
 pub use error::RespondingVoterCount;
 pub use error::{ClusterError, ProposeError};
 pub use handle::RaftHandle;
+pub use levels::FeatureLevels;
 pub use levels::{FeatureLevelStatus, LevelWaitReason};
+pub use local_node::LocalNode;
+pub use members::Members;
 pub use members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
 pub use members::snapshot_status::BackupStatus;
 pub use members::survey::MemberObjection;
 pub use members::withdrawals::Withdrawal;
+pub use membership::Membership;
 pub use membership::changes::MembershipError;
+pub use membership::founding::Founding;
+pub use recovery::Recovery;
 pub use recovery::single_node::{RecoveryObjection, StoredClusterInfo, recover_as_single_node};
+pub use requests::propose::Writes;
 pub use requests::propose::{new_proposals, request_id};
+pub use requests::reads::Reads;
+pub use root_keys::RootKeys;
+pub use root_keys::old_records::OldRecords;
 pub use root_keys::request::{KeyShareRequestHandler, RootKeyRequest, SealedNodePeerClient};
 pub use root_keys::used::MemberRootKeys;
 pub use settings::Settings;

@@ -7,7 +7,7 @@
 use keswick_base::limits::SNAPSHOT_LOG_KEPT;
 use keswick_storage::LogId;
 
-use crate::handle::Raft;
+use crate::local_node::Raft;
 
 /// Requests one purge for each new Raft snapshot.
 #[derive(Default)]

@@ -23,47 +23,47 @@ impl ControlRpc for RaftHandle {
     fn describe(&self) -> RpcFuture<'_, NodeDescription> {
         Box::pin(async {
             // On error, report the node as already initialized, so that no new cluster is founded by mistake.
-            let is_fresh = matches!(self.shared.raft.is_initialized().await, Ok(false));
+            let is_fresh = matches!(self.local().raft.is_initialized().await, Ok(false));
             let (id, applied) = (
-                self.shared.storage.node_id(),
-                self.shared.storage.applied().load(),
+                self.local().storage.node_id(),
+                self.local().storage.applied().load(),
             );
             let is_listed = applied.membership.membership().get_node(&id).is_some();
             NodeDescription {
                 id,
-                member: self.shared.settings.member(),
+                member: self.local().settings.member(),
                 is_fresh,
-                has_empty_log: self.shared.raft.data_metrics().borrow().last_log.is_none(),
+                has_empty_log: self.local().raft.data_metrics().borrow().last_log.is_none(),
                 unlisted_cluster_id: applied.state.cluster_id().filter(|_| !is_listed),
-                root_keys: self.shared.root_keys.load().to_vec(),
-                used_root_keys: self.shared.used_root_keys.ids(),
-                is_disk_full: self.shared.storage.is_nearly_full(),
-                can_migrate: **self.shared.can_migrate.load(),
-                applied: Some(self.applied_index()),
+                root_keys: self.root_keys().loaded.load().to_vec(),
+                used_root_keys: self.root_keys().used_root_keys(),
+                is_disk_full: self.local().storage.is_nearly_full(),
+                can_migrate: **self.members().can_migrate.load(),
+                applied: Some(self.local().applied_index()),
                 version: VERSION.to_owned(),
                 phase: self.phase().map_or("", Phase::as_str).to_owned(),
-                support: self.shared.levels.support(),
-                clean_epoch: Some(self.clean_epoch()),
-                renews_database: self.shared.renews_database.load(Ordering::SeqCst),
-                duplicates: self.shared.duplicates.seen().into_iter().collect(),
-                expects_cluster: self.shared.settings.cluster_id.is_some(),
-                rejects_leader: self.conflicts_with_leader(),
-                settings: Some(self.shared.settings.shared()),
-                backups: **self.shared.backup_status.load(),
+                support: self.levels().tracker.support(),
+                clean_epoch: Some(self.old_records().clean_epoch()),
+                renews_database: self.old_records().renews_database.load(Ordering::SeqCst),
+                duplicates: self.recovery().duplicates.seen().into_iter().collect(),
+                expects_cluster: self.local().settings.cluster_id.is_some(),
+                rejects_leader: self.recovery().conflicts_with_leader(),
+                settings: Some(self.local().settings.shared()),
+                backups: **self.members().backup_status.load(),
             }
         })
     }
 
     fn report(&self, scope: ReportScope) -> Option<NodeReport> {
-        self.shared.callbacks.report.get()?(scope)
+        self.status_sources().report.get()?(scope)
     }
 
     fn record_duplicate(&self, name: &str) {
-        self.shared.duplicates.record(name);
+        self.recovery().duplicates.record(name);
     }
 
     fn probe_keystore(&self, probe: SharedKeystoreChallenge) -> RpcFuture<'_, KeystoreProbeResult> {
-        Box::pin(self.handle_probe(probe))
+        Box::pin(self.members().handle_probe(probe))
     }
 
     fn root_key_for(
@@ -71,11 +71,15 @@ impl ControlRpc for RaftHandle {
         node: NodeId,
         request: RootKeyRequest,
     ) -> RpcFuture<'_, Result<Option<Vec<u8>>, ClusterError>> {
-        Box::pin(async move { self.handle_root_key_request(node, &request).await })
+        Box::pin(async move {
+            self.root_keys()
+                .handle_root_key_request(node, &request)
+                .await
+        })
     }
 
     fn key_shares(&self, member: &Member, root_key: RootKeyId) -> Option<Vec<u8>> {
-        self.shared.callbacks.key_shares.get()?(member, root_key)
+        self.root_keys().key_shares_for(member, root_key)
     }
 
     fn propose(
@@ -83,11 +87,11 @@ impl ControlRpc for RaftHandle {
         command: Command,
         timeout: Duration,
     ) -> RpcFuture<'_, Result<CommittedBatch, ProposeError>> {
-        Box::pin(self.propose_as_leader(command.proposals, timeout))
+        Box::pin(self.writes().propose_as_leader(command.proposals, timeout))
     }
 
     fn read_index(&self) -> RpcFuture<'_, Result<Option<LogId>, ClusterError>> {
-        Box::pin(self.read_index_as_leader())
+        Box::pin(self.reads().read_index_as_leader())
     }
 
     fn admit(
@@ -96,22 +100,26 @@ impl ControlRpc for RaftHandle {
         address: String,
         as_voter: bool,
     ) -> RpcFuture<'_, Result<LogId, MembershipError>> {
-        Box::pin(async move { self.admit_as_leader(&name, &address, as_voter).await })
+        Box::pin(async move {
+            self.membership()
+                .admit_as_leader(&name, &address, as_voter)
+                .await
+        })
     }
 
     fn promote(&self, name: String, force: bool) -> RpcFuture<'_, Result<LogId, MembershipError>> {
-        Box::pin(async move { self.promote_as_leader(&name, force).await })
+        Box::pin(async move { self.membership().promote_as_leader(&name, force).await })
     }
 
     fn remove(&self, removal: RemovalRequest) -> RpcFuture<'_, Result<LogId, MembershipError>> {
-        Box::pin(async move { self.remove_as_leader(&removal).await })
+        Box::pin(async move { self.membership().remove_as_leader(&removal).await })
     }
 
     fn check_own_removal(&self) -> RpcFuture<'_, ()> {
-        Box::pin(self.detect_removal())
+        Box::pin(self.recovery().detect_removal())
     }
 
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>> {
-        Box::pin(self.shared.elections.campaign_for_transfer())
+        Box::pin(self.elections().campaigns.campaign_for_transfer())
     }
 }

@@ -1,7 +1,7 @@
 //! Starts and stops a node's Raft instance and its background tasks.
 
+use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use keswick_base::clock::{BootClock, Clock};
 use keswick_base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
@@ -10,38 +10,41 @@ use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
-use keswick_crypto::random::RandomError;
-use keswick_machine::{Op, Rejection};
-use keswick_storage::{Member, NodeId, OpenError, Storage, StorageHandle};
+use keswick_storage::{OpenError, Storage, StorageHandle};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::election::Elections;
 use crate::election::campaign::CampaignController;
 use crate::election::disk_space::monitor_disk_space;
 use crate::election::leadership_transfer::transfer_leadership;
 use crate::election::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
-use crate::error::ProposeError;
-use crate::handle::{NodeCallbacks, Raft, RaftHandle, RaftShared};
-use crate::levels::{FeatureLevelTracker, manage_feature_level};
-use crate::members::probes::{ReportedPauses, RoundTrips};
-use crate::members::settings::LastReports;
-use crate::members::withdrawals::Checkpoints;
-use crate::membership::bootstrap::{self, BootstrapWaitReason};
+use crate::handle::{Components, RaftHandle};
+use crate::levels::{FeatureLevels, manage_feature_level};
+use crate::local_node::{LocalNode, Raft};
+use crate::members::Members;
+use crate::membership::Membership;
+use crate::membership::founding::{Founding, FoundingOpFn, join_or_found_cluster};
 use crate::membership::joint_consensus::finish_membership_changes;
 use crate::peers::PeerClient;
+use crate::recovery::Recovery;
 use crate::recovery::detect_own_removal::watch_removal;
-use crate::recovery::duplicate::{DuplicateClusters, watch_for_duplicates};
+use crate::recovery::duplicate::watch_for_duplicates;
 use crate::recovery::log_divergence::LeaderRejectionTracker;
 use crate::requests::actor::{ForwardFn, RaftStoreActor};
 use crate::requests::barrier::{
     BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds,
 };
+use crate::requests::propose::Writes;
+use crate::requests::reads::Reads;
 use crate::requests::retry::{LeaderRetryPolicy, until_view_changes};
-use crate::root_keys::old_records::remove_old_records;
-use crate::root_keys::used::{UsedRootKeys, run_root_key_recorder};
+use crate::root_keys::RootKeys;
+use crate::root_keys::old_records::{OldRecords, remove_old_records};
+use crate::root_keys::used::run_root_key_recorder;
 use crate::settings::{Settings, TimingError};
 use crate::stats::RaftStats;
+use crate::status::StatusSources;
 use crate::transport::channel::{Connector, Listener};
 use crate::transport::dial::{DialAddressOverrides, Dialer, TcpConnector};
 use crate::transport::network::Network;
@@ -78,9 +81,6 @@ pub enum StartError {
     Tls(#[from] TlsError),
 }
 
-/// Builds the operation that founds a cluster, with a random cluster ID and a description of the root key.
-pub(crate) type FoundingOpFn = Arc<dyn Fn() -> Result<Op, RandomError> + Send + Sync>;
-
 /// A running Raft node with its background tasks.
 pub struct ClusterNode {
     handle: RaftHandle,
@@ -102,17 +102,6 @@ impl NodeAuthorities {
     /// [`StartError::Tls`] if a certificate can't be created. Nothing is changed in that case.
     pub fn replace(&self, seeds: &[Key256]) -> Result<(), StartError> {
         Ok(self.0.replace_authorities(authorities(seeds)?)?)
-    }
-}
-
-impl RaftHandle {
-    /// Proves to the other nodes from now on that this node has the root keys of `keyring`.
-    ///
-    /// # Errors
-    ///
-    /// [`StartError::Tls`] if a certificate can't be created. Nothing is changed in that case.
-    pub fn prove_root_keys(&self, keyring: &Keyring) -> Result<(), StartError> {
-        Ok(self.shared.tls.prove_root_keys(keyring)?)
     }
 }
 
@@ -214,19 +203,19 @@ impl ClusterNode {
         let peers: Arc<dyn PeerClient> = Arc::new(dialer.clone());
         let timing = settings.election_timing();
         let write_delay = handle.write_delay().clone();
-        let elections =
+        let campaigns =
             CampaignController::new(raft.clone(), Arc::clone(&peers), timing, write_delay);
         let figures = Arc::new(RaftStats::new());
         let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
-        elections
+        campaigns
             .campaign_if_only_voter(is_only_voter(&first_view))
             .await;
-        let refused = Arc::new(LeaderRejectionTracker::new(elections.clone()));
+        let refused = Arc::new(LeaderRejectionTracker::new(campaigns.clone()));
         let (views, view) = watch::channel(first_view);
         let leadership = leadership_rounds(runtime, raft.clone(), handle.write_delay().clone());
         let retry_policy = LeaderRetryPolicy::new(
             view.clone(),
-            elections.clone(),
+            campaigns.clone(),
             settings.election_duration_max(),
         );
         let copies = Arc::<CacheCatchUpTracker>::default();
@@ -245,59 +234,56 @@ impl ClusterNode {
             let peers = Arc::clone(&forwarder);
             Box::pin(async move { peers.propose(id, &member, &command, timeout).await })
         });
-        let levels = FeatureLevelTracker::new(settings.level_age, settings.raise_level_after);
-        let shared = RaftShared {
-            proposer: RaftStoreActor::start_with(
-                raft.clone(),
-                forward,
-                Arc::clone(&figures),
-                watch("cluster store"),
-            ),
+        let barriers = barrier_rounds(runtime, barriers);
+        let proposer = RaftStoreActor::start_with(
+            raft.clone(),
+            forward,
+            Arc::clone(&figures),
+            watch("cluster store"),
+        );
+        let local = Arc::new(LocalNode {
             raft: raft.clone(),
             storage: handle.clone(),
-            peers,
-            dialer,
-            tls: tls.clone(),
-            figures: Arc::clone(&figures),
             settings,
-            root_keys,
-            used_root_keys: UsedRootKeys::new(handle.directory()),
-            can_migrate,
-            callbacks: NodeCallbacks::default(),
-            refused_root_key: AtomicU64::new(0),
             view: view.clone(),
             contact: Arc::clone(&contact),
-            copies,
-            refused: Arc::clone(&refused),
-            elections: elections.clone(),
+        });
+        let members = Members::new(&local, dialer.clone(), can_migrate);
+        let elections = Elections::new(&local, dialer.clone(), campaigns.clone(), log_loss);
+        let recovery = Recovery::new(&local, &members, dialer.clone(), Arc::clone(&refused));
+        let reads = Reads::new(&local, &recovery, leadership, barriers.clone(), copies);
+        let writes = Writes::new(
+            &local,
+            &recovery,
+            proposer,
             retry_policy,
+            Arc::clone(&figures),
+        );
+        let levels = FeatureLevels::new(&local, &members, &elections, &recovery, &reads, &writes);
+        let root_keys = RootKeys::new(&local, &members, &reads, tls.clone(), root_keys);
+        let node = RaftHandle::new(Components {
+            old_records: OldRecords::new(&local, &members, &elections, &recovery),
+            founding: Founding::new(&local, &elections, &writes, &levels, &root_keys, peers),
+            membership: Membership::new(&local, &members, &recovery, &reads, dialer.clone()),
+            status_sources: StatusSources::default(),
+            local,
+            members,
+            elections,
+            recovery,
+            reads,
+            writes,
             levels,
-            log_loss,
-            leadership,
-            barriers: barrier_rounds(runtime, barriers),
-            membership: Arc::default(),
-            renews_database: AtomicBool::new(false),
-            is_removed: AtomicBool::new(false),
-            duplicates: DuplicateClusters::default(),
-            last_reports: LastReports::default(),
-            backup_status: Published::new(None),
-            round_trips: Published::new(RoundTrips::default()),
-            reported_pauses: Published::new(ReportedPauses::default()),
-            bootstrap_wait: Published::new(None),
-            checkpoints: Checkpoints::default(),
-        };
-        let raft_handle = RaftHandle {
-            shared: Arc::new(shared),
-        };
+            root_keys,
+        });
         let (stop_serving, stopped) = oneshot::channel::<()>();
-        let (excluded, refusing) = (raft_handle.shared.dialer.clone(), Arc::clone(&refused));
+        let refusing = Arc::clone(&refused);
         let server = NodeServer {
             raft: raft.clone(),
             storage: handle.clone(),
             contact: Arc::clone(&contact),
             refused,
-            elections: elections.clone(),
-            control: Arc::new(raft_handle.clone()),
+            elections: campaigns.clone(),
+            control: Arc::new(node.clone()),
             tls: tls.clone(),
         };
         let serving = server.serve(environment.listener, async {
@@ -307,35 +293,31 @@ impl ClusterNode {
         let tasks = vec![
             task::spawn_on(
                 runtime,
-                follow_metrics(
-                    raft,
-                    elections.clone(),
-                    views,
-                    contact,
-                    figures,
-                    raft_handle.shared.barriers.clone(),
-                ),
+                follow_metrics(raft, campaigns.clone(), views, contact, figures, barriers),
             ),
-            task::spawn_on(runtime, elections.run()),
+            task::spawn_on(runtime, campaigns.run()),
             task::spawn_on(runtime, serving),
             task::spawn_on(runtime, tls.clone().keep_renewed()),
             task::spawn_on(
                 runtime,
-                join_or_found_cluster(raft_handle.clone(), found, was_empty),
+                join_or_found_cluster(node.founding().clone(), found, was_empty),
             ),
-            task::spawn_on(runtime, monitor_disk_space(raft_handle.clone())),
-            task::spawn_on(runtime, manage_feature_level(raft_handle.clone())),
+            task::spawn_on(runtime, monitor_disk_space(node.elections().clone())),
+            task::spawn_on(runtime, manage_feature_level(node.levels().clone())),
             task::spawn_on(
                 runtime,
-                transfer_leadership_on_log_loss(raft_handle.clone()),
+                transfer_leadership_on_log_loss(node.elections().clone()),
             ),
-            task::spawn_on(runtime, finish_membership_changes(raft_handle.clone())),
-            task::spawn_on(runtime, remove_old_records(raft_handle.clone())),
-            task::spawn_on(runtime, watch_removal(raft_handle.clone())),
-            task::spawn_on(runtime, run_root_key_recorder(raft_handle.clone())),
-            task::spawn_on(runtime, watch_for_duplicates(raft_handle.clone())),
+            task::spawn_on(
+                runtime,
+                finish_membership_changes(node.membership().clone()),
+            ),
+            task::spawn_on(runtime, remove_old_records(node.old_records().clone())),
+            task::spawn_on(runtime, watch_removal(node.recovery().clone())),
+            task::spawn_on(runtime, run_root_key_recorder(node.root_keys().clone())),
+            task::spawn_on(runtime, watch_for_duplicates(node.recovery().clone())),
             task::spawn_on(runtime, async move {
-                excluded.until_excluded().await;
+                dialer.until_excluded().await;
                 refusing.exclude().await;
             }),
         ];
@@ -345,7 +327,7 @@ impl ClusterNode {
             drop(watch("cluster"));
         });
         Ok(Self {
-            handle: raft_handle,
+            handle: node,
             tls,
             stop_serving: Some(stop_serving),
             tasks,
@@ -362,11 +344,14 @@ impl ClusterNode {
     /// cluster gets both immediately, and is thus ready when it starts serving.
     pub async fn until_founded(&self) {
         let founded = async {
-            while self.handle.view().leader.is_none()
-                || self.handle.contact_age().is_none()
-                || self.handle.with_state(|state| state.cluster_id().is_none())
+            while self.handle.local().view().leader.is_none()
+                || self.handle.local().contact_age().is_none()
+                || self
+                    .handle
+                    .local()
+                    .with_state(|state| state.cluster_id().is_none())
             {
-                until_view_changes(&self.handle.shared.view, VIEW_INTERVAL).await;
+                until_view_changes(&self.handle.local().view, VIEW_INTERVAL).await;
             }
         };
         // Ignore a timeout: the node starts anyway, and responds with 503.
@@ -381,15 +366,18 @@ impl ClusterNode {
     /// Stops the node: finishes the proposals in flight, stops Raft and closes the database. Each step is limited to
     /// [`RAFT_STOP_TIMEOUT`].
     pub async fn stop(mut self) {
-        let shared = &self.handle.shared;
-        if within_stop_timeout(shared.proposer.stop()).await.is_none() {
+        let handle = &self.handle;
+        if within_stop_timeout(handle.writes().proposer.stop())
+            .await
+            .is_none()
+        {
             tracing::warn!("shutting down with proposals still in flight");
         }
-        transfer_leadership(&self.handle).await;
+        transfer_leadership(self.handle.elections()).await;
         drop(self.stop_serving.take());
         // Stop the failure monitor first, because Raft is about to stop on purpose.
         self.failure.abort();
-        match within_stop_timeout(shared.raft.shutdown()).await {
+        match within_stop_timeout(handle.local().raft.shutdown()).await {
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::warn!(%error, "failed to shut down Raft"),
             None => tracing::warn!("timed out shutting down Raft; exiting anyway"),
@@ -397,7 +385,7 @@ impl ClusterNode {
         for task in &self.tasks {
             task.abort();
         }
-        match within_stop_timeout(shared.storage.close()).await {
+        match within_stop_timeout(handle.local().storage.close()).await {
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::error!("failed to close the Raft storage: {error}"),
             None => {
@@ -474,71 +462,6 @@ async fn until_failed(
     tokio::select! {
         reason = storage.wait_for_failure() => reason.to_string(),
         reason = failed => reason,
-    }
-}
-
-/// Waits until this node is a member, and founds the cluster if it has no ID yet. `was_empty` is whether this node had
-/// applied no log entry when it started.
-async fn join_or_found_cluster(handle: RaftHandle, found: FoundingOpFn, was_empty: bool) {
-    let shared = &handle.shared;
-    let own = shared.settings.member();
-    let own: (NodeId, &Member) = (shared.storage.node_id(), &own);
-    let tell = |waiting: &BootstrapWaitReason| {
-        tracing::warn!("{waiting}");
-        shared.bootstrap_wait.publish(Some(waiting.to_string()));
-    };
-    let (raft, settings) = (&shared.raft, &shared.settings);
-    let (root_keys, peers) = (&shared.root_keys, &shared.peers);
-    let member = bootstrap::until_member(raft, own, root_keys, settings, peers, tell).await;
-    shared.bootstrap_wait.publish(None);
-    if let Err(error) = member {
-        tracing::error!("{error}");
-        return;
-    }
-    if handle.view().voters().count() == 1 && !handle.view().is_leader() {
-        // Campaign immediately, since there is no other voter. A failure shows up in the view.
-        shared.elections.campaign().await;
-    }
-    loop {
-        if let Some(id) = handle.with_state(|state| state.cluster_id()) {
-            if was_empty && shared.storage.is_initial_member() {
-                shared.levels.record_founding();
-                tracing::info!(
-                    "the id of the new cluster is {id}; set `cluster.id` to it on all nodes, so that they never found \
-                     another cluster if their volumes are not mounted"
-                );
-            }
-            shared.levels.record_cluster_known();
-            if let Some(configured) = settings.cluster_id.filter(|configured| *configured != id) {
-                // Only warn: restoring a snapshot file changes the ID, and must not prevent the next start.
-                tracing::warn!(
-                    "this node belongs to the cluster {id}, but `cluster.id` is {configured}; check that the right \
-                     volume is mounted. If this cluster replaces a lost one, add the keys with \
-                     `kes cluster snapshot restore`. Otherwise correct the setting"
-                );
-            }
-            return;
-        }
-        if handle.view().is_leader() {
-            propose_founding(&handle, &found).await;
-        }
-        until_view_changes(&shared.view, VIEW_INTERVAL).await;
-    }
-}
-
-async fn propose_founding(handle: &RaftHandle, found: &FoundingOpFn) {
-    let op = match found() {
-        Ok(op) => op,
-        Err(error) => return tracing::error!("failed to bootstrap the cluster: {error}"),
-    };
-    match handle.propose(op).await {
-        Ok(_) => {
-            handle.shared.levels.record_founding();
-            tracing::info!("cluster bootstrapped");
-        }
-        // Another leader has founded the cluster first.
-        Err(ProposeError::Rejected(Rejection::AlreadyFounded)) => {}
-        Err(error) => tracing::warn!(%error, "failed to bootstrap the cluster; will retry"),
     }
 }
 

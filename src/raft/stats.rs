@@ -3,12 +3,9 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use keswick_base::recent_events::RecentEvents;
-use keswick_machine::{KeyLocation, State};
 use keswick_storage::{Member, NodeId};
-use keswick_telemetry::metrics::ClusterStats;
 use keswick_telemetry::metrics::histogram::{COUNT, Histogram, LATENCY};
 
-use crate::handle::RaftHandle;
 use crate::view::ClusterView;
 
 /// Raft counters and histograms since the node started.
@@ -21,8 +18,8 @@ pub(crate) struct RaftStats {
     pub(crate) batches: Histogram,
     /// Number of proposals queued for writing.
     pub(crate) waiting: AtomicUsize,
-    elections: AtomicU64,
-    leader_changes: AtomicU64,
+    pub(crate) elections: AtomicU64,
+    pub(crate) leader_changes: AtomicU64,
     /// Name of the former leader, for each recent leader change.
     pub(crate) former_leaders: RecentEvents<String>,
 }
@@ -58,50 +55,6 @@ impl RaftStats {
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
         self.former_leaders.record(former.name.clone());
         Some(former)
-    }
-}
-
-impl RaftHandle {
-    /// Returns the current Raft metrics. Never blocks.
-    pub fn metrics(&self) -> ClusterStats {
-        let (view, shared) = (self.view(), &self.shared);
-        let counted = &shared.figures;
-        let voters = view.voters().count();
-        let others = view
-            .members
-            .iter()
-            .filter(|member| member.id != view.node_id);
-        let lags = others.filter_map(|member| {
-            let lag = view.last_log_index.saturating_sub(member.matched?);
-            Some((member.member.name.clone(), lag))
-        });
-        ClusterStats {
-            backups: None,
-            role: view.role.as_str(),
-            leader: view.leader.as_ref().map(|(_, leader)| leader.name.clone()),
-            term: view.term,
-            last_log_index: view.last_log_index,
-            applied_index: self.applied_index(),
-            voters: voters as u64,
-            learners: (view.members.len() - voters) as u64,
-            contact_age: self.contact_age(),
-            lags: lags.collect(),
-            elections: counted.elections.load(Ordering::Relaxed),
-            leader_changes: counted.leader_changes.load(Ordering::Relaxed),
-            proposals_waiting: counted.waiting.load(Ordering::Relaxed) as u64,
-            proposals: [
-                ("decided", counted.decided.view()),
-                ("failed", counted.failed.view()),
-            ],
-            batches: counted.batches.view(),
-            keys: self.with_state(|state| state.counts().keys) as u64,
-            stores_keys: self.with_state(State::key_location) == KeyLocation::InCluster,
-            reads_left: self.reads_left(),
-            // The caller overrides this value with the actual root key status.
-            has_root_keys: true,
-            storage: shared.storage.metrics(),
-            certificates: shared.tls.expiries().to_vec(),
-        }
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::election::campaign::CampaignController;
-use crate::handle::Raft;
+use crate::local_node::Raft;
 use crate::log_purge::LogPurger;
 use crate::requests::query_batcher::QueryBatcher;
 use crate::stats::RaftStats;

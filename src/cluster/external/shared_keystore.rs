@@ -50,7 +50,7 @@ const ENTRY_REMOVAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Sends keystore probes to the other members of the cluster.
 pub trait MemberProber: Send + Sync + 'static {
-    /// Sends `probe` to the other members and returns their names and responses. See [`RaftHandle::probe_members`].
+    /// Sends `probe` to the other members and returns their names and responses. See [`keswick_raft::Members::probe_members`].
     fn probe(
         &self,
         probe: &SharedKeystoreChallenge,
@@ -62,7 +62,7 @@ impl MemberProber for RaftHandle {
         &self,
         probe: &SharedKeystoreChallenge,
     ) -> Option<Vec<(String, KeystoreProbeResult)>> {
-        self.probe_members(probe).await
+        self.members().probe_members(probe).await
     }
 }
 

@@ -86,18 +86,21 @@ impl ClusterAdmin {
     /// proposal is unknown.
     pub async fn begin_migration(&self, into_cluster: bool) -> Result<(), MigrationError> {
         let raft = self.raft();
-        let nodes = raft.members_that_cannot_migrate(true).await;
+        let nodes = raft.members().members_that_cannot_migrate(true).await;
         if !nodes.is_empty() {
             return Err(MigrationError::NotEverywhere(nodes));
         }
-        raft.read_barrier().await.map_err(ProposeError::from)?;
-        match raft.with_state(State::key_location) {
+        raft.reads()
+            .read_barrier()
+            .await
+            .map_err(ProposeError::from)?;
+        match raft.local().with_state(State::key_location) {
             KeyLocation::Migrating(_) => return Err(MigrationError::InProgress),
             KeyLocation::InCluster if into_cluster => return Err(MigrationError::There),
             KeyLocation::Elsewhere if !into_cluster => return Err(MigrationError::There),
             KeyLocation::InCluster | KeyLocation::Elsewhere => {}
         }
-        let rotated = raft.with_state(|state| {
+        let rotated = raft.local().with_state(|state| {
             let names = state.multi_value_key_names().into_iter();
             names.map(str::to_owned).collect::<Vec<_>>()
         });
@@ -106,12 +109,16 @@ impl ClusterAdmin {
         }
         if !into_cluster && let Some(external) = self.external() {
             let nodes = external.unconfirmed_members().await;
-            let nodes = nodes.unwrap_or_else(|| vec![raft.settings().name.clone()]);
+            let nodes = nodes.unwrap_or_else(|| vec![raft.local().settings().name.clone()]);
             if !nodes.is_empty() {
                 return Err(MigrationError::NotShared(nodes));
             }
         }
-        match raft.propose(Op::BeginMigration { into_cluster }).await {
+        match raft
+            .writes()
+            .propose(Op::BeginMigration { into_cluster })
+            .await
+        {
             Ok(_) => Ok(()),
             Err(ProposeError::Rejected(Rejection::OtherPlace)) => Err(MigrationError::InProgress),
             Err(error) => Err(error.into()),
@@ -129,20 +136,25 @@ impl ClusterAdmin {
     /// [`MigrationError::Waiting`], the cut-over may still complete in the background.
     pub async fn cut_over(&self, force: bool) -> Result<(), MigrationError> {
         let raft = self.raft();
-        raft.read_barrier().await.map_err(ProposeError::from)?;
+        raft.reads()
+            .read_barrier()
+            .await
+            .map_err(ProposeError::from)?;
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
         match migration.step {
             MigrationStep::Complete => {}
             MigrationStep::CuttingOver => return until_ended_or_timeout(raft, migration).await,
             _ => return Err(MigrationError::Incomplete),
         }
-        let nodes = raft.members_that_cannot_migrate(false).await;
+        let nodes = raft.members().members_that_cannot_migrate(false).await;
         if !nodes.is_empty() {
             return Err(MigrationError::NotEverywhere(nodes));
         }
         if !migration.into_cluster
             && !force
-            && !raft.with_state(State::can_keep_keys_after_migration)
+            && !raft
+                .local()
+                .with_state(State::can_keep_keys_after_migration)
         {
             return Err(MigrationError::KeysNotKept);
         }
@@ -151,7 +163,7 @@ impl ClusterAdmin {
         tokio::select! {
             reason = progress.wait_for_rejection(migration.id) => Err(reason.into()),
             ended = until_ended_or_timeout(raft, migration) => match ended {
-                Ok(()) if raft.with_state(State::key_location) == target(migration) => Ok(()),
+                Ok(()) if raft.local().with_state(State::key_location) == target(migration) => Ok(()),
                 // The migration was rolled back in the meantime.
                 Ok(()) => Err(MigrationError::None),
                 Err(MigrationError::Waiting(_)) if migration_in_progress(raft) == Some(migration) => {
@@ -171,10 +183,17 @@ impl ClusterAdmin {
     /// rollback still completes in the background.
     pub async fn roll_back(&self) -> Result<(), MigrationError> {
         let raft = self.raft();
-        raft.read_barrier().await.map_err(ProposeError::from)?;
+        raft.reads()
+            .read_barrier()
+            .await
+            .map_err(ProposeError::from)?;
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
         let (id, cut_over) = (migration.id, false);
-        match raft.propose(Op::EndMigration { id, cut_over }).await {
+        match raft
+            .writes()
+            .propose(Op::EndMigration { id, cut_over })
+            .await
+        {
             Ok(_) => until_ended_or_timeout(raft, migration).await,
             Err(ProposeError::Rejected(Rejection::Changed)) => Err(MigrationError::None),
             Err(error) => Err(error.into()),
@@ -206,13 +225,13 @@ async fn until_ended_or_timeout(
 ) -> Result<(), MigrationError> {
     let ended = tokio::time::timeout(MIGRATION_STEP_TIMEOUT, until_ended(raft, migration));
     ended.await.unwrap_or_else(|_elapsed| {
-        let claims = raft.with_state(|state| state.counts().reservations);
+        let claims = raft.local().with_state(|state| state.counts().reservations);
         Err(MigrationError::Waiting(claims))
     })
 }
 
 fn migration_in_progress(raft: &RaftHandle) -> Option<Migration> {
-    match raft.with_state(State::key_location) {
+    match raft.local().with_state(State::key_location) {
         KeyLocation::Migrating(migration) => Some(migration),
         KeyLocation::InCluster | KeyLocation::Elsewhere => None,
     }
@@ -221,11 +240,11 @@ fn migration_in_progress(raft: &RaftHandle) -> Option<Migration> {
 async fn until_ended(raft: &RaftHandle, migration: Migration) -> Result<(), MigrationError> {
     loop {
         // Read the applied index before the state, so that no wakeup is missed.
-        let index = raft.applied_index();
+        let index = raft.local().applied_index();
         if migration_in_progress(raft).is_none_or(|known| known.id != migration.id) {
             return Ok(());
         }
-        if !raft.wait_for_applied(index.saturating_add(1)).await {
+        if !raft.local().wait_for_applied(index.saturating_add(1)).await {
             return Err(ProposeError::from(ClusterError::NotMember).into());
         }
     }

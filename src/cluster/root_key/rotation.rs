@@ -147,32 +147,41 @@ pub(crate) async fn rotate(
     let key_id = seals.keyring().preferred().id();
     // First add the active root key to the list of used keys. A cluster that is only seconds old may not have done so
     // yet.
-    raft.record_root_keys().await;
-    let (objection, members) = tokio::join!(raft.check_objections(), raft.root_keys_of_members());
+    raft.root_keys().record_root_keys().await;
+    let (objection, members) = tokio::join!(
+        raft.recovery().check_objections(),
+        raft.root_keys().root_keys_of_members()
+    );
     objection?;
     let active = |state: &State| state.current_root().map(|root| RootKeyId(root.key_id));
-    check_members(&members, key_id, raft.with_state(active))?;
-    raft.read_barrier().await.map_err(ProposeError::from)?;
+    check_members(&members, key_id, raft.local().with_state(active))?;
+    raft.reads()
+        .read_barrier()
+        .await
+        .map_err(ProposeError::from)?;
     let is_former = !allow_former && is_used(&members, key_id);
-    if let Some(begin) =
-        raft.with_state(|state| start_rotation_op(state, seals, key_id, is_former))?
+    if let Some(begin) = raft
+        .local()
+        .with_state(|state| start_rotation_op(state, seals, key_id, is_former))?
     {
-        discard_outcome(raft.propose(begin).await)?;
+        discard_outcome(raft.writes().propose(begin).await)?;
     }
     let mut resealed = 0;
     for _ in 0..RESEAL_ROUNDS_MAX {
         for batch in RESEAL_BATCH_FNS {
             resealed += reseal_all(raft, seals, batch).await?;
         }
-        let (epoch, key_id) = raft.with_state(|state| match state.current_root() {
-            Some(root) => Ok((root.epoch, RootKeyId(root.key_id))),
-            None => Err(SealError::NotFounded),
-        })?;
-        match raft.propose(Op::EndRootRotation { epoch }).await {
+        let (epoch, key_id) = raft
+            .local()
+            .with_state(|state| match state.current_root() {
+                Some(root) => Ok((root.epoch, RootKeyId(root.key_id))),
+                None => Err(SealError::NotFounded),
+            })?;
+        match raft.writes().propose(Op::EndRootRotation { epoch }).await {
             Ok(_) => {
                 // Wait for all members, because the operator will remove the old root key next. Each member needs that
                 // key until it has applied this entry.
-                raft.until_applied_by_all().await;
+                raft.members().until_applied_by_all().await;
                 return Ok(RootRotationResult {
                     epoch,
                     key_id,
@@ -270,8 +279,10 @@ async fn reseal_all(
     let mut resealed = 0;
     let mut start = String::new();
     loop {
-        let (ops, next) = raft.with_state(|state| batch(state, seals, &start))?;
-        for outcome in raft.propose_batch(ops).await? {
+        let (ops, next) = raft
+            .local()
+            .with_state(|state| batch(state, seals, &start))?;
+        for outcome in raft.writes().propose_batch(ops).await? {
             match outcome {
                 Outcome::Done => resealed += 1,
                 // Skip a record that was deleted or re-encrypted concurrently. If it still uses an older root key, the

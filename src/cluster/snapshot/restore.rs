@@ -163,7 +163,9 @@ impl RestoreCoordinator {
         }
         let id: RestoreId = request_id()?;
         let raft = self.raft.clone();
-        let file = self.blocking(move || Ok(raft.scratch_file()?)).await?;
+        let file = self
+            .blocking(move || Ok(raft.local().scratch_file()?))
+            .await?;
         if self
             .upload
             .lock()
@@ -219,14 +221,14 @@ impl RestoreCoordinator {
             .as_ref()
             .is_some_and(|key| !key.is_replaced_by(backup.state()))
         {
-            return Err(RestoreError::NotEmpty(self.raft.state().counts()));
+            return Err(RestoreError::NotEmpty(self.raft.local().state().counts()));
         }
         let counts = backup.counts();
-        if counts.keys > 0 && self.raft.with_state(State::keys_elsewhere) {
+        if counts.keys > 0 && self.raft.local().with_state(State::keys_elsewhere) {
             return Err(RestoreError::KeysElsewhere(counts.keys));
         }
         self.check_level(backup.state())?;
-        self.raft.check_objections().await?;
+        self.raft.recovery().check_objections().await?;
         self.check_root_keys(backup.state()).await?;
         tracing::info!(
             keys = counts.keys,
@@ -242,7 +244,7 @@ impl RestoreCoordinator {
             let outcomes = self.propose_with_retries(new_proposals(batch)?).await?;
             first_rejection(&outcomes).map_err(|rejection| match rejection {
                 Rejection::NotRestoring => RestoreError::Replaced,
-                Rejection::NotEmpty => RestoreError::NotEmpty(self.raft.state().counts()),
+                Rejection::NotEmpty => RestoreError::NotEmpty(self.raft.local().state().counts()),
                 other => ProposeError::Rejected(other).into(),
             })?;
         }
@@ -270,12 +272,12 @@ impl RestoreCoordinator {
 
     /// Checks that the cluster is empty, apart from the data of an unfinished restore, or from the returned key.
     async fn check_empty(&self) -> Result<Option<UnusedClientsKey>, RestoreError> {
-        match self.raft.read_barrier().await {
+        match self.raft.reads().read_barrier().await {
             Err(ClusterError::NotMember) => return Err(RestoreError::NoCluster),
             barrier => barrier?,
         };
-        self.raft.until_first_level().await?;
-        self.raft.with_state(|state| {
+        self.raft.levels().until_first_level().await?;
+        self.raft.local().with_state(|state| {
             if state.cluster_id().is_none() {
                 return Err(ClusterError::NotMember.into());
             }
@@ -291,7 +293,7 @@ impl RestoreCoordinator {
 
     /// Checks that no member reports that it lacks a root key of the snapshot. Older releases report no keys.
     async fn check_root_keys(&self, backup: &State) -> Result<(), RestoreError> {
-        let members = self.raft.root_keys_of_members().await;
+        let members = self.raft.root_keys().root_keys_of_members().await;
         for key_id in backup.roots().iter().map(|root| RootKeyId(root.key_id)) {
             let lacks = |loaded: &Vec<RootKeyId>| !loaded.is_empty() && !loaded.contains(&key_id);
             let lacking = members.iter();
@@ -306,7 +308,7 @@ impl RestoreCoordinator {
 
     /// Checks that the cluster's feature level supports everything in the snapshot.
     fn check_level(&self, backup: &State) -> Result<(), RestoreError> {
-        let level = self.raft.with_state(State::level);
+        let level = self.raft.local().with_state(State::level);
         let required = backup.level_of_keys();
         match level < required {
             true => Err(RestoreError::LevelTooLow { level, required }),
@@ -322,7 +324,12 @@ impl RestoreCoordinator {
         let deadline = Instant::now() + RESTORE_RETRY_TIMEOUT;
         let mut is_logged = false;
         loop {
-            match self.raft.propose_batch_with_ids(proposals.clone()).await {
+            match self
+                .raft
+                .writes()
+                .propose_batch_with_ids(proposals.clone())
+                .await
+            {
                 Ok(outcomes) => return Ok(outcomes),
                 Err(ProposeError::Cluster(error))
                     if Instant::now() < deadline && is_transient(&error) =>

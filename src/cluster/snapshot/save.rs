@@ -131,10 +131,10 @@ impl Backups {
     /// missing.
     pub async fn begin(&self) -> Result<BackupStream, BackupError> {
         let permit = self.permit()?;
-        self.raft.read_barrier().await?;
+        self.raft.reads().read_barrier().await?;
         Ok(BackupStream {
             completed_at: self.last_download.clone(),
-            ..self.begin_from_state(self.raft.state(), permit)?
+            ..self.begin_from_state(self.raft.local().state(), permit)?
         })
     }
 
@@ -153,9 +153,9 @@ impl Backups {
         let permit = self.permit()?;
         // Read the time since this node last heard from a quorum before copying the state. The copy is then at least
         // that recent.
-        let contact = self.raft.contact_age();
+        let contact = self.raft.local().contact_age();
         let contact = contact.and_then(|age| SystemTime::now().checked_sub(age));
-        let state = self.raft.state();
+        let state = self.raft.local().state();
         // Fall back to the time of the newest change: a node that has a change also has all earlier ones.
         let complete_until = contact
             .map(Timestamp::from)
@@ -207,7 +207,7 @@ impl Backups {
     /// Returns whether `id` is this cluster's ID and the cluster keeps its keys in an external keystore.
     pub fn uses_external_keystore(&self, id: ClusterId) -> bool {
         let is_elsewhere = |state: &State| state.cluster_id() == Some(id) && state.keys_elsewhere();
-        self.raft.with_state(is_elsewhere)
+        self.raft.local().with_state(is_elsewhere)
     }
 }
 

@@ -67,7 +67,7 @@ pub trait BackupNode {
 
 impl BackupNode for RaftHandle {
     fn id(&self) -> NodeId {
-        self.view().node_id
+        self.local().view().node_id
     }
 
     fn now(&self) -> i64 {
@@ -75,21 +75,22 @@ impl BackupNode for RaftHandle {
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {
-        self.with_state(State::cluster_id)
-            .filter(|_| !self.is_removed())
+        self.local()
+            .with_state(State::cluster_id)
+            .filter(|_| !self.recovery().is_removed())
     }
 
     async fn confirmed_state(&self) -> Option<State> {
-        self.read_barrier().await.ok()?;
-        Some(self.state()).filter(|state| state.restore_in_progress().is_none())
+        self.reads().read_barrier().await.ok()?;
+        Some(self.local().state()).filter(|state| state.restore_in_progress().is_none())
     }
 
     fn announce(&self, status: Option<BackupStatus>) {
-        self.set_backup_status(status);
+        self.members().set_backup_status(status);
     }
 
     async fn others(&self) -> Vec<(NodeId, BackupStatus)> {
-        self.backup_status_of_members().await
+        self.members().backup_status_of_members().await
     }
 }
 

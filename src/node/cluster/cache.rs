@@ -31,7 +31,8 @@ impl RunningCluster {
         // Keys from an external keystore need no quorum. Cache expiry limits how stale they can get.
         let is_external = |state: &State| state.key_location() == KeyLocation::Elsewhere;
         let is_outdated = move || {
-            known.has_lost_contact() && (known.is_removed() || !known.with_state(is_external))
+            known.reads().has_lost_contact()
+                && (known.recovery().is_removed() || !known.local().with_state(is_external))
         };
         let cache = KeyCache::with_outdated_check(gateway.clone(), is_outdated);
         let (records, forgets) = (self.raft_keystore(), cache.clone());
@@ -46,7 +47,7 @@ impl RunningCluster {
             forget,
         )));
         let (followed, index) = watch::channel(0);
-        raft.register_key_cache_progress(index);
+        raft.reads().register_key_cache_progress(index);
         let following = follow_changes(raft.clone(), cache.clone(), followed);
         drop(task::spawn(following));
         drop(task::spawn(follow_staleness(raft, gateway)));
@@ -68,22 +69,22 @@ impl RunningCluster {
 /// `followed` receives the index of the last log entry that the cache reflects.
 async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Sender<u64>) {
     let seen = || {
-        raft.with_state(|state| {
+        raft.local().with_state(|state| {
             (
                 state.delete_epoch(),
                 state.key_location() == KeyLocation::Elsewhere,
             )
         })
     };
-    let (mut index, (mut epoch, mut was_external)) = (raft.applied_index(), seen());
-    let mut revision = raft.version_changes().revision();
+    let (mut index, (mut epoch, mut was_external)) = (raft.local().applied_index(), seen());
+    let mut revision = raft.local().version_changes().revision();
     loop {
         followed.send_replace(index);
-        if !raft.wait_for_applied(index + 1).await {
+        if !raft.local().wait_for_applied(index + 1).await {
             return;
         }
-        index = raft.applied_index();
-        let versions = raft.version_changes();
+        index = raft.local().applied_index();
+        let versions = raft.local().version_changes();
         let rotated = versions.keys_changed_since(revision);
         revision = versions.revision();
         let (now, is_external) = seen();
@@ -106,8 +107,9 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
 fn announce_read_deadline(raft: &RaftHandle, is_logged: &mut bool) {
     const LOGGED_AFTER: Duration = Duration::from_secs(5);
     let warning = raft
+        .reads()
         .read_deadline_warning()
-        .filter(|_| raft.contact_age() > Some(LOGGED_AFTER));
+        .filter(|_| raft.local().contact_age() > Some(LOGGED_AFTER));
     if let Some(warning) = warning.as_ref().filter(|_| !*is_logged) {
         tracing::warn!("{warning}; run 'kes cluster diagnose'");
     }
@@ -119,19 +121,23 @@ fn announce_read_deadline(raft: &RaftHandle, is_logged: &mut bool) {
 /// Keys stored in the cluster can't be reloaded during that time. Keys from an external keystore are reloaded
 /// periodically. A node that rejects its leader loads no keys.
 async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
-    let kept_at_most = raft.settings().stale_reads_max.max(STALENESS_INTERVAL);
-    let (mut was_stale, mut was_refusing) = (raft.is_stale(), false);
+    let kept_at_most = raft
+        .local()
+        .settings()
+        .stale_reads_max
+        .max(STALENESS_INTERVAL);
+    let (mut was_stale, mut was_refusing) = (raft.reads().is_stale(), false);
     let (mut renewed_at, mut is_deadline_logged) = (Instant::now(), false);
     loop {
         tokio::time::sleep(STALENESS_INTERVAL).await;
         announce_read_deadline(&raft, &mut is_deadline_logged);
-        let (is_stale, is_refusing) = (raft.is_stale(), raft.refuses_leader());
+        let (is_stale, is_refusing) = (raft.reads().is_stale(), raft.recovery().refuses_leader());
         if is_stale && !was_stale && !is_refusing {
             tracing::error!(
                 "quorum lost for longer than cluster.stale_reads; no longer serving cached keys"
             );
         }
-        let keys_elsewhere = raft.with_state(State::keys_elsewhere);
+        let keys_elsewhere = raft.local().with_state(State::keys_elsewhere);
         let is_old = keys_elsewhere && renewed_at.elapsed() >= kept_at_most;
         let has_begun = !was_stale || (is_refusing && !was_refusing);
         if is_stale && (is_old || has_begun) {

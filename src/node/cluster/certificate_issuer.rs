@@ -119,7 +119,7 @@ impl CertificateIssuer {
         loop {
             tokio::time::sleep(QUERY_INTERVAL).await;
             // A rotation begins only if all members have the key.
-            lacking = match self.raft.with_state(is_active) {
+            lacking = match self.raft.local().with_state(is_active) {
                 true => Vec::new(),
                 false => self.members_without(plan.root_key, &lacking).await,
             };
@@ -157,7 +157,13 @@ impl CertificateIssuer {
             Some(loaded) => !loaded.contains(&root_key),
             None => known.contains(&member.name),
         };
-        let others = self.raft.root_keys_of_members().await.into_iter().skip(1);
+        let others = self
+            .raft
+            .root_keys()
+            .root_keys_of_members()
+            .await
+            .into_iter()
+            .skip(1);
         others.filter(lacks).map(|member| member.name).collect()
     }
 

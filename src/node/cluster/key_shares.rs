@@ -32,13 +32,14 @@ impl RunningCluster {
                 .map(ShareTransportKey::from_root_key)
         };
         let raft = self.node.handle().clone();
-        raft.set_key_share_source(node_key::key_share_handler(holders.clone(), relay));
+        raft.root_keys()
+            .set_key_share_source(node_key::key_share_handler(holders.clone(), relay));
         // The task runs until the runtime shuts down.
         drop(task::spawn(async move {
             let mut quorum_since = None::<Instant>;
             loop {
                 tokio::time::sleep(STALENESS_INTERVAL).await;
-                if !holders.has_spent_shares() || raft.read_barrier().await.is_err() {
+                if !holders.has_spent_shares() || raft.reads().read_barrier().await.is_err() {
                     quorum_since = None;
                     continue;
                 }
@@ -60,7 +61,7 @@ impl RunningCluster {
         join_secrets: &JoinSecrets,
         keyring: Arc<Keyring>,
     ) {
-        let (path, node) = (self.path.clone(), self.node.handle().view().node_id);
+        let (path, node) = (self.path.clone(), self.node.handle().local().view().node_id);
         let is_of_use = given.have_shares() && !join_secrets.seeds_without_root_key().is_empty();
         let kept = task::spawn_blocking(move || match is_of_use {
             true => node_key::write_file(&path, node, &keyring),

@@ -6,7 +6,7 @@ use keswick_cluster::{NotShared, RecordSealer, SealError, SharedKeyStore};
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_keystore::KeyStore;
 use keswick_machine::State;
-use keswick_raft::Withdrawal;
+use keswick_raft::{StartError, Withdrawal};
 
 use super::certificate_issuer::AuthorityPlan;
 use super::keystore::check_key_location;
@@ -44,19 +44,19 @@ impl RunningCluster {
             let known = next.check(state);
             known.map_err(|error| self.missing_root_key_error(state, &error))
         };
-        if raft.with_state(fits).is_err() {
+        if raft.local().with_state(fits).is_err() {
             // Catch up first, because this node may not have seen a migration or root key rotation finish. Ignore the
             // error: without a quorum, the local state is used.
-            let _ = raft.read_barrier().await;
+            let _ = raft.reads().read_barrier().await;
         }
-        raft.with_state(fits)?;
+        raft.local().with_state(fits)?;
         if ids(&known)
             .iter()
             .any(|id| next.keyring().get(*id).is_none())
         {
             self.check_former_keys_unused(&next).await?;
             // A start checks the root keys against the stored state, which may still use the key that is removed.
-            let stored = raft.make_state_durable().await;
+            let stored = raft.local().make_state_durable().await;
             stored.map_err(|error| NodeError::Cluster(error.to_string()))?;
         }
         let external = match prepared.external {
@@ -89,10 +89,16 @@ impl RunningCluster {
     async fn check_former_keys_unused(&self, next: &RecordSealer) -> Result<(), NodeError> {
         let (raft, loaded, kept) = (self.node.handle(), self.seals.keyring(), next.keyring());
         let is_dropped = |id: &RootKeyId| loaded.get(*id).is_some() && kept.get(*id).is_none();
-        let Some(former) = raft.used_root_keys().into_iter().find(is_dropped) else {
+        let Some(former) = raft
+            .root_keys()
+            .used_root_keys()
+            .into_iter()
+            .find(is_dropped)
+        else {
             return Ok(());
         };
         match raft
+            .members()
             .members_unaware_of(Withdrawal::OfRootKey)
             .await
             .join(", ")
@@ -113,8 +119,8 @@ impl RunningCluster {
         next: ExternalKeystore,
     ) -> Result<Arc<SharedKeyStore>, NodeError> {
         let (names, opening) = (next.predefined_keys.clone(), next.opening);
-        let must_be_same =
-            !next.allow_missing_keys && self.node.handle().with_state(State::keys_elsewhere);
+        let must_be_same = !next.allow_missing_keys
+            && self.node.handle().local().with_state(State::keys_elsewhere);
         let next = self.shared_keystore(next);
         if !must_be_same {
             return Ok(next);
@@ -151,8 +157,13 @@ impl RunningCluster {
         &self,
         next: &ReloadedClusterSecrets,
     ) -> Result<(), NodeError> {
-        let proven = self.node.handle().prove_root_keys(&next.seals.keyring());
+        let proven = self
+            .node
+            .handle()
+            .root_keys()
+            .prove_root_keys(&next.seals.keyring());
         proven
+            .map_err(StartError::from)
             .and_then(|()| self.issuer.apply(&next.authorities))
             .map_err(|error| NodeError::Cluster(error.to_string()))?;
         self.seals.replace(&next.seals);

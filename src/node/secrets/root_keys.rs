@@ -417,7 +417,8 @@ pub(in crate::node) fn monitor_root_keys(
             let Ok(found) = task::spawn_blocking(look).await else {
                 return;
             };
-            raft.with_state(|state| kept.record_stored_keys(state, &place, &found));
+            raft.local()
+                .with_state(|state| kept.record_stored_keys(state, &place, &found));
         }
     }));
     drop(task::spawn(test_services(services, seen)));

@@ -122,7 +122,7 @@ impl FileCheck {
     /// Returns a message if the cluster uses a root key that the files don't have.
     fn missing_root_key(&self, raft: &RaftHandle) -> Option<String> {
         let configured = self.root_keys.as_ref()?;
-        let missing = raft.with_state(|state| {
+        let missing = raft.local().with_state(|state| {
             let mut used = state.roots().iter().map(|root| RootKeyId(root.key_id));
             used.find(|id| !configured.contains(id))
         });

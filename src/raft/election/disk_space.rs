@@ -1,12 +1,13 @@
 //! Monitors the free space on this node's disk. A leader without space for changes transfers leadership.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_storage::DbError;
 use tokio::time::Instant;
 
+use crate::election::Elections;
 use crate::election::leadership_transfer::{choose_transferee, transfer_leadership_to};
-use crate::handle::RaftHandle;
 
 /// How often a node checks its free disk space.
 const DISK_SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -15,35 +16,35 @@ const DISK_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const DISK_FULL_TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 
 /// Checks the free disk space periodically, until the storage is closed.
-pub(crate) async fn monitor_disk_space(handle: RaftHandle) {
+pub(crate) async fn monitor_disk_space(elections: Arc<Elections>) {
     let mut tried: Option<Instant> = None;
     loop {
-        let storage = handle.shared.storage.clone();
+        let storage = elections.local.storage.clone();
         let measure = move || storage.measure_free_space();
-        let jobs = handle.shared.storage.blocking();
+        let jobs = elections.local.storage.blocking();
         match jobs.run("check free disk space", measure).await {
             Ok(()) => {}
             Err(DbError::Closed) => return,
             Err(error) => tracing::warn!(%error, "failed to check free disk space"),
         }
         let is_due = tried.is_none_or(|tried| tried.elapsed() >= DISK_FULL_TRANSFER_PAUSE);
-        if handle.is_disk_full() && is_due && handle.view().is_leader() {
+        if elections.local.is_disk_full() && is_due && elections.local.view().is_leader() {
             tried = Some(Instant::now());
-            yield_leadership(&handle).await;
+            yield_leadership(&elections).await;
         }
         tokio::time::sleep(DISK_SPACE_INTERVAL).await;
     }
 }
 
 /// Transfers leadership to a voter that is ready and has disk space, if there is one.
-async fn yield_leadership(handle: &RaftHandle) {
-    let transferee = choose_transferee(handle, handle.view().voters()).await;
+async fn yield_leadership(elections: &Elections) {
+    let transferee = choose_transferee(elections, elections.local.view().voters()).await;
     let Some(transferee) = transferee else { return };
     tracing::warn!(
         "disk space low, transferring leadership to {}",
         transferee.member.name
     );
-    transfer_leadership_to(handle, &transferee).await;
+    transfer_leadership_to(elections, &transferee).await;
     // Re-enable heartbeats in case the transfer failed and this node is still the leader.
-    handle.shared.raft.runtime_config().heartbeat(true);
+    elections.local.raft.runtime_config().heartbeat(true);
 }

@@ -9,7 +9,8 @@ use keswick_base::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
 use keswick_storage::NodeId;
 use tokio::time::Instant;
 
-use crate::handle::RaftHandle;
+use crate::election::Elections;
+use crate::peers::PeerClient;
 use crate::requests::retry::until_view_changes;
 use crate::settings::LEASE_MARGIN;
 use crate::view::MemberView;
@@ -18,13 +19,13 @@ use crate::view::MemberView;
 const TRANSFER_STEP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Transfers leadership to another voter, if this node is the leader and another voter can lead.
-pub(crate) async fn transfer_leadership(handle: &RaftHandle) {
-    let view = handle.view();
+pub(crate) async fn transfer_leadership(elections: &Elections) {
+    let view = elections.local.view();
     if !view.is_leader() || view.voters().count() < 2 {
         return;
     }
-    match choose_transferee(handle, view.voters()).await {
-        Some(transferee) => transfer_leadership_to(handle, &transferee).await,
+    match choose_transferee(elections, view.voters()).await {
+        Some(transferee) => transfer_leadership_to(elections, &transferee).await,
         None => tracing::info!("leadership is not transferred: no other voter can lead"),
     }
 }
@@ -32,13 +33,16 @@ pub(crate) async fn transfer_leadership(handle: &RaftHandle) {
 /// Picks the next leader: the voter with the longest log, among the other `voters` that respond and can lead. Returns
 /// `None` if there is none.
 pub(crate) async fn choose_transferee(
-    handle: &RaftHandle,
+    elections: &Elections,
     voters: impl Iterator<Item = &MemberView>,
 ) -> Option<MemberView> {
-    let (level, view) = (handle.with_state(|state| state.level()), handle.view());
+    let (level, view) = (
+        elections.local.with_state(|state| state.level()),
+        elections.local.view(),
+    );
     let others = voters.filter(|voter| voter.id != view.node_id);
     let asked = others.map(|voter| async move {
-        let peers = &handle.shared.peers;
+        let peers = &elections.dialer;
         let asked = peers.describe_member(voter.id, &voter.member, TRANSFER_STEP_TIMEOUT);
         let answer = asked.await.ok()?;
         answer.can_lead(level).then(|| voter.clone())
@@ -63,47 +67,48 @@ fn matched_index(voter: Option<&MemberView>) -> Option<u64> {
 
 /// Transfers leadership to `transferee`, and leaves this node's heartbeats disabled. No entries may be written during the
 /// transfer.
-pub(crate) async fn transfer_leadership_to(handle: &RaftHandle, transferee: &MemberView) {
-    let shared = &handle.shared;
-    until_caught_up(handle, transferee).await;
-    shared.raft.runtime_config().heartbeat(false);
-    if !release_voters(handle, transferee).await {
+pub(crate) async fn transfer_leadership_to(elections: &Elections, transferee: &MemberView) {
+    until_caught_up(elections, transferee).await;
+    elections.local.raft.runtime_config().heartbeat(false);
+    if !release_voters(elections, transferee).await {
         // The voters won't vote for another node until this leader's lease has expired.
-        tokio::time::sleep(shared.settings.old_leader_lease() + LEASE_MARGIN).await;
+        tokio::time::sleep(elections.local.settings.old_leader_lease() + LEASE_MARGIN).await;
     }
-    let asked = shared
-        .peers
-        .trigger_election(transferee.id, &transferee.member, DESCRIBE_TIMEOUT);
+    let asked =
+        elections
+            .dialer
+            .trigger_election(transferee.id, &transferee.member, DESCRIBE_TIMEOUT);
     if let Err(error) = asked.await {
         tracing::debug!(%error, "failed to transfer leadership");
     }
 }
 
 /// Waits briefly until `transferee` has the whole log, because voters reject a candidate with a shorter log.
-async fn until_caught_up(handle: &RaftHandle, transferee: &MemberView) {
+async fn until_caught_up(elections: &Elections, transferee: &MemberView) {
     let deadline = Instant::now() + TRANSFER_STEP_TIMEOUT;
     loop {
-        let view = handle.view();
+        let view = elections.local.view();
         let matched = matched_index(view.member(&transferee.member.name));
         if matched >= Some(view.last_log_index) || Instant::now() >= deadline {
             return;
         }
-        until_view_changes(&handle.shared.view, VIEW_INTERVAL).await;
+        until_view_changes(&elections.local.view, VIEW_INTERVAL).await;
     }
 }
 
 /// Asks all voters to forget their leader, and then steps down. Returns whether `transferee` and a majority did so. Older
 /// releases don't support the request.
-async fn release_voters(handle: &RaftHandle, transferee: &MemberView) -> bool {
-    let shared = &handle.shared;
-    let view = handle.view();
+async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool {
+    let view = elections.local.view();
     let others = view.voters().filter(|member| member.id != view.node_id);
     let asked = others.map(|voter| async {
-        let peers = &shared.peers;
+        let peers = &elections.dialer;
         let asked = peers.forget_leader(voter.id, &voter.member, TRANSFER_STEP_TIMEOUT);
         asked.await.is_ok().then_some(voter.id)
     });
     let free: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
     let is_majority = 2 * (free.len() + 1) > view.voters().count();
-    is_majority && free.contains(&transferee.id) && shared.elections.forget_leader().await.is_ok()
+    is_majority
+        && free.contains(&transferee.id)
+        && elections.campaigns.forget_leader().await.is_ok()
 }

@@ -5,15 +5,15 @@
 //! other members have its entries, because some may exist only on its own disk.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::limits::VIEW_INTERVAL;
 use keswick_storage::NodeId;
 use tokio::sync::Notify;
 
+use crate::election::Elections;
 use crate::election::leadership_transfer::{choose_transferee, transfer_leadership_to};
-use crate::handle::RaftHandle;
 use crate::view::{ClusterView, MemberView};
 
 /// Pause between leadership transfers that are triggered by a member's lost log entries.
@@ -63,22 +63,22 @@ impl LogLossTracker {
 }
 
 /// Transfers leadership whenever a member is found to have lost log entries. Never returns.
-pub(crate) async fn transfer_leadership_on_log_loss(handle: RaftHandle) {
-    let log_loss = &handle.shared.log_loss;
+pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
+    let log_loss = &elections.log_loss;
     loop {
         log_loss.found.notified().await;
-        let last = handle.view().last_log_index;
-        let term = handle.view().term;
-        while handle.view().is_leader() && handle.view().term == term {
-            let transferees = log_loss.transfer_candidates(&handle.view(), last);
-            if let Some(transferee) = choose_transferee(&handle, transferees.iter()).await {
+        let last = elections.local.view().last_log_index;
+        let term = elections.local.view().term;
+        while elections.local.view().is_leader() && elections.local.view().term == term {
+            let transferees = log_loss.transfer_candidates(&elections.local.view(), last);
+            if let Some(transferee) = choose_transferee(&elections, transferees.iter()).await {
                 tracing::info!(
                     "transferring leadership to {}, which replicates lost log entries to the \
                      members that are missing them",
                     transferee.member.name
                 );
-                transfer_leadership_to(&handle, &transferee).await;
-                handle.shared.raft.runtime_config().heartbeat(true);
+                transfer_leadership_to(&elections, &transferee).await;
+                elections.local.raft.runtime_config().heartbeat(true);
                 // Pause, so that a disk that keeps losing entries doesn't cause constant elections.
                 tokio::time::sleep(LOG_LOSS_TRANSFER_PAUSE).await;
             }

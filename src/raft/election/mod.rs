@@ -6,3 +6,34 @@ pub(crate) mod leadership_loss;
 pub(crate) mod leadership_transfer;
 pub(crate) mod log_loss;
 pub(crate) mod pre_vote;
+
+use std::sync::Arc;
+
+use crate::election::campaign::CampaignController;
+use crate::election::log_loss::LogLossTracker;
+use crate::local_node::LocalNode;
+use crate::transport::dial::Dialer;
+
+/// Campaigns for leadership, and transfers it to other members.
+pub(crate) struct Elections {
+    local: Arc<LocalNode>,
+    dialer: Dialer,
+    pub(crate) campaigns: CampaignController,
+    log_loss: Arc<LogLossTracker>,
+}
+
+impl Elections {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        dialer: Dialer,
+        campaigns: CampaignController,
+        log_loss: Arc<LogLossTracker>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            dialer,
+            campaigns,
+            log_loss,
+        })
+    }
+}

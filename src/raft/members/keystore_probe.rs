@@ -7,7 +7,7 @@ use std::pin::Pin;
 
 use keswick_base::limits::KEYSTORE_PROBE_TIMEOUT;
 
-use crate::handle::RaftHandle;
+use crate::members::Members;
 
 /// A challenge that a node can only pass if it uses the same external keystore as the sender.
 #[derive(Clone, Default)]
@@ -42,7 +42,7 @@ pub(crate) type ProbeFuture = Pin<Box<dyn Future<Output = KeystoreProbeResult> +
 /// Handler for keystore probes.
 pub(crate) type ProbeHandler = Box<dyn Fn(SharedKeystoreChallenge) -> ProbeFuture + Send + Sync>;
 
-impl RaftHandle {
+impl Members {
     /// Sets the handler for keystore probes from other nodes. Only the first call has an effect.
     pub fn set_probe_handler<F>(
         &self,
@@ -51,7 +51,7 @@ impl RaftHandle {
         F: Future<Output = KeystoreProbeResult> + Send + 'static,
     {
         let prober: ProbeHandler = Box::new(move |probe| Box::pin(answer(probe)));
-        let _ = self.shared.callbacks.keystore_probe.set(prober);
+        let _ = self.keystore_probe.set(prober);
     }
 
     /// Sends `probe` to all other members concurrently, and returns their names and responses. Returns `None` if this
@@ -60,7 +60,7 @@ impl RaftHandle {
         &self,
         probe: &SharedKeystoreChallenge,
     ) -> Option<Vec<(String, KeystoreProbeResult)>> {
-        let view = self.view();
+        let view = self.local.view();
         if !view.is_member() {
             return None;
         }
@@ -69,7 +69,7 @@ impl RaftHandle {
             .filter(|member| member.id != view.node_id)
             .map(|known| async {
                 let node = (known.id, &known.member);
-                let dialer = &self.shared.dialer;
+                let dialer = &self.dialer;
                 let answer = dialer.probe_keystore(node, probe, KEYSTORE_PROBE_TIMEOUT);
                 (known.member.name.clone(), answer.await)
             });
@@ -77,7 +77,7 @@ impl RaftHandle {
     }
 
     pub(crate) async fn handle_probe(&self, probe: SharedKeystoreChallenge) -> KeystoreProbeResult {
-        match self.shared.callbacks.keystore_probe.get() {
+        match self.keystore_probe.get() {
             Some(prober) => prober(probe).await,
             None => KeystoreProbeResult::Away,
         }

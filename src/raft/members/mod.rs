@@ -8,3 +8,51 @@ pub(crate) mod snapshot_status;
 pub(crate) mod survey;
 pub(crate) mod wait_applied;
 pub(crate) mod withdrawals;
+
+use std::sync::{Arc, OnceLock};
+
+use keswick_base::tasks::published::Published;
+
+use crate::local_node::LocalNode;
+use crate::members::keystore_probe::ProbeHandler;
+use crate::members::probes::{ReportedPauses, RoundTrips};
+use crate::members::settings::LastReports;
+use crate::members::snapshot_status::BackupStatus;
+use crate::members::withdrawals::Checkpoints;
+use crate::transport::dial::Dialer;
+
+/// Queries the other members, and remembers their reports.
+pub struct Members {
+    local: Arc<LocalNode>,
+    dialer: Dialer,
+    /// Whether this node can take part in a key migration. Reported to other nodes.
+    pub(crate) can_migrate: Published<bool>,
+    /// This node's part in writing scheduled snapshot files.
+    pub(crate) backup_status: Published<Option<BackupStatus>>,
+    last_reports: LastReports,
+    pub(crate) round_trips: Published<RoundTrips>,
+    reported_pauses: Published<ReportedPauses>,
+    checkpoints: Checkpoints,
+    /// Handles probes with which other nodes check that this node uses the same external keystore.
+    keystore_probe: OnceLock<ProbeHandler>,
+}
+
+impl Members {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        dialer: Dialer,
+        can_migrate: Published<bool>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            dialer,
+            can_migrate,
+            backup_status: Published::new(None),
+            last_reports: LastReports::default(),
+            round_trips: Published::new(RoundTrips::default()),
+            reported_pauses: Published::new(ReportedPauses::default()),
+            checkpoints: Checkpoints::default(),
+            keystore_probe: OnceLock::new(),
+        })
+    }
+}

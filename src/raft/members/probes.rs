@@ -1,6 +1,7 @@
 //! Periodically measures the round-trip time to each other member, notes its pauses, and logs if its clock differs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,7 +11,8 @@ use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::ReportScope;
 use tokio::time::{Instant, sleep};
 
-use crate::handle::RaftHandle;
+use crate::members::Members;
+use crate::peers::PeerClient;
 use crate::view::MemberView;
 
 /// How often the other members are probed.
@@ -101,13 +103,13 @@ impl Probe {
     }
 }
 
-impl RaftHandle {
+impl Members {
     /// Probes the other members again and again. `wall_clock` returns this node's time. Never returns.
-    pub async fn watch_clocks_and_round_trips(self, wall_clock: fn() -> Timestamp) {
+    pub async fn watch_clocks_and_round_trips(self: Arc<Self>, wall_clock: fn() -> Timestamp) {
         let mut differing = BTreeSet::new();
         loop {
             sleep(PROBE_INTERVAL).await;
-            let view = self.view();
+            let view = self.local.view();
             let probes = view
                 .other_members()
                 .map(|member| self.probe_member(member, wall_clock));
@@ -116,9 +118,9 @@ impl RaftHandle {
             for probe in &probes {
                 probe.log_clock_change(&mut differing);
             }
-            let round_trips = &self.shared.round_trips;
+            let round_trips = &self.round_trips;
             round_trips.publish(round_trips.load().after(&probes));
-            let pauses = &self.shared.reported_pauses;
+            let pauses = &self.reported_pauses;
             pauses.publish(pauses.load().after(&probes, Instant::now()));
         }
     }
@@ -129,7 +131,7 @@ impl RaftHandle {
         member: &MemberView,
         wall_clock: fn() -> Timestamp,
     ) -> Option<Probe> {
-        let (began, peers) = (Instant::now(), &self.shared.peers);
+        let (began, peers) = (Instant::now(), &self.dialer);
         let report = peers.report(
             member.id,
             &member.member,

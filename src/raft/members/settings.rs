@@ -1,7 +1,7 @@
 //! Keeps track of the settings of the other members that concern the whole cluster, and reports differences.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,8 +9,8 @@ use keswick_base::limits::DESCRIBE_TIMEOUT;
 use keswick_crypto::at_rest::Epoch;
 use keswick_storage::NodeId;
 
-use crate::handle::RaftHandle;
-use crate::peers::NodeDescription;
+use crate::members::Members;
+use crate::peers::{NodeDescription, PeerClient};
 
 /// How often the other members are queried.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
@@ -64,7 +64,7 @@ impl LastReports {
     }
 }
 
-impl RaftHandle {
+impl Members {
     /// Returns the settings that the other members have last reported.
     pub fn reported_settings(&self) -> Vec<MemberSettings> {
         let named = self.named_settings().into_iter();
@@ -72,9 +72,9 @@ impl RaftHandle {
     }
 
     fn named_settings(&self) -> Vec<(String, MemberSettings)> {
-        let view = self.view();
+        let view = self.local.view();
         let named = view.members.iter().filter_map(|member| {
-            let settings = self.shared.last_reports.of(member.id)?.settings?;
+            let settings = self.last_reports.of(member.id)?.settings?;
             Some((member.member.name.clone(), settings))
         });
         named.collect()
@@ -82,7 +82,10 @@ impl RaftHandle {
 
     /// Describes in which settings the members differ from this node. Returns `None` if they are not known to differ.
     pub fn settings_difference(&self) -> Option<String> {
-        let own = (self.settings().name.clone(), self.settings().shared());
+        let own = (
+            self.local.settings().name.clone(),
+            self.local.settings().shared(),
+        );
         let all = [vec![own], self.named_settings()].concat();
         let describe = |setting: &str, hours: fn(&MemberSettings) -> u32, effect: &str| {
             let values = all
@@ -114,7 +117,7 @@ impl RaftHandle {
     }
 
     /// Queries the other members again and again, and logs when their settings begin to differ. Never returns.
-    pub async fn watch_members(self) {
+    pub async fn watch_members(self: Arc<Self>) {
         let mut logged = None;
         loop {
             self.record_checkpoint();
@@ -135,7 +138,7 @@ impl RaftHandle {
     /// Records the reports of the members that respond. Returns whether this node is a member and has a report of each
     /// other member.
     async fn query_settings(&self) -> bool {
-        let (view, reports) = (self.view(), &self.shared.last_reports);
+        let (view, reports) = (self.local.view(), &self.last_reports);
         let is_listed = |id: NodeId| view.members.iter().any(|member| member.id == id);
         reports.lock().retain(|id, _| is_listed(*id));
         let others = view
@@ -143,7 +146,7 @@ impl RaftHandle {
             .iter()
             .filter(|member| member.id != view.node_id);
         let queries = others.map(|member| async {
-            let peers = &self.shared.peers;
+            let peers = &self.dialer;
             let status = peers.describe_member(member.id, &member.member, DESCRIBE_TIMEOUT);
             if let Ok(status) = status.await {
                 reports.record(&status);

@@ -2,7 +2,7 @@
 
 use keswick_storage::NodeId;
 
-use crate::handle::RaftHandle;
+use crate::members::Members;
 
 /// One node's part in writing scheduled snapshot files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -26,10 +26,10 @@ impl BackupStatus {
     }
 }
 
-impl RaftHandle {
+impl Members {
     /// Sets what this node reports to the other members. `None` means that it writes no scheduled snapshots.
     pub fn set_backup_status(&self, status: Option<BackupStatus>) {
-        self.shared.backup_status.publish(status);
+        self.backup_status.publish(status);
     }
 
     /// Queries the other members. Omits those that don't respond or write no scheduled snapshots.

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_base::limits::DESCRIBE_TIMEOUT;
+use keswick_storage::NodeId;
 
 use crate::error::ClusterError;
-use crate::handle::RaftHandle;
+use crate::members::Members;
 use crate::peers::{NodeDescription, PeerClient};
-use crate::view::MemberView;
+use crate::view::{MemberView, ReportedMemberStatus};
 
 /// A member's reason against any step that can't be undone. The messages tell the operator what to do.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -132,20 +133,7 @@ impl MemberSurvey {
     }
 }
 
-impl RaftHandle {
-    /// Asks every member whether it objects to a step that can't be undone. A member that doesn't respond has no
-    /// objection, because lost members must be removable.
-    ///
-    /// # Errors
-    ///
-    /// The [`MemberObjection`] of this node or of another member.
-    pub async fn check_objections(&self) -> Result<(), MemberObjection> {
-        if let Some(ClusterError::Duplicated(names)) = self.duplicate_cluster_error() {
-            return Err(MemberObjection::Duplicated(names));
-        }
-        self.survey_members().await.objection().map_or(Ok(()), Err)
-    }
-
+impl Members {
     /// Queries the status of all other members concurrently. A member's status is `None` if it doesn't respond, or if a
     /// different node responds at its address.
     pub(crate) async fn query_members(&self) -> Vec<(MemberView, Option<NodeDescription>)> {
@@ -157,9 +145,50 @@ impl RaftHandle {
 
     /// Queries all other members concurrently, each once.
     pub(crate) async fn survey_members(&self) -> MemberSurvey {
-        let view = self.view();
+        let view = self.local.view();
         let mut others = view.members.clone();
         others.retain(|member| member.id != view.node_id);
-        MemberSurvey::run(&*self.shared.peers, others, 1).await
+        MemberSurvey::run(&self.dialer, others, 1).await
+    }
+
+    /// Queries the other members, and returns the status of those that respond.
+    pub async fn reachable_members(&self) -> Vec<ReportedMemberStatus> {
+        self.member_reports().await.0
+    }
+
+    /// Queries the other members. Returns the status of those that respond, and for each other one the reason why it
+    /// doesn't.
+    pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, String)>) {
+        let (mut reachable, mut unreachable) = (Vec::new(), Vec::new());
+        for (member, answer) in self.survey_members().await.responses {
+            let status = answer.into_status();
+            match status.inspect(|status| self.last_reports.record(status)) {
+                Ok(answer) => reachable.push(ReportedMemberStatus {
+                    id: member.id,
+                    is_disk_full: answer.is_disk_full,
+                    applied: answer.applied,
+                    version: answer.version,
+                    phase: answer.phase,
+                    level: answer.support.level,
+                    clean_epoch: answer.clean_epoch,
+                    rejects_leader: answer.rejects_leader,
+                }),
+                Err(reason) => unreachable.push((member.id, reason)),
+            }
+        }
+        (reachable, unreachable)
+    }
+
+    /// Returns the names of the members that can't take part in a key migration. Members that don't respond are included
+    /// if `counts_unreachable` is set.
+    pub async fn members_that_cannot_migrate(&self, counts_unreachable: bool) -> Vec<String> {
+        let asked = self.query_members().await.into_iter();
+        let others = asked.filter(|(_, answer)| {
+            let cannot_migrate = |answer: &NodeDescription| !answer.can_migrate;
+            answer.as_ref().map_or(counts_unreachable, cannot_migrate)
+        });
+        let own = (!**self.can_migrate.load()).then(|| self.local.settings().name.clone());
+        let others = others.map(|(member, _)| member.member.name);
+        own.into_iter().chain(others).collect()
     }
 }

@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use keswick_base::limits::{DESCRIBE_TIMEOUT, PROPAGATION_TIMEOUT};
 
-use crate::handle::RaftHandle;
+use crate::members::Members;
+use crate::peers::PeerClient;
 use crate::view::MemberView;
 
 /// How often a member is polled while waiting for it to apply a change.
 const APPLIED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl RaftHandle {
+impl Members {
     /// Waits up to [`PROPAGATION_TIMEOUT`] for all members to catch up with this node. Skips members that don't
     /// respond.
     pub async fn until_applied_by_all(&self) {
-        let (view, index) = (self.view(), self.applied_index());
+        let (view, index) = (self.local.view(), self.local.applied_index());
         let others = view
             .members
             .iter()
@@ -23,21 +24,6 @@ impl RaftHandle {
         // Ignore a timeout: a member that lags this far catches up before it responds to clients.
         let _ =
             tokio::time::timeout(PROPAGATION_TIMEOUT, futures_util::future::join_all(all)).await;
-    }
-
-    /// Waits until the key cache of this node reflects all entries that the node has applied. Returns `false` if that takes
-    /// longer than [`PROPAGATION_TIMEOUT`].
-    pub async fn until_key_cache_is_current(&self) -> bool {
-        let (index, Some(mut followed)) =
-            (self.applied_index(), self.shared.copies.keys.get().cloned())
-        else {
-            return true;
-        };
-        let current = followed.wait_for(|followed| *followed >= index);
-        matches!(
-            tokio::time::timeout(PROPAGATION_TIMEOUT, current).await,
-            Ok(Ok(_))
-        )
     }
 
     /// Returns the names of members that lag behind this node, and so may still serve removed keys. Each member,
@@ -50,7 +36,7 @@ impl RaftHandle {
     /// Returns the members that don't confirm within [`PROPAGATION_TIMEOUT`] that they have caught up with this node,
     /// each with whether it has responded at all.
     pub(crate) async fn unconfirmed_members(&self) -> Vec<(MemberView, bool)> {
-        let (view, index) = (self.view(), self.applied_index());
+        let (view, index) = (self.local.view(), self.local.applied_index());
         let others = view
             .members
             .iter()
@@ -92,9 +78,9 @@ impl RaftHandle {
     /// does not report the index.
     async fn applied_by(&self, member: &MemberView) -> Option<u64> {
         let address = &member.member.cluster_address;
-        let answer = self.shared.peers.describe(address, DESCRIBE_TIMEOUT).await;
+        let answer = self.dialer.describe(address, DESCRIBE_TIMEOUT).await;
         let answer = answer.ok().filter(|answer| answer.id == member.id)?;
-        self.shared.last_reports.record(&answer);
+        self.last_reports.record(&answer);
         answer.applied
     }
 }

@@ -12,7 +12,7 @@ use keswick_crypto::at_rest::Epoch;
 use keswick_machine::{State, VersionChanges};
 use tokio::time::Instant;
 
-use crate::handle::RaftHandle;
+use crate::members::Members;
 use crate::members::settings::LastReport;
 
 /// Time that is added to a member's `cluster.stale_reads`, for messages in flight and clocks that run at different speeds.
@@ -57,10 +57,10 @@ impl Checkpoints {
     }
 }
 
-impl RaftHandle {
+impl Members {
     pub(crate) fn record_checkpoint(&self) {
         let progress = self.progress();
-        let mut checkpoints = self.shared.checkpoints.lock();
+        let mut checkpoints = self.checkpoints.lock();
         if checkpoints.back().is_none_or(|(_, last)| *last != progress) {
             if checkpoints.len() >= CHECKPOINTS_MAX {
                 checkpoints.pop_front();
@@ -71,8 +71,8 @@ impl RaftHandle {
 
     fn progress(&self) -> Progress {
         Progress {
-            revision: self.version_changes().revision(),
-            oldest_epoch: self.with_state(oldest_epoch),
+            revision: self.local.version_changes().revision(),
+            oldest_epoch: self.local.with_state(oldest_epoch),
         }
     }
 
@@ -81,7 +81,7 @@ impl RaftHandle {
     pub async fn members_unaware_of(&self, withdrawal: Withdrawal<'_>) -> Vec<String> {
         let mut unaware = Vec::new();
         for (member, responds) in self.unconfirmed_members().await {
-            let report = self.shared.last_reports.of(member.id);
+            let report = self.last_reports.of(member.id);
             if !report.is_some_and(|report| self.is_harmless(withdrawal, report, responds)) {
                 unaware.push(member.member.name);
             }
@@ -101,16 +101,18 @@ impl RaftHandle {
             let age = time
                 .saturating_add(time / 100)
                 .saturating_add(STALE_READS_MARGIN);
-            self.shared.checkpoints.before(age)
+            self.checkpoints.before(age)
         });
         match withdrawal {
             Withdrawal::OfKey(name) => {
                 let applied = report.applied.map(|index| index.saturating_add(1));
                 let known = applied.max(before.map(|progress| progress.revision));
-                known.is_some_and(|known| is_unchanged_since(&self.version_changes(), known, name))
+                known.is_some_and(|known| {
+                    is_unchanged_since(&self.local.version_changes(), known, name)
+                })
             }
             Withdrawal::OfRootKey => {
-                let epoch = self.with_state(oldest_epoch);
+                let epoch = self.local.with_state(oldest_epoch);
                 report.clean_epoch == epoch || before.is_some_and(|then| then.oldest_epoch == epoch)
             }
         }

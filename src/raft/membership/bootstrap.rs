@@ -23,9 +23,10 @@ use keswick_storage::{Member, NodeId};
 use openraft::error::{InitializeError, RaftError};
 
 use crate::error::ClusterError;
-use crate::handle::{Raft, RaftHandle};
 use crate::levels::LevelSupport;
+use crate::local_node::Raft;
 use crate::membership::changes::MembershipError;
+use crate::membership::founding::Founding;
 use crate::membership::wildcard_addresses::{WildcardAddress, check_address};
 use crate::peers::{NodeDescription, PeerClient};
 use crate::requests::retry::until_view_changes;
@@ -166,7 +167,7 @@ enum BootstrapTrigger {
     Command,
 }
 
-impl RaftHandle {
+impl Founding {
     /// Founds an empty cluster, even if `cluster.id` shows that there was a cluster before. Returns when the new
     /// cluster has an ID.
     ///
@@ -174,16 +175,16 @@ impl RaftHandle {
     ///
     /// [`MembershipError`] unless all initial members respond and have no data.
     pub async fn bootstrap(&self) -> Result<(), MembershipError> {
-        let (shared, settings) = (&self.shared, self.settings());
+        let settings = self.local.settings();
         let exists = || {
             let reason = "this node already belongs to a cluster; nothing was changed";
             MembershipError::Conflict(reason.to_owned())
         };
-        if is_initialized(&shared.raft).await? {
+        if is_initialized(&self.local.raft).await? {
             return Err(exists());
         }
-        let own = (shared.storage.node_id(), &settings.member());
-        let answers = query_founders(settings, own, &shared.root_keys, &shared.peers).await;
+        let own = (self.local.storage.node_id(), &settings.member());
+        let answers = query_founders(settings, own, &self.root_keys.loaded, &self.peers).await;
         let members = match decide(settings, own.0, &answers, BootstrapTrigger::Command) {
             Step::Found(members) => members,
             Step::Wait(reason @ BootstrapWaitReason::ForFounders(_)) => {
@@ -191,21 +192,21 @@ impl RaftHandle {
             }
             Step::Wait(reason) => return Err(MembershipError::Conflict(reason.to_string())),
         };
-        match shared.raft.initialize(members).await {
+        match self.local.raft.initialize(members).await {
             Ok(()) => {}
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Err(exists()),
             Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),
         }
         let founded = async {
-            while self.with_state(|state| state.cluster_id().is_none()) {
-                until_view_changes(&shared.view, VIEW_INTERVAL).await;
+            while self.local.with_state(|state| state.cluster_id().is_none()) {
+                until_view_changes(&self.local.view, VIEW_INTERVAL).await;
             }
         };
         let founded = tokio::time::timeout(PROPOSE_TIMEOUT, founded).await;
         founded.map_err(|_| ClusterError::TimedOut)?;
         // Raise the level now, because the snapshot file that the operator restores next may need it.
-        shared.levels.record_founding();
-        self.raise_level_if_due().await;
+        self.levels.tracker.record_founding();
+        self.levels.raise_level_if_due().await;
         Ok(())
     }
 }

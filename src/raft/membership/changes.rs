@@ -20,11 +20,11 @@ use tokio::time::Instant;
 
 use crate::election::leadership_loss::until_leadership_lost;
 use crate::error::ClusterError;
-use crate::handle::RaftHandle;
 use crate::members::survey::MemberObjection;
+use crate::membership::Membership;
 use crate::membership::majority::VoterChange;
 use crate::membership::wildcard_addresses::check_address;
-use crate::peers::NodeDescription;
+use crate::peers::{NodeDescription, PeerClient};
 use crate::requests::barrier::until_applied;
 use crate::requests::retry;
 use crate::view::MemberView;
@@ -66,7 +66,7 @@ pub(crate) struct RemovalRequest {
     pub(crate) force: bool,
 }
 
-impl RaftHandle {
+impl Membership {
     /// Asks the leader to add the node at `address` to the cluster. Its data directory must be empty, or have only
     /// what an uncommitted attempt to join has left. It joins as a learner. If `as_voter` is set, it becomes a voter
     /// once it has caught up.
@@ -90,7 +90,7 @@ impl RaftHandle {
                     // address.
                     address.clone_into(&mut member.cluster_address);
                 }
-                let (dialer, leader) = (&self.shared.dialer, (id, &member));
+                let (dialer, leader) = (&self.dialer, (id, &member));
                 let limit = MEMBERSHIP_TIMEOUT;
                 dialer.admit(leader, name, address, as_voter, limit).await?
             }
@@ -108,7 +108,7 @@ impl RaftHandle {
         let log_id = match self.leader_for_changes().await? {
             None => self.promote_as_leader(name, force).await?,
             Some((id, member)) => {
-                let dialer = &self.shared.dialer;
+                let dialer = &self.dialer;
                 dialer
                     .promote((id, &member), name, force, MEMBERSHIP_TIMEOUT)
                     .await?
@@ -141,8 +141,8 @@ impl RaftHandle {
     /// [`MembershipError`] if this node is not a member, too few voters would remain, or the cluster is unavailable.
     pub async fn leave(&self, force: bool) -> Result<(), MembershipError> {
         self.request_removal(&RemovalRequest {
-            name: self.settings().name.clone(),
-            id: Some(self.shared.storage.node_id()),
+            name: self.local.settings().name.clone(),
+            id: Some(self.local.storage.node_id()),
             force,
         })
         .await
@@ -152,14 +152,14 @@ impl RaftHandle {
         let log_id = match self.leader_for_changes().await? {
             None => self.remove_as_leader(removal).await?,
             Some((id, member)) => {
-                let dialer = &self.shared.dialer;
+                let dialer = &self.dialer;
                 dialer
                     .remove((id, &member), removal, MEMBERSHIP_TIMEOUT)
                     .await?
             }
         };
         // A removed node receives no more log entries, so it can't wait for its own removal.
-        if removal.name != self.settings().name {
+        if removal.name != self.local.settings().name {
             self.until_applied_locally(log_id).await;
         }
         Ok(())
@@ -170,14 +170,14 @@ impl RaftHandle {
     async fn until_applied_locally(&self, log_id: LogId) {
         let deadline = Instant::now() + DESCRIBE_TIMEOUT;
         // Ignore a timeout: the change is committed even if this node lags.
-        let _ = until_applied(&self.shared.storage, log_id.index, deadline).await;
+        let _ = until_applied(&self.local.storage, log_id.index, deadline).await;
     }
 
     /// Returns the leader, or `None` if this node is the leader. Waits for an election in progress.
     async fn leader_for_changes(&self) -> Result<Option<(NodeId, Member)>, MembershipError> {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         loop {
-            let view = self.view();
+            let view = self.local.view();
             match &view.leader {
                 Some((id, _)) if *id == view.node_id => return Ok(None),
                 Some(leader) => return Ok(Some(leader.clone())),
@@ -185,7 +185,7 @@ impl RaftHandle {
                 None if Instant::now() > deadline => {
                     return Err(self.no_majority_error(ClusterError::NoLeader).await);
                 }
-                None => retry::until_view_changes(&self.shared.view, FORWARD_RETRY_PAUSE).await,
+                None => retry::until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await,
             }
         }
     }
@@ -202,7 +202,7 @@ impl RaftHandle {
         address: &str,
         as_voter: bool,
     ) -> Result<LogId, MembershipError> {
-        let described = self.shared.peers.describe(address, DESCRIBE_TIMEOUT).await;
+        let described = self.dialer.describe(address, DESCRIBE_TIMEOUT).await;
         let described = described.map_err(|error| unreachable_at(address, error))?;
         if described.member.name != name {
             let found = described.member.name;
@@ -211,20 +211,21 @@ impl RaftHandle {
             )));
         }
         self.check_level(&described)?;
-        let is_migrating =
-            self.with_state(|state| matches!(state.key_location(), KeyLocation::Migrating(_)));
+        let is_migrating = self
+            .local
+            .with_state(|state| matches!(state.key_location(), KeyLocation::Migrating(_)));
         if is_migrating && !described.can_migrate {
             return Err(MembershipError::Conflict(format!(
                 "keys are being migrated, and '{name}' is not configured for that; add the `keystore` there, set \
                  `cluster.migrate: true`, reload it, and try again"
             )));
         }
-        let can_join = described.can_join(self.with_state(|state| state.cluster_id()));
+        let can_join = described.can_join(self.local.with_state(|state| state.cluster_id()));
         let member = Member {
             cluster_address: address.to_owned(),
             ..described.member
         };
-        let (id, view) = (described.id, self.view());
+        let (id, view) = (described.id, self.local.view());
         // A new member must also be able to dial the current members.
         let others = view.members.iter().filter(|_| view.member(name).is_none());
         for member in others.map(|known| &known.member).chain([&member]) {
@@ -261,7 +262,7 @@ impl RaftHandle {
     /// Checks that the learner `id` has all of the cluster's root keys (see [`Self::check_root_keys`]). Succeeds if the
     /// learner doesn't respond, because the majority check handles that case.
     async fn ensure_root_keys(&self, id: NodeId) -> Result<(), MembershipError> {
-        let view = self.view();
+        let view = self.local.view();
         let Some(learner) = view.members.iter().find(|member| member.id == id) else {
             return Ok(());
         };
@@ -270,10 +271,7 @@ impl RaftHandle {
             cluster_address,
             ..
         } = &learner.member;
-        let described = self
-            .shared
-            .peers
-            .describe(cluster_address, DESCRIBE_TIMEOUT);
+        let described = self.dialer.describe(cluster_address, DESCRIBE_TIMEOUT);
         match described.await {
             Ok(described) => self.check_root_keys(name, &described.root_keys),
             Err(_) => Ok(()),
@@ -284,7 +282,7 @@ impl RaftHandle {
     /// but couldn't decrypt records. An empty `known` list is accepted, because older releases don't report their keys.
     fn check_root_keys(&self, name: &str, known: &[RootKeyId]) -> Result<(), MembershipError> {
         let is_missing = |id: &RootKeyId| !known.is_empty() && !known.contains(id);
-        let missing = self.with_state(|state| {
+        let missing = self.local.with_state(|state| {
             let mut used = state.roots().iter().map(|root| RootKeyId(root.key_id));
             used.rfind(is_missing)
         });
@@ -299,7 +297,7 @@ impl RaftHandle {
     /// Checks that a node supports the cluster's feature level. Otherwise it could neither serve keys nor contribute to
     /// a majority.
     fn check_level(&self, described: &NodeDescription) -> Result<(), MembershipError> {
-        let level = self.with_state(|state| state.level());
+        let level = self.local.with_state(|state| state.level());
         if described.support.level >= level {
             return Ok(());
         }
@@ -332,7 +330,7 @@ impl RaftHandle {
     async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
         self.check_own_membership()?;
         // The last argument makes openraft wait until the learner has caught up.
-        let added = self.shared.raft.add_learner(id, member, true);
+        let added = self.local.raft.add_learner(id, member, true);
         match tokio::time::timeout(MEMBERSHIP_TIMEOUT, added).await {
             Ok(Ok(response)) => Ok(response.log_id),
             Ok(Err(error)) => Err(membership_error(error)),
@@ -389,14 +387,14 @@ impl RaftHandle {
             )));
         }
         if !removal.force {
-            self.check_objections().await?;
+            self.recovery.check_objections().await?;
         }
         let ids = BTreeSet::from([member.id]);
         let mut voters = self.voters();
         if !voters.remove(&member.id) {
             let removed = ChangeMembers::RemoveNodes(ids);
             let log_id = self.change(turn, removed, false).await?;
-            self.notify_of_removal(&member).await;
+            self.recovery.notify_of_removal(&member).await;
             return Ok(log_id);
         }
         if voters.is_empty() {
@@ -408,21 +406,21 @@ impl RaftHandle {
         }
         let removed = ChangeMembers::RemoveVoters(ids);
         let log_id = self.change(turn, removed, false).await?;
-        self.notify_of_removal(&member).await;
+        self.recovery.notify_of_removal(&member).await;
         warn_if_two_voters(&voters);
         Ok(log_id)
     }
 
     /// Returns the IDs of the voters. During a membership change, returns the new voters.
     fn voters(&self) -> BTreeSet<NodeId> {
-        let metrics = self.shared.raft.metrics();
+        let metrics = self.local.raft.metrics();
         let metrics = metrics.borrow();
         let configs = metrics.membership_config.membership().get_joint_config();
         configs.last().cloned().unwrap_or_default()
     }
 
     fn member(&self, name: &str) -> Result<MemberView, MembershipError> {
-        let view = self.view();
+        let view = self.local.view();
         view.member(name)
             .cloned()
             .ok_or_else(|| MembershipError::NoSuchMember(format!("member '{name}' not found")))
@@ -433,9 +431,9 @@ impl RaftHandle {
     /// Returns `NotLeader` if an unfinished change removes this node. The first step of another change would complete
     /// that removal, and its second step would then fail an assertion in openraft.
     async fn lock_membership(&self) -> Result<MembershipGuard, MembershipError> {
-        let turn = Arc::clone(&self.shared.membership).lock_owned();
+        let turn = Arc::clone(&self.change_lock).lock_owned();
         match tokio::time::timeout(PROPOSE_TIMEOUT, turn).await {
-            Ok(turn) if self.voters().contains(&self.shared.storage.node_id()) => Ok(turn),
+            Ok(turn) if self.voters().contains(&self.local.storage.node_id()) => Ok(turn),
             Ok(_) => Err(ClusterError::NotLeader.into()),
             Err(_elapsed) => Err(self
                 .change_timeout_error("an earlier membership change")
@@ -446,7 +444,7 @@ impl RaftHandle {
     /// Returns `NotLeader` if this node has removed itself. It leads until openraft's next tick, and a membership change
     /// before that tick fails an assertion in openraft.
     fn check_own_membership(&self) -> Result<(), ClusterError> {
-        let metrics = self.shared.raft.metrics();
+        let metrics = self.local.raft.metrics();
         let metrics = metrics.borrow();
         let own = metrics.membership_config.membership().get_node(&metrics.id);
         own.map(drop).ok_or(ClusterError::NotLeader)
@@ -459,7 +457,7 @@ impl RaftHandle {
         keeps_removed: bool,
     ) -> Result<LogId, MembershipError> {
         self.check_own_membership()?;
-        let raft = self.shared.raft.clone();
+        let raft = self.local.raft.clone();
         // Spawn a task, so that the change completes even if the caller is cancelled. A half-finished change would
         // leave the cluster needing majorities of both the old and the new voters.
         let changed = task::spawn(async move {

@@ -10,24 +10,24 @@ use std::time::Duration;
 use keswick_storage::NodeId;
 use openraft::ChangeMembers;
 
-use crate::handle::{Raft, RaftHandle};
+use crate::local_node::Raft;
+use crate::membership::Membership;
 
 /// How often a leader checks for a membership change that a former leader left unfinished.
 const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Completes unfinished membership changes whenever this node is the leader. Returns when Raft stops.
-pub(crate) async fn finish_membership_changes(handle: RaftHandle) {
-    let shared = &handle.shared;
-    let mut view = handle.watch_view();
+pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
+    let mut view = membership.local.watch_view();
     loop {
         // If the lock is held, this node has its own change in progress and will complete it.
-        if handle.view().is_leader()
-            && let Ok(turn) = Arc::clone(&shared.membership).try_lock_owned()
-            && let Some(goal) = joint_config_target(&shared.raft)
+        if membership.local.view().is_leader()
+            && let Ok(turn) = Arc::clone(&membership.change_lock).try_lock_owned()
+            && let Some(goal) = joint_config_target(&membership.local.raft)
         {
             tracing::info!("completing an unfinished membership change");
             let finished = ChangeMembers::ReplaceAllVoters(goal);
-            if let Err(error) = handle.change(turn, finished, false).await {
+            if let Err(error) = membership.change(turn, finished, false).await {
                 tracing::warn!(%error, "failed to complete a membership change; will retry");
             }
         }

@@ -8,7 +8,7 @@ use keswick_storage::NodeId;
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
-use crate::handle::RaftHandle;
+use crate::membership::Membership;
 use crate::membership::changes::MembershipError;
 use crate::peers::NodeDescription;
 use crate::requests::retry;
@@ -48,7 +48,7 @@ struct Voter {
     absence: Option<UnavailableReason>,
 }
 
-impl RaftHandle {
+impl Membership {
     /// Checks that a majority of `voters` is available, after confirming that this node is the leader. The voters have
     /// [`PROPOSE_TIMEOUT`] to respond and to catch up.
     ///
@@ -61,33 +61,33 @@ impl RaftHandle {
         wanted: VoterChange<'_>,
     ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
-        while let Err(error) = self.read_index_as_leader().await {
+        while let Err(error) = self.reads.read_index_as_leader().await {
             // A leader without a majority couldn't complete a change, so it must not start one.
             let is_passing = matches!(error, ClusterError::NoQuorum | ClusterError::TimedOut);
-            if !is_passing && self.view().leader.is_some() {
+            if !is_passing && self.local.view().leader.is_some() {
                 return Err(error.into());
             }
-            if !retry::wait_if_retryable(&self.shared.view, &error, deadline).await {
+            if !retry::wait_if_retryable(&self.local.view, &error, deadline).await {
                 return Err(self.no_majority_error(error).await);
             }
         }
-        let newest = self.applied_index();
+        let newest = self.local.applied_index();
         loop {
-            let asked = self.query_members().await;
+            let asked = self.members.query_members().await;
             let asked = asked.iter().map(|(member, answer)| Voter {
                 id: member.id,
                 name: member.member.name.clone(),
                 absence: unavailable_reason(answer.as_ref(), newest),
             });
             let own = Voter {
-                id: self.shared.storage.node_id(),
-                name: self.settings().name.clone(),
+                id: self.local.storage.node_id(),
+                name: self.local.settings().name.clone(),
                 absence: None,
             };
             let all: Vec<Voter> = asked.chain([own]).collect();
             match decide(&all, voters, wanted) {
                 Err(_) if Instant::now() < deadline => {
-                    retry::until_view_changes(&self.shared.view, FORWARD_RETRY_PAUSE).await;
+                    retry::until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await;
                 }
                 decided => return decided.map_err(MembershipError::Conflict),
             }
@@ -109,7 +109,7 @@ impl RaftHandle {
 
     /// Returns the comma-separated names of the other voters that don't respond. Empty if all respond.
     pub(crate) async fn unresponsive_voters(&self) -> String {
-        let asked = self.query_members().await.into_iter();
+        let asked = self.members.query_members().await.into_iter();
         let silent = asked.filter(|(member, answer)| member.is_voter && answer.is_none());
         let names = silent.map(|(MemberView { member, .. }, _)| member.name);
         names.collect::<Vec<_>>().join(", ")

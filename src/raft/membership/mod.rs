@@ -2,6 +2,47 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod changes;
+pub(crate) mod founding;
 pub(crate) mod joint_consensus;
 pub(crate) mod majority;
 pub(crate) mod wildcard_addresses;
+
+use std::sync::Arc;
+
+use tokio::sync::Mutex;
+
+use crate::local_node::LocalNode;
+use crate::members::Members;
+use crate::recovery::Recovery;
+use crate::requests::reads::Reads;
+use crate::transport::dial::Dialer;
+
+/// Admits, promotes and removes members.
+pub struct Membership {
+    local: Arc<LocalNode>,
+    members: Arc<Members>,
+    recovery: Arc<Recovery>,
+    reads: Arc<Reads>,
+    dialer: Dialer,
+    /// Held while this node, as the leader, changes the membership.
+    change_lock: Arc<Mutex<()>>,
+}
+
+impl Membership {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        members: &Arc<Members>,
+        recovery: &Arc<Recovery>,
+        reads: &Arc<Reads>,
+        dialer: Dialer,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            members: Arc::clone(members),
+            recovery: Arc::clone(recovery),
+            reads: Arc::clone(reads),
+            dialer,
+            change_lock: Arc::default(),
+        })
+    }
+}

@@ -4,9 +4,10 @@
 //! address in `cluster.members` instead, and the leader stores that address.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::handle::RaftHandle;
+use crate::membership::Membership;
 use crate::settings::Settings;
 
 /// Pause between two attempts to correct the stored addresses.
@@ -59,13 +60,13 @@ impl Settings {
     }
 }
 
-impl RaftHandle {
+impl Membership {
     /// Background task that replaces stored wildcard addresses with the configured ones while this node is the leader.
-    pub async fn correct_wildcard_addresses(self) {
-        let configured = self.settings().usable_addresses();
+    pub async fn correct_wildcard_addresses(self: Arc<Self>) {
+        let configured = self.local.settings().usable_addresses();
         loop {
             for (name, address) in &configured {
-                let view = self.view();
+                let view = self.local.view();
                 let is_wrong = view
                     .member(name)
                     .is_some_and(|known| is_wildcard(&known.member.cluster_address));

@@ -1,6 +1,7 @@
 //! Detects when this node has been removed from the cluster. The leader notifies a removed node once. That call can be
 //! lost, so a node without contact to a quorum also polls the voters.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,24 +11,25 @@ use keswick_base::limits::{DESCRIBE_TIMEOUT, READ_INDEX_TIMEOUT};
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
-use crate::handle::RaftHandle;
+use crate::peers::PeerClient;
+use crate::recovery::Recovery;
 use crate::view::MemberView;
 
 /// How often a node that can't reach a quorum asks the other voters whether it was removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-impl RaftHandle {
+impl Recovery {
     /// Returns whether a majority of the other voters has reported that this node is not a member.
     pub fn is_removed(&self) -> bool {
-        self.shared.is_removed.load(Ordering::Relaxed)
+        self.is_removed.load(Ordering::Relaxed)
     }
 
     /// Makes `member`, which this node has just removed as the leader, stop serving clients.
     pub(crate) async fn notify_of_removal(&self, member: &MemberView) {
-        if member.id == self.view().node_id {
+        if member.id == self.local.view().node_id {
             return self.detect_removal().await;
         }
-        let peers = &self.shared.peers;
+        let peers = &self.dialer;
         // Ignore the error: the member is down, or runs an older release.
         let _ = peers
             .notify_removal(member.id, &member.member, DESCRIBE_TIMEOUT)
@@ -36,7 +38,7 @@ impl RaftHandle {
 
     /// Asks the other voters whether this node was removed, and records it if a majority says so.
     pub(crate) async fn detect_removal(&self) {
-        if self.query_removal().await && !self.shared.is_removed.swap(true, Ordering::Relaxed) {
+        if self.query_removal().await && !self.is_removed.swap(true, Ordering::Relaxed) {
             tracing::error!(
                 "this node was removed from the cluster: a majority of the other members does not list it. To add it \
                  again, stop it, move its data directory aside with `kes cluster reset`, start it, and run `kes \
@@ -47,11 +49,11 @@ impl RaftHandle {
     }
 
     async fn query_removal(&self) -> bool {
-        let view = self.view();
+        let view = self.local.view();
         let others = view.voters().filter(|voter| voter.id != view.node_id);
         let mut responses: FuturesUnordered<_> = others
             .map(|voter| {
-                let peers = &self.shared.peers;
+                let peers = &self.dialer;
                 peers.read_index(voter.id, &voter.member, READ_INDEX_TIMEOUT)
             })
             .collect();
@@ -68,18 +70,18 @@ impl RaftHandle {
 
 /// Asks the other voters whether this node was removed, whenever it has no contact with a quorum. A removed node counts
 /// as a member again only after new contact with a quorum. Never returns.
-pub(crate) async fn watch_removal(handle: RaftHandle) {
-    let silence_max = handle.settings().election_timeout_max();
+pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
+    let silence_max = recovery.local.settings().election_timeout_max();
     let mut removed_since = None;
     loop {
         tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
-        let has_contact_within = |time| handle.contact_age().is_some_and(|age| age < time);
-        if !handle.is_removed() {
+        let has_contact_within = |time| recovery.local.contact_age().is_some_and(|age| age < time);
+        if !recovery.is_removed() {
             if !has_contact_within(silence_max) {
-                handle.detect_removal().await;
+                recovery.detect_removal().await;
             }
         } else if has_contact_within(removed_since.get_or_insert_with(Instant::now).elapsed()) {
-            handle.shared.is_removed.store(false, Ordering::Relaxed);
+            recovery.is_removed.store(false, Ordering::Relaxed);
             removed_since = None;
         }
     }

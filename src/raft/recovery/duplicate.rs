@@ -6,7 +6,7 @@
 //! in turn, neither cluster creates keys until one of them is stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,7 +15,8 @@ use keswick_machine::{Op, PendingKeyChange, Proposal};
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
-use crate::handle::RaftHandle;
+use crate::peers::PeerClient;
+use crate::recovery::Recovery;
 
 /// How often a recovered cluster looks for a second cluster with the same ID.
 const DUPLICATE_INTERVAL: Duration = Duration::from_secs(10);
@@ -134,10 +135,10 @@ fn creates_key_or_version(proposal: &Proposal) -> bool {
     }
 }
 
-impl RaftHandle {
+impl Recovery {
     /// Returns [`ClusterError::Duplicated`] if there is a second cluster with the same ID, otherwise `None`.
     pub fn duplicate_cluster_error(&self) -> Option<ClusterError> {
-        let names = self.shared.duplicates.all();
+        let names = self.duplicates.all();
         let text = names.into_iter().collect::<Vec<_>>().join(", ");
         (!text.is_empty()).then_some(ClusterError::Duplicated(text))
     }
@@ -158,18 +159,18 @@ impl RaftHandle {
     /// Probes the initial members' addresses for a second cluster with the same ID. Also asks the current members
     /// whether they have seen one.
     async fn detect_duplicates(&self) {
-        let (settings, duplicates) = (self.settings(), &self.shared.duplicates);
+        let (settings, duplicates) = (self.local.settings(), &self.duplicates);
         let others = settings.founders.iter();
         let others = others.filter(|(name, _)| *name != settings.name);
         let asked = others.map(|(name, address)| async move {
-            let excludes = |node| self.with_state(|state| state.excludes(node));
-            let dialer = &self.shared.dialer;
+            let excludes = |node| self.local.with_state(|state| state.excludes(node));
+            let dialer = &self.dialer;
             let asked = dialer.is_duplicate(address, &settings.name, excludes, DESCRIBE_TIMEOUT);
             if asked.await {
                 duplicates.record(name);
             }
         });
-        let (members, _) = tokio::join!(self.query_members(), join_all(asked));
+        let (members, _) = tokio::join!(self.members.query_members(), join_all(asked));
         for (_, answer) in members {
             for name in answer.into_iter().flat_map(|answer| answer.duplicates) {
                 insert(&duplicates.reported, &name);
@@ -179,13 +180,13 @@ impl RaftHandle {
 }
 
 /// Periodically looks for a second cluster with the same ID, if this cluster was ever recovered. Never returns.
-pub(crate) async fn watch_for_duplicates(handle: RaftHandle) {
+pub(crate) async fn watch_for_duplicates(recovery: Arc<Recovery>) {
     let mut was_found = false;
     loop {
-        if handle.with_state(|state| state.excludes_any()) {
-            handle.detect_duplicates().await;
+        if recovery.local.with_state(|state| state.excludes_any()) {
+            recovery.detect_duplicates().await;
         }
-        let found = handle.duplicate_cluster_error();
+        let found = recovery.duplicate_cluster_error();
         match &found {
             Some(duplicate) if !was_found => tracing::error!("{duplicate}"),
             None if was_found => {

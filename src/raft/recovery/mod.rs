@@ -4,3 +4,85 @@ pub(crate) mod detect_own_removal;
 pub(crate) mod duplicate;
 pub(crate) mod log_divergence;
 pub(crate) mod single_node;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use crate::error::ClusterError;
+use crate::local_node::LocalNode;
+use crate::members::Members;
+use crate::members::survey::MemberObjection;
+use crate::recovery::duplicate::DuplicateClusters;
+use crate::recovery::log_divergence::LeaderRejectionTracker;
+use crate::transport::dial::Dialer;
+
+/// Knows whether this node was removed or excluded, rejects its leader, or has seen a second cluster with its ID.
+pub struct Recovery {
+    local: Arc<LocalNode>,
+    members: Arc<Members>,
+    dialer: Dialer,
+    refused: Arc<LeaderRejectionTracker>,
+    /// Whether a majority of the other voters reports that this node is not a member.
+    is_removed: AtomicBool,
+    pub(crate) duplicates: DuplicateClusters,
+}
+
+impl Recovery {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        members: &Arc<Members>,
+        dialer: Dialer,
+        refused: Arc<LeaderRejectionTracker>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            members: Arc::clone(members),
+            dialer,
+            refused,
+            is_removed: AtomicBool::new(false),
+            duplicates: DuplicateClusters::default(),
+        })
+    }
+
+    /// Returns whether a disaster recovery has excluded this node from the cluster. An excluded node serves no keys.
+    pub fn is_excluded(&self) -> bool {
+        self.refused.is_excluded()
+    }
+
+    /// Returns whether this node rejects the leader, because their logs conflict or a disaster recovery has excluded
+    /// this node. If so, the node serves no keys.
+    pub fn refuses_leader(&self) -> bool {
+        self.refused.is_refused()
+    }
+
+    /// Returns whether this node rejects the leader because their logs conflict, and not because it was excluded.
+    pub fn conflicts_with_leader(&self) -> bool {
+        self.refuses_leader() && !self.is_excluded()
+    }
+
+    /// Checks that this node accepts the current leader.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::Contradicted`] or `Excluded` while [`Self::refuses_leader`] is true.
+    pub fn check_leader(&self) -> Result<(), ClusterError> {
+        self.refused.check()
+    }
+
+    /// Asks every member whether it objects to a step that can't be undone. A member that doesn't respond has no
+    /// objection, because lost members must be removable.
+    ///
+    /// # Errors
+    ///
+    /// The [`MemberObjection`] of this node or of another member.
+    pub async fn check_objections(&self) -> Result<(), MemberObjection> {
+        if let Some(ClusterError::Duplicated(names)) = self.duplicate_cluster_error() {
+            return Err(MemberObjection::Duplicated(names));
+        }
+        self.members
+            .survey_members()
+            .await
+            .objection()
+            .map_or(Ok(()), Err)
+    }
+}

@@ -17,7 +17,7 @@ use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader as _};
 use tokio::runtime::Handle;
 
-use crate::handle::Raft;
+use crate::local_node::Raft;
 use crate::members::survey::{MemberObjection, MemberSurvey};
 use crate::requests::propose::request_id;
 use crate::start::authorities;

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
-use crate::handle::Raft;
+use crate::local_node::Raft;
 use crate::peers::PeerClient;
 use crate::recovery::log_divergence::LeaderRejectionTracker;
 use crate::requests::query_batcher::QueryBatcher;

@@ -5,4 +5,5 @@ pub(crate) mod barrier;
 pub(crate) mod messages;
 pub(crate) mod propose;
 pub(crate) mod query_batcher;
+pub(crate) mod reads;
 pub(crate) mod retry;

@@ -1,5 +1,6 @@
 //! Proposes changes to the leader, and retries until this node has applied them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::limits::{BATCH_PROPOSALS_MAX, PROPOSE_TIMEOUT};
@@ -11,11 +12,40 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::error::{ClusterError, ProposeError};
-use crate::handle::RaftHandle;
+use crate::local_node::LocalNode;
+use crate::recovery::Recovery;
+use crate::requests::actor::Proposer;
 use crate::requests::barrier::{check_leader_not_behind, until_applied};
 use crate::requests::messages::CommittedBatch;
+use crate::requests::retry::LeaderRetryPolicy;
+use crate::stats::RaftStats;
 
-impl RaftHandle {
+/// Proposes changes to the cluster.
+pub struct Writes {
+    local: Arc<LocalNode>,
+    recovery: Arc<Recovery>,
+    pub(crate) proposer: Proposer,
+    retry_policy: LeaderRetryPolicy,
+    pub(crate) figures: Arc<RaftStats>,
+}
+
+impl Writes {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        recovery: &Arc<Recovery>,
+        proposer: Proposer,
+        retry_policy: LeaderRetryPolicy,
+        figures: Arc<RaftStats>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            recovery: Arc::clone(recovery),
+            proposer,
+            retry_policy,
+            figures,
+        })
+    }
+
     /// Proposes a change through the leader, and waits until this node has applied it. If a response is lost, the
     /// change is retried and takes effect only once.
     ///
@@ -79,7 +109,7 @@ impl RaftHandle {
             .propose_until_applied(proposals)
             .instrument(child_span!("raft.propose"))
             .await;
-        let figures = &self.shared.figures;
+        let figures = &self.figures;
         let times = match result {
             Ok(_) => &figures.decided,
             Err(_) => &figures.failed,
@@ -92,13 +122,13 @@ impl RaftHandle {
         &self,
         proposals: Vec<Proposal>,
     ) -> Result<Vec<Outcome>, ProposeError> {
-        self.shared.refused.check()?;
+        self.recovery.check_leader()?;
         // Check on followers too: with a full disk, a follower couldn't apply what the leader commits.
         self.check_writable(&proposals)?;
-        let (deadline, applied) = (Instant::now() + PROPOSE_TIMEOUT, self.applied_index());
+        let (deadline, applied) = (Instant::now() + PROPOSE_TIMEOUT, self.local.applied_index());
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let view = self.view();
+            let view = self.local.view();
             let written = match &view.leader {
                 Some((id, _)) if *id == view.node_id => {
                     self.propose_as_leader(proposals.clone(), left).await
@@ -107,12 +137,12 @@ impl RaftHandle {
                     self.write(proposals.clone(), Some(leader.clone()), left)
                         .await
                 }
-                None => Err(self.shared.no_leader_error().into()),
+                None => Err(self.local.no_leader_error().into()),
             };
             let error = match written {
                 Ok(committed) => {
-                    self.shared.retry_policy.reset_failures();
-                    let (storage, index) = (&self.shared.storage, committed.log_id.index);
+                    self.retry_policy.reset_failures();
+                    let (storage, index) = (&self.local.storage, committed.log_id.index);
                     // Compare with the previous log entry. It is the last one that could have been committed before
                     // this request.
                     check_leader_not_behind(applied, index.saturating_sub(1))?;
@@ -122,20 +152,17 @@ impl RaftHandle {
                 Err(ProposeError::Cluster(error)) => error,
                 Err(other) => return Err(other),
             };
-            self.shared
-                .retry_policy
-                .wait_before_retry(error, deadline)
-                .await?;
+            self.retry_policy.wait_before_retry(error, deadline).await?;
         }
     }
 
     /// Checks that this node may write `proposals`. Fails if its disk is nearly full, or if they are blocked because a
     /// second cluster has the same ID.
     fn check_writable(&self, proposals: &[Proposal]) -> Result<(), ProposeError> {
-        self.check_duplicate(proposals)?;
+        self.recovery.check_duplicate(proposals)?;
         self.check_directory()?;
-        if self.shared.storage.is_nearly_full() {
-            let name = self.shared.settings.name.clone();
+        if self.local.storage.is_nearly_full() {
+            let name = self.local.settings.name.clone();
             return Err(ClusterError::DiskFull(name).into());
         }
         Ok(())
@@ -143,9 +170,9 @@ impl RaftHandle {
 
     /// Checks that this node's data directory still exists.
     fn check_directory(&self) -> Result<(), ClusterError> {
-        match self.shared.storage.is_directory_lost() {
+        match self.local.storage.is_directory_lost() {
             true => Err(ClusterError::DirectoryLost(
-                self.shared.settings.name.clone(),
+                self.local.settings.name.clone(),
             )),
             false => Ok(()),
         }
@@ -160,7 +187,7 @@ impl RaftHandle {
         self.check_writable(&proposals)?;
         // Trace only the first proposal, since all of them go into the same entry.
         if let (Some(place), Some(first)) = (current_trace_context(), proposals.first()) {
-            self.shared
+            self.local
                 .storage
                 .traced_proposals()
                 .register(first.request_id, place);
@@ -178,13 +205,13 @@ impl RaftHandle {
         leader: Option<(NodeId, Member)>,
         timeout: Duration,
     ) -> Result<CommittedBatch, ProposeError> {
-        let replied = self.shared.proposer.propose(proposals, leader, timeout)?;
+        let replied = self.proposer.propose(proposals, leader, timeout)?;
         match tokio::time::timeout(timeout, replied).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_dropped)) => {
                 Err(ClusterError::Stopped("the node is shutting down".to_owned()).into())
             }
-            Err(_elapsed) => Err(self.shared.timeout_error().into()),
+            Err(_elapsed) => Err(self.local.timeout_error().into()),
         }
     }
 }

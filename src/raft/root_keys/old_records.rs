@@ -6,6 +6,7 @@
 //! transfers leadership first.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -16,9 +17,12 @@ use keswick_machine::State;
 use keswick_storage::{DbError, LogId, OldRecordLocation, RenewalError};
 use tokio::time::Instant;
 
+use crate::election::Elections;
 use crate::election::leadership_transfer::transfer_leadership;
-use crate::handle::RaftHandle;
+use crate::local_node::LocalNode;
+use crate::members::Members;
 use crate::peers::NodeDescription;
+use crate::recovery::Recovery;
 use crate::view::MemberView;
 
 /// How often a node checks whether its disk needs cleaning after a root key rotation or key purge.
@@ -62,12 +66,37 @@ fn list(paths: &[PathBuf]) -> String {
     paths.collect::<Vec<_>>().join(", ")
 }
 
-impl RaftHandle {
+/// Erases purged keys and records of former root keys from this node's disk.
+pub struct OldRecords {
+    local: Arc<LocalNode>,
+    members: Arc<Members>,
+    elections: Arc<Elections>,
+    recovery: Arc<Recovery>,
+    /// Whether this node is rewriting its database. Reported to other nodes.
+    pub(crate) renews_database: AtomicBool,
+}
+
+impl OldRecords {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        members: &Arc<Members>,
+        elections: &Arc<Elections>,
+        recovery: &Arc<Recovery>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            members: Arc::clone(members),
+            elections: Arc::clone(elections),
+            recovery: Arc::clone(recovery),
+            renews_database: AtomicBool::new(false),
+        })
+    }
+
     /// Returns the current root key epoch if this node's disk is clean, and 0 otherwise. A clean disk holds no purged
     /// keys and nothing encrypted with an old root key.
     pub fn clean_epoch(&self) -> Epoch {
-        self.with_state(|state| {
-            match (state.current_root(), self.shared.storage.old_records(state)) {
+        self.local.with_state(|state| {
+            match (state.current_root(), self.local.storage.old_records(state)) {
                 (Some(root), OldRecordLocation::Nowhere) => root.epoch,
                 _ => 0,
             }
@@ -79,27 +108,30 @@ impl RaftHandle {
     fn can_remove_old_records(&self) -> bool {
         let has_none =
             |state: &State| state.roots().len() == 1 && state.restore_in_progress().is_none();
-        let view = self.view();
-        self.with_state(has_none)
+        let view = self.local.view();
+        self.local.with_state(has_none)
             && view.is_member()
             && view.leader.is_some()
-            && !self.refuses_leader()
-            && !self.is_outdated()
-            && !self.is_disk_full()
+            && !self.recovery.refuses_leader()
+            && !self.local.is_outdated()
+            && !self.local.is_disk_full()
     }
 }
 
 /// Background task that erases obsolete records from the disk after each root key rotation or key purge. Exits when the
 /// storage is closed.
-pub(crate) async fn remove_old_records(handle: RaftHandle) {
+pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
     let mut turns_left = LEADER_DEFERRALS_MAX;
     // The last cleanup error that was logged.
     let mut told = String::new();
     let mut has_removed = false;
     let mut pause_after_failure = OLD_RECORDS_PAUSE;
     loop {
-        let storage = &handle.shared.storage;
-        let outcome = match handle.with_state(|state| storage.old_records(state)) {
+        let storage = &old_records.local.storage;
+        let outcome = match old_records
+            .local
+            .with_state(|state| storage.old_records(state))
+        {
             OldRecordLocation::Nowhere => {
                 if std::mem::take(&mut has_removed) {
                     tracing::info!("old records have been removed from the disk of this node");
@@ -117,11 +149,11 @@ pub(crate) async fn remove_old_records(handle: RaftHandle) {
                     let _ = storage.remove_unfinished_renewal();
                     storage.prune_leftover_paths();
                 };
-                clean_up(&handle, look).await;
+                clean_up(&old_records, look).await;
                 Err(CleanupError::Left(left))
             }
-            OldRecordLocation::InDatabase if handle.can_remove_old_records() => {
-                let removed = try_remove_old_records(&handle, &mut turns_left).await;
+            OldRecordLocation::InDatabase if old_records.can_remove_old_records() => {
+                let removed = try_remove_old_records(&old_records, &mut turns_left).await;
                 removed.map(|removed| has_removed |= removed)
             }
             OldRecordLocation::InDatabase => Ok(()),
@@ -157,33 +189,36 @@ pub(crate) async fn remove_old_records(handle: RaftHandle) {
 /// Erases purged keys and records encrypted with old root keys from the disk. Returns `false` if this node has to wait
 /// for its turn.
 async fn try_remove_old_records(
-    handle: &RaftHandle,
+    old_records: &OldRecords,
     turns_left: &mut u32,
 ) -> Result<bool, CleanupError> {
     // Announce the rewrite before querying the other nodes. If two nodes start at the same time, at least one then sees
     // the other.
-    let _turn = RewriteGuard::begin(&handle.shared.renews_database);
-    let others = query_peers(handle).await;
+    let _turn = RewriteGuard::begin(&old_records.renews_database);
+    let others = query_peers(old_records).await;
     if !can_pause_safely(&others) || others.iter().any(|other| other.renews_database) {
         return Ok(false);
     }
     let is_anybody_before = others.iter().any(|other| other.has_old_records);
-    if handle.view().is_leader() && is_anybody_before && *turns_left > 0 {
+    if old_records.local.view().is_leader() && is_anybody_before && *turns_left > 0 {
         *turns_left -= 1;
         return Ok(false);
     }
-    let renewed = rewrite_database(handle).await;
+    let renewed = rewrite_database(old_records).await;
     if renewed.is_err() {
-        let storage = handle.shared.storage.clone();
+        let storage = old_records.local.storage.clone();
         // Ignore the error: the next start or the next attempt cleans up.
-        clean_up(handle, move || drop(storage.remove_unfinished_renewal())).await;
+        clean_up(old_records, move || {
+            drop(storage.remove_unfinished_renewal())
+        })
+        .await;
     }
     renewed.map(|()| true)
 }
 
 /// Runs `work`, which removes leftovers of a database rewrite, on a thread that may block.
-async fn clean_up(handle: &RaftHandle, work: impl FnOnce() + Send + 'static) {
-    let jobs = handle.shared.storage.blocking();
+async fn clean_up(old_records: &OldRecords, work: impl FnOnce() + Send + 'static) {
+    let jobs = old_records.local.storage.blocking();
     let cleaned = jobs.run("remove a copy of the database", move || {
         work();
         Ok(())
@@ -232,9 +267,11 @@ impl PeerRewriteStatus {
     }
 }
 
-async fn query_peers(handle: &RaftHandle) -> Vec<PeerRewriteStatus> {
-    let epoch = handle.with_state(|state| state.current_root().map(|root| root.epoch));
-    let asked = handle.query_members().await;
+async fn query_peers(old_records: &OldRecords) -> Vec<PeerRewriteStatus> {
+    let epoch = old_records
+        .local
+        .with_state(|state| state.current_root().map(|root| root.epoch));
+    let asked = old_records.members.query_members().await;
     let others = asked.iter();
     let others =
         others.map(|(member, answer)| PeerRewriteStatus::new(member, answer.as_ref(), epoch));
@@ -250,15 +287,15 @@ fn can_pause_safely(others: &[PeerRewriteStatus]) -> bool {
     there == all || 2 * there > all + 1
 }
 
-async fn rewrite_database(handle: &RaftHandle) -> Result<(), CleanupError> {
-    let mut renewal = handle.shared.storage.begin_renewal().await?;
+async fn rewrite_database(old_records: &OldRecords) -> Result<(), CleanupError> {
+    let mut renewal = old_records.local.storage.begin_renewal().await?;
     let deadline = Instant::now() + OLD_RECORDS_TIMEOUT;
     // Try to keep the last entry. With it, the node can still detect a leader whose log diverges.
     let mut entries_left = 1;
     loop {
-        if let Err(kept) = prepare(handle, entries_left, deadline).await {
+        if let Err(kept) = prepare(old_records, entries_left, deadline).await {
             // Drop it on a blocking thread, because this closes a database.
-            clean_up(handle, move || drop(renewal)).await;
+            clean_up(old_records, move || drop(renewal)).await;
             return Err(kept);
         }
         match renewal.finish().await? {
@@ -274,19 +311,19 @@ async fn rewrite_database(handle: &RaftHandle) -> Result<(), CleanupError> {
 /// Prepares the database rewrite by giving up leadership and compacting the log into a Raft snapshot. Keeps the last
 /// `entries_left` applied entries.
 async fn prepare(
-    handle: &RaftHandle,
+    old_records: &OldRecords,
     entries_left: u64,
     deadline: Instant,
 ) -> Result<(), CleanupError> {
     // Check again, because members may have failed since this node's turn began.
-    while !can_pause_safely(&query_peers(handle).await) {
+    while !can_pause_safely(&query_peers(old_records).await) {
         if Instant::now() >= deadline {
             return Err(CleanupError::Needed);
         }
         tokio::time::sleep(VIEW_INTERVAL).await;
     }
-    yield_leadership(handle).await;
-    let raft = &handle.shared.raft;
+    yield_leadership(old_records).await;
+    let raft = &old_records.local.raft;
     let mut metrics = raft.metrics();
     let applied = metrics.borrow().last_applied;
     let end = next_index(applied).saturating_sub(entries_left);
@@ -316,15 +353,15 @@ fn next_index(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |log_id| log_id.index + 1)
 }
 
-async fn yield_leadership(handle: &RaftHandle) {
-    let view = handle.view();
+async fn yield_leadership(old_records: &OldRecords) {
+    let view = old_records.local.view();
     if !view.is_leader() || view.voters().count() < 2 {
         return;
     }
-    transfer_leadership(handle).await;
+    transfer_leadership(&old_records.elections).await;
     // Re-enable heartbeats in case the transfer failed and this node is still the leader.
-    handle.shared.raft.runtime_config().heartbeat(true);
-    let mut views = handle.watch_view();
+    old_records.local.raft.runtime_config().heartbeat(true);
+    let mut views = old_records.local.watch_view();
     let follows = views.wait_for(|view| view.leader.is_some() && !view.is_leader());
     // Ignore a timeout: the other nodes elect a new leader if this one is silent for too long.
     let _ = tokio::time::timeout(PROPOSE_TIMEOUT, follows).await;

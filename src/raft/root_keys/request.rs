@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
 use crate::error::ClusterError;
-use crate::handle::RaftHandle;
+use crate::root_keys::RootKeys;
 use crate::settings::Settings;
 use crate::start::{authorities, moved_members};
 use crate::transport::dial::{DialAddressOverrides, Dialer};
@@ -43,10 +43,10 @@ pub(crate) type RootKeyRequestHandler =
 /// if there are none.
 pub type KeyShareRequestHandler = Arc<dyn Fn(&Member, RootKeyId) -> Option<Vec<u8>> + Send + Sync>;
 
-impl RaftHandle {
+impl RootKeys {
     /// Sets the handler for key share requests from sealed members. Only the first call has an effect.
     pub fn set_key_share_source(&self, source: KeyShareRequestHandler) {
-        let _ = self.shared.callbacks.key_shares.set(source);
+        let _ = self.key_shares.set(source);
     }
 
     /// Sets the handler for root key requests from other members. Only the first call has an effect.
@@ -54,7 +54,7 @@ impl RaftHandle {
         &self,
         answer: impl Fn(NodeId, &RootKeyRequest) -> Option<Vec<u8>> + Send + Sync + 'static,
     ) {
-        let _ = self.shared.callbacks.root_key.set(Box::new(answer));
+        let _ = self.root_key.set(Box::new(answer));
     }
 
     /// Handles a root key request from `node`. Refuses former members, because they may be compromised.
@@ -63,12 +63,12 @@ impl RaftHandle {
         node: NodeId,
         request: &RootKeyRequest,
     ) -> Result<Option<Vec<u8>>, ClusterError> {
-        self.read_barrier().await?;
-        let applied = self.shared.storage.applied().load();
+        self.reads.read_barrier().await?;
+        let applied = self.local.storage.applied().load();
         let id = request.root_key;
         let refuse = |who: &str| {
             // Log only the first refusal, because the node keeps retrying.
-            if self.shared.refused_root_key.swap(node, Ordering::Relaxed) != node {
+            if self.refused_root_key.swap(node, Ordering::Relaxed) != node {
                 tracing::warn!("refused root key {id} to {who}");
             }
         };
@@ -79,11 +79,11 @@ impl RaftHandle {
             return Ok(None);
         };
         let (name, address) = (&member.name, &member.cluster_address);
-        let answerer = self.shared.callbacks.root_key.get();
+        let answerer = self.root_key.get();
         let answer = answerer.and_then(|answer| answer(node, request));
         match answer {
             Some(_) => {
-                self.shared.refused_root_key.store(0, Ordering::Relaxed);
+                self.refused_root_key.store(0, Ordering::Relaxed);
                 tracing::info!(
                     "gave root key {id} back to member '{name}' ({address}), which was restarted"
                 );
@@ -94,6 +94,11 @@ impl RaftHandle {
             )),
         }
         Ok(answer)
+    }
+
+    /// Returns the key shares of `root_key` that were entered on this node, for the sealed `member`.
+    pub(crate) fn key_shares_for(&self, member: &Member, root_key: RootKeyId) -> Option<Vec<u8>> {
+        self.key_shares.get()?(member, root_key)
     }
 }
 

@@ -8,7 +8,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
 use keswick_base::tasks::published::Published;
@@ -16,7 +16,7 @@ use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::State;
 use keswick_storage::replace_file;
 
-use crate::handle::RaftHandle;
+use crate::root_keys::RootKeys;
 
 /// Maximum number of used root keys that a node remembers.
 const USED_ROOT_KEYS_MAX: usize = 100;
@@ -136,21 +136,21 @@ impl UsedRootKeys {
     }
 }
 
-impl RaftHandle {
+impl RootKeys {
     /// Returns the root keys that the cluster uses or has used, as far as this node knows.
     pub fn used_root_keys(&self) -> Vec<RootKeyId> {
-        self.shared.used_root_keys.ids()
+        self.used_root_keys.ids()
     }
 
     /// Records the cluster's current root keys, so that a later rotation can detect their reuse.
-    pub async fn record_root_keys(&self) {
-        let handle = self.clone();
+    pub async fn record_root_keys(self: &Arc<Self>) {
+        let root_keys = Arc::clone(self);
         let record = move || {
-            let used = &handle.shared.used_root_keys;
-            used.record_from_state(&handle.state());
+            let used = &root_keys.used_root_keys;
+            used.record_from_state(&root_keys.local.state());
             Ok(())
         };
-        let jobs = self.shared.storage.blocking();
+        let jobs = self.local.storage.blocking();
         // Ignore the error: the runtime is shutting down.
         let _ = jobs.run("record the root keys", record).await;
     }
@@ -158,11 +158,11 @@ impl RaftHandle {
     /// Returns the root keys of all members, starting with this node.
     pub async fn root_keys_of_members(&self) -> Vec<MemberRootKeys> {
         let own = MemberRootKeys {
-            name: self.settings().name.clone(),
-            loaded: Some(self.shared.root_keys.load().to_vec()),
-            used: self.shared.used_root_keys.ids(),
+            name: self.local.settings().name.clone(),
+            loaded: Some(self.loaded.load().to_vec()),
+            used: self.used_root_keys.ids(),
         };
-        let others = self.query_members().await.into_iter();
+        let others = self.members.query_members().await.into_iter();
         let others = others.map(|(member, answer)| {
             let (loaded, used) = answer
                 .map(|answer| (answer.root_keys, answer.used_root_keys))
@@ -178,9 +178,9 @@ impl RaftHandle {
 }
 
 /// Background task that adds each new root key to this node's list of used root keys.
-pub(crate) async fn run_root_key_recorder(handle: RaftHandle) {
+pub(crate) async fn run_root_key_recorder(root_keys: Arc<RootKeys>) {
     loop {
-        handle.record_root_keys().await;
+        root_keys.record_root_keys().await;
         tokio::time::sleep(ROOT_KEY_CHECK_INTERVAL).await;
     }
 }

@@ -33,7 +33,7 @@ use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::election::campaign::CampaignController;
 use crate::error::{ClusterError, ProposeError};
-use crate::handle::Raft;
+use crate::local_node::Raft;
 use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
 use crate::membership::changes::{MembershipError, RemovalRequest};
 use crate::peers::NodeDescription;

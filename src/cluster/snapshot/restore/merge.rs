@@ -92,7 +92,7 @@ impl RestoreCoordinator {
     pub async fn compare(&self, id: RestoreId) -> Result<MergeReport, RestoreError> {
         let _turn = self.acquire_permit()?;
         let (snapshot, report) = self.open_and_compare(id).await?;
-        let (cluster, seals) = (self.raft.state(), Arc::clone(&self.seals));
+        let (cluster, seals) = (self.raft.local().state(), Arc::clone(&self.seals));
         let loss =
             move || Ok(loss_since(&snapshot, &cluster, &seals).map_err(OpenBackupError::Seal)?);
         Ok(MergeReport {
@@ -126,7 +126,7 @@ impl RestoreCoordinator {
                 return Ok(merged);
             }
             // Wait for the other members, because all of them must have a key version before it is used for encryption.
-            self.raft.until_applied_by_all().await;
+            self.raft.members().until_applied_by_all().await;
             let mut unfinished = Vec::new();
             for names in names.chunks(RESEAL_BATCH) {
                 let untouched =
@@ -148,7 +148,7 @@ impl RestoreCoordinator {
         let upload = self.take_upload(id).await?;
         self.check_complete().await?;
         let snapshot = self.open(upload).await?.state().clone();
-        let (cluster, seals) = (self.raft.state(), Arc::clone(&self.seals));
+        let (cluster, seals) = (self.raft.local().state(), Arc::clone(&self.seals));
         let compared = self.blocking(move || {
             let merged = compare(&snapshot, &cluster, &seals).map_err(OpenBackupError::Seal)?;
             Ok((snapshot, merged))
@@ -158,9 +158,9 @@ impl RestoreCoordinator {
 
     /// Checks that this node has all of the cluster's keys, so that a local miss can be trusted.
     async fn check_complete(&self) -> Result<(), RestoreError> {
-        self.raft.read_barrier().await?;
-        self.raft.until_first_level().await?;
-        self.raft.with_state(|state| {
+        self.raft.reads().read_barrier().await?;
+        self.raft.levels().until_first_level().await?;
+        self.raft.local().with_state(|state| {
             if state.cluster_id().is_none() {
                 return Err(ClusterError::NotMember.into());
             }
@@ -181,7 +181,7 @@ impl RestoreCoordinator {
         names: &[String],
         merged: &mut MergeReport,
     ) -> Result<Vec<String>, RestoreError> {
-        let (snapshot, cluster) = (snapshot.clone(), self.raft.state());
+        let (snapshot, cluster) = (snapshot.clone(), self.raft.local().state());
         let (seals, planned) = (Arc::clone(&self.seals), names.to_vec());
         let plans = self.blocking(move || {
             let plans = planned.iter();

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use crate::election::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
 use crate::error::{ClusterError, RespondingVoterCount};
-use crate::handle::Raft;
+use crate::local_node::Raft;
 use crate::peers::PeerClient;
 use crate::view::QuorumContactTracker;
 

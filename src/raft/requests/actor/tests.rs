@@ -14,7 +14,7 @@ use keswick_storage::{DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storag
 
 use super::{ForwardFn, Proposer, RaftStoreActor};
 use crate::error::{ClusterError, ProposeError};
-use crate::handle::Raft;
+use crate::local_node::Raft;
 use crate::requests::actor::GATHER_AFTER;
 use crate::requests::messages::CommittedBatch;
 use crate::stats::RaftStats;

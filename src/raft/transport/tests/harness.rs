@@ -23,8 +23,8 @@ use tokio::task::JoinHandle;
 
 use crate::election::campaign::{CampaignController, Timing};
 use crate::error::{ClusterError, ProposeError};
-use crate::handle::Raft;
 use crate::levels::LevelSupport;
+use crate::local_node::Raft;
 use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
 use crate::membership::changes::{MembershipError, RemovalRequest};
 use crate::peers::NodeDescription;

@@ -10,7 +10,7 @@ use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 
 use super::harness::{config, open, within_test_timeout};
-use crate::handle::Raft;
+use crate::local_node::Raft;
 
 /// The log entries are durable, but the commit index is not. Reads must wait for all entries, because each may have
 /// been acknowledged.

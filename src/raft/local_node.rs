@@ -1,0 +1,150 @@
+//! What this node knows without asking another one: its settings, its applied state and its view of the cluster.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_machine::{PolicyChanges, State, VersionChanges};
+use keswick_storage::{DbError, StorageHandle, TypeConfig};
+use tokio::sync::watch;
+
+use crate::error::ClusterError;
+use crate::settings::Settings;
+use crate::view::{ClusterView, QuorumContactTracker};
+
+pub(crate) type Raft = openraft::Raft<TypeConfig>;
+
+/// This node's Raft instance, storage and settings.
+pub struct LocalNode {
+    pub(crate) raft: Raft,
+    pub(crate) storage: StorageHandle,
+    pub(crate) settings: Settings,
+    pub(crate) view: watch::Receiver<Arc<ClusterView>>,
+    pub(crate) contact: Arc<QuorumContactTracker>,
+}
+
+impl LocalNode {
+    /// Returns this node's copy of the replicated state. The copy may lag behind the cluster, so call `read_barrier`
+    /// before concluding that a record doesn't exist.
+    pub fn state(&self) -> State {
+        self.storage.applied().load().state.clone()
+    }
+
+    /// Waits until this node's applied state would survive a power cut.
+    ///
+    /// # Errors
+    ///
+    /// [`DbError`] if the storage has failed or is closed.
+    pub async fn make_state_durable(&self) -> Result<(), DbError> {
+        self.storage.make_state_durable().await
+    }
+
+    /// Returns the index of the last log entry that this node has applied, or 0 if there is none.
+    pub fn applied_index(&self) -> u64 {
+        self.storage.applied().load().index()
+    }
+
+    /// Waits until this node has applied the entry at `index`. Returns false if that will never happen.
+    pub async fn wait_for_applied(&self, index: u64) -> bool {
+        self.storage.wait_applied(index).await.is_ok()
+    }
+
+    /// Returns why this node's storage has failed, or `None` if it works.
+    pub fn storage_failure(&self) -> Option<String> {
+        let failed = self.storage.failure();
+        failed.map(|reason| reason.to_string())
+    }
+
+    /// Returns whether this node's disk is too full to accept changes.
+    pub fn is_disk_full(&self) -> bool {
+        self.storage.is_nearly_full()
+    }
+
+    /// Creates a temporary file in the data directory, which is deleted when dropped. Blocks. See
+    /// [`StorageHandle::scratch_file`].
+    ///
+    /// # Errors
+    ///
+    /// [`DbError`] if the file can't be created.
+    pub fn scratch_file(&self) -> Result<File, DbError> {
+        self.storage.scratch_file()
+    }
+
+    /// Calls `read` with this node's copy of the replicated state.
+    pub fn with_state<R>(&self, read: impl FnOnce(&State) -> R) -> R {
+        read(&self.storage.applied().load().state)
+    }
+
+    /// Returns the applied state, together with its recent policy changes.
+    pub fn state_of_policies(&self) -> (State, PolicyChanges) {
+        let applied = self.storage.applied().load();
+        (applied.state.clone(), applied.policies.clone())
+    }
+
+    /// Returns the recent changes to key versions in the applied state.
+    pub fn version_changes(&self) -> VersionChanges {
+        self.storage.applied().load().versions.clone()
+    }
+
+    /// Returns a receiver for the policy revision, which changes whenever this node applies a policy or identity
+    /// change.
+    pub fn watch_policies(&self) -> watch::Receiver<u64> {
+        self.storage.watch_policies()
+    }
+
+    /// Returns this node's current view of the cluster.
+    pub fn view(&self) -> Arc<ClusterView> {
+        Arc::clone(&self.view.borrow())
+    }
+
+    /// Returns a receiver that is notified when this node's view of the cluster changes.
+    pub fn watch_view(&self) -> watch::Receiver<Arc<ClusterView>> {
+        self.view.clone()
+    }
+
+    /// Returns the openraft instance, so that the simulation can check its metrics and trigger snapshots.
+    pub fn consensus(&self) -> &openraft::Raft<TypeConfig> {
+        &self.raft
+    }
+
+    /// Returns this node's cluster settings.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Returns the time since this node last had contact with a quorum, or `None` if it has had none since it started.
+    pub fn contact_age(&self) -> Option<Duration> {
+        self.contact.age()
+    }
+
+    /// Returns whether the cluster has committed an entry that this release doesn't understand. The node then serves no
+    /// keys.
+    pub fn is_outdated(&self) -> bool {
+        self.storage.is_outdated()
+    }
+
+    /// Returns the error that most likely explains why a request timed out.
+    pub(crate) fn timeout_error(&self) -> ClusterError {
+        let view = self.view.borrow();
+        let heard = self.contact.age();
+        let is_alone = heard.is_none_or(|age| age > self.settings.election_timeout_max());
+        match (&view.leader, is_alone) {
+            (None, _) => ClusterError::NoLeader,
+            // A follower with a full disk accepts no entries, so it can't catch up even though there is a quorum.
+            (Some(_), true) if self.storage.is_nearly_full() && !view.is_leader() => {
+                ClusterError::DiskFull(self.settings.name.clone())
+            }
+            (Some(_), true) => ClusterError::NoQuorum,
+            (Some(_), false) => ClusterError::TimedOut,
+        }
+    }
+
+    pub(crate) fn no_leader_error(&self) -> ClusterError {
+        let view = self.view.borrow();
+        match (&view.failure, view.is_member()) {
+            (Some(reason), _) => ClusterError::Stopped(reason.clone()),
+            (None, false) => ClusterError::NotMember,
+            (None, true) => ClusterError::NoLeader,
+        }
+    }
+}

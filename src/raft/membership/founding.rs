@@ -1,0 +1,128 @@
+//! Takes a node from an empty data directory to a member of a cluster that has an ID.
+
+use std::sync::Arc;
+
+use keswick_base::limits::VIEW_INTERVAL;
+use keswick_base::tasks::published::Published;
+use keswick_crypto::random::RandomError;
+use keswick_machine::{Op, Rejection};
+use keswick_storage::{Member, NodeId};
+
+use crate::election::Elections;
+use crate::error::ProposeError;
+use crate::levels::FeatureLevels;
+use crate::local_node::LocalNode;
+use crate::membership::bootstrap::{BootstrapWaitReason, until_member};
+use crate::peers::PeerClient;
+use crate::requests::propose::Writes;
+use crate::requests::retry::until_view_changes;
+use crate::root_keys::RootKeys;
+
+/// Waits until this node is a member, and founds the cluster if it has no ID yet. `was_empty` is whether this node had
+/// applied no log entry when it started.
+pub(crate) async fn join_or_found_cluster(
+    founding: Arc<Founding>,
+    found: FoundingOpFn,
+    was_empty: bool,
+) {
+    let own = founding.local.settings.member();
+    let own: (NodeId, &Member) = (founding.local.storage.node_id(), &own);
+    let tell = |waiting: &BootstrapWaitReason| {
+        tracing::warn!("{waiting}");
+        founding.bootstrap_wait.publish(Some(waiting.to_string()));
+    };
+    let (raft, settings) = (&founding.local.raft, &founding.local.settings);
+    let (root_keys, peers) = (&founding.root_keys.loaded, &founding.peers);
+    let member = until_member(raft, own, root_keys, settings, peers, tell).await;
+    founding.bootstrap_wait.publish(None);
+    if let Err(error) = member {
+        tracing::error!("{error}");
+        return;
+    }
+    if founding.local.view().voters().count() == 1 && !founding.local.view().is_leader() {
+        // Campaign immediately, since there is no other voter. A failure shows up in the view.
+        founding.elections.campaigns.campaign().await;
+    }
+    loop {
+        if let Some(id) = founding.local.with_state(|state| state.cluster_id()) {
+            if was_empty && founding.local.storage.is_initial_member() {
+                founding.levels.tracker.record_founding();
+                tracing::info!(
+                    "the id of the new cluster is {id}; set `cluster.id` to it on all nodes, so that they never found \
+                     another cluster if their volumes are not mounted"
+                );
+            }
+            founding.levels.tracker.record_cluster_known();
+            if let Some(configured) = settings.cluster_id.filter(|configured| *configured != id) {
+                // Only warn: restoring a snapshot file changes the ID, and must not prevent the next start.
+                tracing::warn!(
+                    "this node belongs to the cluster {id}, but `cluster.id` is {configured}; check that the right \
+                     volume is mounted. If this cluster replaces a lost one, add the keys with \
+                     `kes cluster snapshot restore`. Otherwise correct the setting"
+                );
+            }
+            return;
+        }
+        if founding.local.view().is_leader() {
+            propose_founding(&founding, &found).await;
+        }
+        until_view_changes(&founding.local.view, VIEW_INTERVAL).await;
+    }
+}
+
+async fn propose_founding(founding: &Founding, found: &FoundingOpFn) {
+    let op = match found() {
+        Ok(op) => op,
+        Err(error) => return tracing::error!("failed to bootstrap the cluster: {error}"),
+    };
+    match founding.writes.propose(op).await {
+        Ok(_) => {
+            founding.levels.tracker.record_founding();
+            tracing::info!("cluster bootstrapped");
+        }
+        // Another leader has founded the cluster first.
+        Err(ProposeError::Rejected(Rejection::AlreadyFounded)) => {}
+        Err(error) => tracing::warn!(%error, "failed to bootstrap the cluster; will retry"),
+    }
+}
+
+/// Builds the operation that founds a cluster, with a random cluster ID and a description of the root key.
+pub(crate) type FoundingOpFn = Arc<dyn Fn() -> Result<Op, RandomError> + Send + Sync>;
+
+/// Founds a cluster, or waits until this node is added to one.
+pub struct Founding {
+    pub(super) local: Arc<LocalNode>,
+    elections: Arc<Elections>,
+    writes: Arc<Writes>,
+    pub(super) levels: Arc<FeatureLevels>,
+    pub(super) root_keys: Arc<RootKeys>,
+    pub(super) peers: Arc<dyn PeerClient>,
+    /// Why this node is not a member yet, or `None` if it is one.
+    bootstrap_wait: Published<Option<String>>,
+}
+
+impl Founding {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        elections: &Arc<Elections>,
+        writes: &Arc<Writes>,
+        levels: &Arc<FeatureLevels>,
+        root_keys: &Arc<RootKeys>,
+        peers: Arc<dyn PeerClient>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            elections: Arc::clone(elections),
+            writes: Arc::clone(writes),
+            levels: Arc::clone(levels),
+            root_keys: Arc::clone(root_keys),
+            peers,
+            bootstrap_wait: Published::new(None),
+        })
+    }
+
+    /// Returns why this node is not a member yet. Returns `None` if it is one, or has only just started to wait.
+    pub fn bootstrap_wait_reason(&self) -> Option<String> {
+        self.bootstrap_wait.load().as_deref().map(str::to_owned)
+    }
+}

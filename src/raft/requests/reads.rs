@@ -1,0 +1,131 @@
+//! Decides whether this node may serve reads from its own state, and catches up with the leader on request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::limits::{BARRIER_TIMEOUT, PROPAGATION_TIMEOUT};
+use keswick_base::text::duration::display_seconds;
+use keswick_machine::{KeyLocation, State};
+use keswick_storage::LogId;
+use tokio::sync::watch;
+
+use crate::error::ClusterError;
+use crate::local_node::LocalNode;
+use crate::recovery::Recovery;
+use crate::requests::barrier::CacheCatchUpTracker;
+use crate::requests::query_batcher::QueryBatcher;
+
+/// Read barriers, and the age of this node's state.
+pub struct Reads {
+    local: Arc<LocalNode>,
+    recovery: Arc<Recovery>,
+    /// Batches the checks with which the leader confirms its leadership.
+    leadership: QueryBatcher<Option<LogId>>,
+    /// Batches this node's read barriers.
+    barriers: QueryBatcher<()>,
+    copies: Arc<CacheCatchUpTracker>,
+}
+
+impl Reads {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        recovery: &Arc<Recovery>,
+        leadership: QueryBatcher<Option<LogId>>,
+        barriers: QueryBatcher<()>,
+        copies: Arc<CacheCatchUpTracker>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            recovery: Arc::clone(recovery),
+            leadership,
+            barriers,
+            copies,
+        })
+    }
+
+    /// Returns whether this node's copy of the state may be stale. If so, every read must first catch up with the
+    /// leader.
+    pub fn is_stale(&self) -> bool {
+        self.recovery.refuses_leader() || self.has_lost_contact()
+    }
+
+    /// Returns whether this node has not heard from a quorum for longer than `cluster.stale_reads`, or knows that it
+    /// was removed.
+    ///
+    /// Hot path: two atomic loads and one clock read.
+    pub fn has_lost_contact(&self) -> bool {
+        let age = self.local.contact_age();
+        self.recovery.is_removed()
+            || age.is_none_or(|age| age > self.local.settings.stale_reads_max)
+    }
+
+    /// Returns the time until this node stops serving keys. Returns `None` if it has a quorum or has never had one, or if
+    /// the keys are in an external keystore.
+    pub fn reads_left(&self) -> Option<Duration> {
+        let (age, settings) = (self.local.contact_age()?, self.local.settings());
+        let needs_quorum = self.local.with_state(State::key_location) != KeyLocation::Elsewhere;
+        (needs_quorum && age > settings.election_timeout_max())
+            .then(|| settings.stale_reads_max.saturating_sub(age))
+    }
+
+    /// Describes when this node will stop serving keys. Returns `None` if that is not ahead.
+    pub fn read_deadline_warning(&self) -> Option<String> {
+        let left = display_seconds(self.reads_left().filter(|_| !self.is_stale())?.as_secs());
+        Some(format!(
+            "this node is not in sync with a quorum, and stops serving keys in {left} (`cluster.stale_reads`)"
+        ))
+    }
+
+    /// Waits until this node has applied every change that any node acknowledged before this call. Afterwards, a record
+    /// that is missing locally doesn't exist.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError`] if this can't be confirmed within [`BARRIER_TIMEOUT`].
+    pub async fn read_barrier(&self) -> Result<(), ClusterError> {
+        if self.recovery.is_removed() {
+            return Err(ClusterError::NotMember);
+        }
+        match tokio::time::timeout(BARRIER_TIMEOUT, self.barriers.next()).await {
+            Ok(answer) => answer,
+            Err(_elapsed) => Err(self.local.timeout_error()),
+        }
+    }
+
+    /// Returns the log ID that a node must have applied before it can serve a linearizable read. Fails unless this node
+    /// is the leader.
+    pub(crate) async fn read_index_as_leader(&self) -> Result<Option<LogId>, ClusterError> {
+        self.leadership.next().await
+    }
+
+    /// Registers a channel that reports the last log index that the key cache has processed. Only the first call has an
+    /// effect.
+    ///
+    /// After losing contact with the quorum, this node counts as up to date only when the cache has caught up.
+    pub fn register_key_cache_progress(&self, index: watch::Receiver<u64>) {
+        let _ = self.copies.keys.set(index);
+    }
+
+    /// Registers a channel that reports which policy revision is being enforced.
+    ///
+    /// After losing contact with the quorum, this node counts as up to date only when the policies have caught up. See
+    /// also [`Self::register_key_cache_progress`].
+    pub fn register_policy_progress(&self, revision: watch::Receiver<u64>) {
+        let _ = self.copies.policies.set(revision);
+    }
+
+    /// Waits until the key cache of this node reflects all entries that the node has applied. Returns `false` if that takes
+    /// longer than [`PROPAGATION_TIMEOUT`].
+    pub async fn until_key_cache_is_current(&self) -> bool {
+        let (index, Some(mut followed)) =
+            (self.local.applied_index(), self.copies.keys.get().cloned())
+        else {
+            return true;
+        };
+        let current = followed.wait_for(|followed| *followed >= index);
+        matches!(
+            tokio::time::timeout(PROPAGATION_TIMEOUT, current).await,
+            Ok(Ok(_))
+        )
+    }
+}

@@ -1,0 +1,119 @@
+//! Describes this node for its metrics, for a diagnosis and for other nodes.
+
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
+
+use keswick_base::limits::RECENT_PERIOD;
+use keswick_base::phase::Phase;
+use keswick_machine::level::supported;
+use keswick_machine::{KeyLocation, MinimumRelease, State};
+use keswick_telemetry::metrics::ClusterStats;
+use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope};
+
+use crate::handle::RaftHandle;
+
+/// Callback that returns this node's report, or `None` if the node is stopping.
+pub(crate) type ReportSource = Box<dyn Fn(ReportScope) -> Option<NodeReport> + Send + Sync>;
+
+/// Callbacks into the API, which is built on top of Raft. Each is set once, after the start.
+#[derive(Default)]
+pub(crate) struct StatusSources {
+    /// Returns this node's readiness.
+    phase: OnceLock<Box<dyn Fn() -> Phase + Send + Sync>>,
+    /// Returns the facts about this node for a diagnosis.
+    pub(crate) report: OnceLock<ReportSource>,
+}
+
+impl RaftHandle {
+    /// Sets the callback that reports this node's readiness. Only the first call has an effect.
+    pub fn set_phase_source(&self, phase: impl Fn() -> Phase + Send + Sync + 'static) {
+        let _ = self.status_sources().phase.set(Box::new(phase));
+    }
+
+    /// Returns the readiness that this node reports to other nodes, or `None` before `set_phase_source` is called.
+    pub fn phase(&self) -> Option<Phase> {
+        self.status_sources().phase.get().map(|phase| phase())
+    }
+
+    /// Sets the callback that provides this node's report to other members. Only the first call has an effect.
+    pub fn set_report_source(
+        &self,
+        source: impl Fn(ReportScope) -> Option<NodeReport> + Send + Sync + 'static,
+    ) {
+        let _ = self.status_sources().report.set(Box::new(source));
+    }
+
+    /// Returns the facts about this node's Raft instance and storage.
+    pub fn facts(&self) -> MemberFacts {
+        let (stats, view) = (self.metrics(), self.local().view());
+        let cluster_id = self.local().with_state(State::cluster_id);
+        MemberFacts {
+            cluster_id: cluster_id.map(|id| id.to_string()).unwrap_or_default(),
+            voter: view.voters().any(|voter| voter.id == view.node_id),
+            leader: stats.leader,
+            rejects_leader: self.recovery().conflicts_with_leader(),
+            former_leaders: self.writes().figures.former_leaders.within(RECENT_PERIOD),
+            lags: stats.lags.into_iter().collect(),
+            reads_left: stats.reads_left.map(|left| left.as_secs()),
+            round_trips_ms: self.members().round_trips.load().shortest_ms(),
+            level: cluster_id.map(|_| self.local().with_state(State::level)),
+            supported_level: supported(),
+            required_release: MinimumRelease::of(self.local().with_state(State::level))
+                .map(|required| required.release),
+            keys: stats.keys,
+            directory: self.local().storage.directory().display().to_string(),
+            directory_lost: self.local().storage.is_directory_lost(),
+            free_bytes: stats.storage.free_bytes,
+            needed_bytes: stats.storage.needed_bytes,
+            slow_fsyncs: stats.storage.slow_fsyncs,
+            certificate_expires: stats.certificates.iter().map(|(_, end)| *end).min(),
+            duplicate: self
+                .recovery()
+                .duplicate_cluster_error()
+                .map(|error| error.to_string()),
+            ..MemberFacts::default()
+        }
+    }
+
+    /// Returns the current Raft metrics. Never blocks.
+    pub fn metrics(&self) -> ClusterStats {
+        let view = self.local().view();
+        let counted = &self.writes().figures;
+        let voters = view.voters().count();
+        let others = view
+            .members
+            .iter()
+            .filter(|member| member.id != view.node_id);
+        let lags = others.filter_map(|member| {
+            let lag = view.last_log_index.saturating_sub(member.matched?);
+            Some((member.member.name.clone(), lag))
+        });
+        ClusterStats {
+            backups: None,
+            role: view.role.as_str(),
+            leader: view.leader.as_ref().map(|(_, leader)| leader.name.clone()),
+            term: view.term,
+            last_log_index: view.last_log_index,
+            applied_index: self.local().applied_index(),
+            voters: voters as u64,
+            learners: (view.members.len() - voters) as u64,
+            contact_age: self.local().contact_age(),
+            lags: lags.collect(),
+            elections: counted.elections.load(Ordering::Relaxed),
+            leader_changes: counted.leader_changes.load(Ordering::Relaxed),
+            proposals_waiting: counted.waiting.load(Ordering::Relaxed) as u64,
+            proposals: [
+                ("decided", counted.decided.view()),
+                ("failed", counted.failed.view()),
+            ],
+            batches: counted.batches.view(),
+            keys: self.local().with_state(|state| state.counts().keys) as u64,
+            stores_keys: self.local().with_state(State::key_location) == KeyLocation::InCluster,
+            reads_left: self.reads().reads_left(),
+            // The caller overrides this value with the actual root key status.
+            has_root_keys: true,
+            storage: self.local().storage.metrics(),
+            certificates: self.root_keys().tls.expiries().to_vec(),
+        }
+    }
+}
