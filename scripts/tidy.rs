@@ -7,8 +7,6 @@
 mod isolation;
 #[path = "proto/digest.rs"]
 mod proto_digest;
-#[path = "tidy/wrappers.rs"]
-mod wrappers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;

@@ -2,7 +2,6 @@
 //!
 //! Keys behave as in a real cluster, but are lost when the process ends.
 
-use std::any::Any;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,10 +11,13 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyError};
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
 use keswick_keystore::recent_uses::UnreportedKeyUses;
+use keswick_keystore::remote::CircuitView;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
 use keswick_keystore::{
-    Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture,
+    Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture,
+    VersionedStore,
 };
 use keswick_machine::level::supported;
 use keswick_machine::{AliasTarget, Command, Op, Outcome, Proposal, RequestId, State};
@@ -30,6 +32,7 @@ use crate::root_key::seals::RecordSealer;
 const LATENCY: Duration = Duration::from_millis(1);
 
 /// A keystore that keeps its keys only in memory.
+#[derive(Clone)]
 pub struct InMemoryKeyStore(RaftKeyStore<SingleReplica>);
 
 /// The only replica of an in-memory cluster. It applies proposals directly, without Raft.
@@ -69,11 +72,6 @@ impl InMemoryKeyStore {
 }
 
 impl InMemoryKeyStore {
-    /// Downcasts `store`. Returns `None` if it is not an in-memory keystore.
-    pub fn downcast(store: &dyn KeyStore) -> Option<&Self> {
-        (store as &dyn Any).downcast_ref()
-    }
-
     /// Returns a future that advances the cluster clock and runs scheduled key changes. See [`run_key_maintenance`].
     pub fn run_key_maintenance<F: Fn(&str) + Send + Sync + 'static>(
         &self,
@@ -160,10 +158,6 @@ impl KeyStore for InMemoryKeyStore {
         self.0.properties()
     }
 
-    fn has_versions(&self) -> bool {
-        true
-    }
-
     fn status(&self) -> StoreFuture<'_, Duration> {
         Box::pin(async { Ok(LATENCY) })
     }
@@ -174,6 +168,45 @@ impl KeyStore for InMemoryKeyStore {
 
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         self.0.get(name)
+    }
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        self.0.list(prefix, start, limit)
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        self.0.close()
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::Versioned(self)
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
+    }
+}
+
+impl VersionedStore for InMemoryKeyStore {
+    fn has_versions(&self) -> bool {
+        true
+    }
+
+    fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        Box::pin(async { Ok(false) })
     }
 
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
@@ -207,19 +240,6 @@ impl KeyStore for InMemoryKeyStore {
         limit: usize,
     ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
         self.0.list_aliases(start, limit)
-    }
-
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Page> {
-        self.0.list(prefix, start, limit)
-    }
-
-    fn close(&self) -> StoreFuture<'_, ()> {
-        self.0.close()
     }
 }
 

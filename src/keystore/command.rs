@@ -80,7 +80,7 @@ pub enum KeyOrigin {
 pub enum Deleted {
     /// A removed version, identified by its number.
     Version(u32),
-    /// A removed key, identified by the ID from [`KeyStore::list_deleted`].
+    /// A removed key, identified by the ID from [`crate::VersionedStore::list_deleted`].
     Key(u128),
     /// A version of a removed key that is part of the current key: the ID of the removed key, and the version number.
     AddedVersion(u128, u32),

@@ -11,7 +11,9 @@ use crate::command::{Change, ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
 use crate::remote::CircuitView;
 use crate::unavailable::not_connected;
-use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
+use crate::{
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
 
 /// Wraps a keystore that must not be used yet.
 pub struct ConnectingKeyStore {
@@ -125,5 +127,9 @@ impl KeyStore for ConnectingKeyStore {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         self.store.close()
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
     }
 }

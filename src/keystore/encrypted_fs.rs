@@ -15,10 +15,12 @@ use keswick_crypto::cipher::{Cipher, SecretKey};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::random;
 
+use crate::Extension;
 use crate::command::{ChangeOutcome, KeyCommand};
 pub use crate::directory::OpenError;
 use crate::directory::{Directory, FileError};
 use crate::fs::AsyncDirectory;
+use crate::remote::CircuitView;
 use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
 /// Keystore of encrypted files.
@@ -182,6 +184,18 @@ impl KeyStore for EncryptedFsStore {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         Box::pin(async { Ok(()) })
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
     }
 }
 

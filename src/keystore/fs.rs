@@ -13,9 +13,11 @@ use keswick_base::tasks::task;
 use keswick_crypto::key_version::KeyVersion;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::Extension;
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::directory::Directory;
 pub use crate::directory::OpenError;
+use crate::remote::CircuitView;
 use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
 /// Maximum number of concurrent file operations of each kind: reads, changes, listings and probes. The total stays well
@@ -89,6 +91,18 @@ impl KeyStore for FsStore {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         Box::pin(async { Ok(()) })
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
     }
 }
 

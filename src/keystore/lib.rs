@@ -12,6 +12,7 @@ pub mod comparison;
 pub mod connecting;
 mod directory;
 pub mod encrypted_fs;
+mod extension;
 pub mod fs;
 pub mod kes;
 pub mod listing;
@@ -27,7 +28,6 @@ pub mod unavailable;
 pub mod versions;
 pub mod wrapping;
 
-use std::any::Any;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -36,11 +36,10 @@ use std::time::Duration;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::redaction::redact_urls;
-use keswick_machine::AliasTarget;
 
 use self::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
+pub use self::extension::{Extension, PermissionCheck, VersionedStore};
 use self::remote::{CircuitView, RemoteError};
-use self::versions::{DeletedPage, StoredKey, versions_unsupported};
 
 /// Future of a keystore operation. Boxing is acceptable because keystores are not on the hot path.
 pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
@@ -241,34 +240,19 @@ impl KeystoreGuarantees {
 ///
 /// Every operation is cancel-safe: after a dropped `create`, the entry exists either completely or not at all.
 ///
-/// Features specific to one keystore are not part of this trait. Callers reach them by downcasting, for example with
-/// [`kes::KesStore::downcast`].
-pub trait KeyStore: Any + Send + Sync {
+/// Only the two shorthands have a default, so the compiler shows what a wrapper has to forward.
+pub trait KeyStore: Send + Sync + 'static {
+    /// Returns what this keystore offers in addition to this trait.
+    fn extension(&self) -> Extension<'_>;
+
     /// Returns the kind and location of the keystore.
     fn describe(&self) -> StoreDescription;
 
     /// Returns what the keystore guarantees.
     fn properties(&self) -> KeystoreGuarantees;
 
-    /// Returns whether the cluster may have deleted the key `name` although this node still has it in its cache. A server
-    /// without a cluster doesn't learn of the deletions of other servers, and returns `false`.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Unavailable`] if the cluster has no quorum.
-    fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
-        Box::pin(async { Ok(false) })
-    }
-
     /// Returns the key directory, or `None` if the keystore is not file-based.
-    fn files(&self) -> Option<&fs::AsyncDirectory> {
-        None
-    }
-
-    /// Returns whether the keystore supports key versions and removed (restorable) keys.
-    fn has_versions(&self) -> bool {
-        false
-    }
+    fn files(&self) -> Option<&fs::AsyncDirectory>;
 
     /// Checks that the keystore responds, and returns its latency.
     ///
@@ -278,9 +262,7 @@ pub trait KeyStore: Any + Send + Sync {
     fn status(&self) -> StoreFuture<'_, Duration>;
 
     /// Returns the state of the keystore's circuit breaker, or `None` if it has none.
-    fn circuit(&self) -> Option<CircuitView> {
-        None
-    }
+    fn circuit(&self) -> Option<CircuitView>;
 
     /// Executes `command`. On success the change is durable.
     ///
@@ -317,52 +299,7 @@ pub trait KeyStore: Any + Send + Sync {
     /// # Errors
     ///
     /// [`StoreError::Unavailable`] if only replicas respond, and any error of [`Self::get`].
-    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
-        self.get(name)
-    }
-
-    /// Reads all versions of the key `name`. If the requested version exists, the result is guaranteed to include it.
-    ///
-    /// # Errors
-    ///
-    /// Any error of [`Self::get`].
-    fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
-        Box::pin(async move { self.get(name).await.map(StoredKey::from) })
-    }
-
-    /// Returns the number of hours for which a key that is removed now can be restored, or 0 if removals are final.
-    fn retention_hours(&self) -> u32 {
-        0
-    }
-
-    /// Lists removed keys that can still be restored, with the same paging as [`Self::list`]. Removed keys with the
-    /// same name are never split across pages, so a page can exceed `limit`.
-    fn list_deleted<'a>(
-        &'a self,
-        _prefix: &'a str,
-        _start: Option<&'a str>,
-        _limit: usize,
-    ) -> StoreFuture<'a, DeletedPage> {
-        Box::pin(async { Err(versions_unsupported(self.describe().kind)) })
-    }
-
-    /// Returns the key that `alias` refers to, or `None` if no such alias is stored. Only a cluster stores aliases.
-    fn find_alias<'a>(
-        &'a self,
-        _alias: &'a str,
-        _freshness: Freshness,
-    ) -> StoreFuture<'a, Option<AliasTarget>> {
-        Box::pin(async { Ok(None) })
-    }
-
-    /// Lists at most `limit` stored aliases in bytewise order, from `start` (inclusive).
-    fn list_aliases<'a>(
-        &'a self,
-        _start: &'a str,
-        _limit: usize,
-    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes>;
 
     /// Lists at most `limit` names that start with `prefix` and are not less than `start`. A caller that follows
     /// [`Page::next`] to the end sees every name that existed during the whole listing.

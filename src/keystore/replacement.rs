@@ -83,7 +83,7 @@ impl<T> LookupResult<T> {
 /// can be slow.
 pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
     for name in names.iter().take(KEYS_COMPARED_MAX) {
-        if KesStore::downcast(store).is_none()
+        if store.central().is_none()
             && !matches!(
                 LookupResult::of(store.get(*name)).await,
                 LookupResult::Absent
@@ -123,7 +123,7 @@ pub async fn ensure_can_replace(
         problem,
     };
     // A central server doesn't export key values.
-    let has_values = KesStore::downcast(current).is_none() && KesStore::downcast(next).is_none();
+    let has_values = current.central().is_none() && next.central().is_none();
     if has_values {
         let names = &predefined[..predefined.len().min(KEYS_COMPARED_MAX)];
         let compared = compare(current, next, names).await;
@@ -134,11 +134,11 @@ pub async fn ensure_can_replace(
             return Ok(());
         }
     }
-    let cluster_of = |store| KesStore::downcast(store)?.cluster_id();
+    let cluster_of = |store: &dyn KeyStore| store.central()?.cluster_id();
     let is_other_cluster = cluster_of(current)
         .zip(cluster_of(next))
         .is_some_and(|(old, new)| old != new);
-    let other_central = KesStore::downcast(next).filter(|_| is_other_cluster);
+    let other_central = next.central().filter(|_| is_other_cluster);
     let known = sample_names(current).await;
     let problem = match (sample_names(next).await, known) {
         (_, LookupResult::Absent) => return Ok(()),
@@ -194,7 +194,7 @@ pub async fn ensure_same_or_complete(
     next: &Arc<dyn KeyStore>,
 ) -> Result<(), KeystoreMismatch> {
     // A central server doesn't export key values. `ensure_can_replace` compares the IDs of its cluster.
-    if KesStore::downcast(current).is_some() || KesStore::downcast(&**next).is_some() {
+    if current.central().is_some() || next.central().is_some() {
         return Ok(());
     }
     let first_lost_key = async {

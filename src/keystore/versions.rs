@@ -1,7 +1,7 @@
 //! Types for keys with several versions.
 //!
 //! Most keystores hold one value per key, as MinIO KES does. Those that support versions report this through
-//! [`KeyStore::has_versions`](crate::KeyStore::has_versions).
+//! [`VersionedStore::has_versions`](crate::VersionedStore::has_versions).
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_VERSIONS_MAX;

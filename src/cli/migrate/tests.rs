@@ -2,9 +2,11 @@
 
 use keswick_crypto::key_version::encoded_test_key;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
+use keswick_keystore::remote::CircuitView;
 use keswick_keystore::testing::fault_store::FaultStore;
 use keswick_keystore::testing::memory::MemoryStore;
-use keswick_keystore::{KeystoreGuarantees, Page, StoreDescription, StoreFuture};
+use keswick_keystore::{Extension, KeystoreGuarantees, Page, StoreDescription, StoreFuture};
 
 use super::*;
 use crate::cli::args::Command;
@@ -252,6 +254,22 @@ impl KeyStore for FaultyKeyStore {
     }
     fn close(&self) -> StoreFuture<'_, ()> {
         self.inner.close()
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
     }
 }
 

@@ -28,13 +28,17 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
 use keswick_keystore::migration::conflict::{Conflict, ReconcileOutcome, is_refusal};
 use keswick_keystore::remote::{CircuitView, WasDeleted};
-use keswick_keystore::versions::DeletedPage;
+use keswick_keystore::versions::{DeletedPage, StoredKey};
 use keswick_keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+    Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
+    StoreFuture, VersionedStore,
 };
-use keswick_machine::{KeyLocation, PendingKeyChange, Rejection, Reservation, Sealed, State};
+use keswick_machine::{
+    AliasTarget, KeyLocation, PendingKeyChange, Rejection, Reservation, Sealed, State,
+};
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -68,6 +72,7 @@ pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
     store: Arc<dyn KeyStore>,
     /// The `store` field as its concrete type. `None` if key migration is not configured.
     placed: Option<Arc<KeyStoreSelector<R>>>,
+    shared: Option<Arc<SharedKeyStore>>,
     /// The removed keys that the cluster has kept from the time when it stored the keys itself.
     removed: RaftKeyStore<R>,
     claims: Arc<Claims<R>>,
@@ -81,17 +86,19 @@ pub struct CoordinatedKeyStore<R: Replica = RaftHandle> {
 impl<R: Replica + Clone> CoordinatedKeyStore<R> {
     /// Opens the keystore like [`Self::open`], with support for migrating keys between `store` and the cluster.
     ///
-    /// During a migration, a background task copies the keys and reports to `progress`.
+    /// During a migration, a background task copies the keys and reports to `progress`. Before a cut-over, `shared`
+    /// verifies that all nodes use the same `store`.
     pub fn open_migratable(
         records: RaftKeyStore<R>,
         store: Arc<dyn KeyStore>,
+        shared: Option<Arc<SharedKeyStore>>,
         progress: Arc<MigrationProgress>,
         runtime: &Handle,
     ) -> Arc<Self> {
         let placed = KeyStoreSelector::new(records.clone(), store);
         let placed = Arc::new(placed);
         let store = Arc::clone(&placed) as Arc<dyn KeyStore>;
-        let fronted = Self::start(records, store, Some(placed), runtime);
+        let fronted = Self::start(records, store, Some(placed), shared, runtime);
         drop(task::spawn_on(
             runtime,
             copy_keys(Arc::downgrade(&fronted), progress),
@@ -104,13 +111,14 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
     /// A background task on `runtime` finishes changes that nodes have abandoned. It runs until the keystore is closed
     /// or dropped.
     pub fn open(records: RaftKeyStore<R>, store: Arc<dyn KeyStore>, runtime: &Handle) -> Arc<Self> {
-        Self::start(records, store, None, runtime)
+        Self::start(records, store, None, None, runtime)
     }
 
     fn start(
         records: RaftKeyStore<R>,
         store: Arc<dyn KeyStore>,
         placed: Option<Arc<KeyStoreSelector<R>>>,
+        shared: Option<Arc<SharedKeyStore>>,
         runtime: &Handle,
     ) -> Arc<Self> {
         let claims = Arc::new(Claims::new(records.raft.clone()));
@@ -118,6 +126,7 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
         let fronted = Arc::new(Self {
             store,
             placed,
+            shared,
             claims: Arc::clone(&claims),
             deletions: Arc::clone(&deletions),
             seals: Arc::clone(&records.seals),
@@ -216,7 +225,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// Returns the wrapper that verifies that all nodes use the same external keystore. Returns `None` if key migration
     /// is not configured.
     pub(crate) fn shared_keystore(&self) -> Option<&SharedKeyStore> {
-        SharedKeyStore::downcast(self.placed.as_ref()?.external())
+        self.shared.as_deref()
     }
 
     async fn create_claimed(
@@ -543,19 +552,6 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
         }
     }
 
-    fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
-        Box::pin(async move {
-            let replica = self.claims.replica();
-            // A node claims a name before it deletes the key, so the state then has the claim or its release.
-            replica.read_barrier().await.map_err(unavailable)?;
-            let is_claimed = |state: &State| {
-                let mut claimed = state.reservations();
-                claimed.any(|(claimed, _)| claimed.eq_ignore_ascii_case(name.as_str()))
-            };
-            Ok(replica.with_state(is_claimed) || !replica.until_key_cache_is_current().await)
-        })
-    }
-
     fn status(&self) -> StoreFuture<'_, Duration> {
         Box::pin(async {
             self.check_key_location()?;
@@ -585,6 +581,60 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
         Box::pin(self.load(name))
     }
 
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        Box::pin(async move {
+            self.check_key_location()?;
+            self.store.list(prefix, start, limit).await
+        })
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        self.is_closed.store(true, Ordering::Release);
+        self.store.close()
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::Versioned(self)
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        // The nodes of a cluster learn of deletions from each other, and need not watch the files.
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        // Only requests read from this keystore, and `get` reads the newest value where they need it.
+        self.get(name)
+    }
+}
+
+impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
+    fn has_versions(&self) -> bool {
+        false
+    }
+
+    fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        Box::pin(async move {
+            let replica = self.claims.replica();
+            // A node claims a name before it deletes the key, so the state then has the claim or its release.
+            replica.read_barrier().await.map_err(unavailable)?;
+            let is_claimed = |state: &State| {
+                let mut claimed = state.reservations();
+                claimed.any(|(claimed, _)| claimed.eq_ignore_ascii_case(name.as_str()))
+            };
+            Ok(replica.with_state(is_claimed) || !replica.until_key_cache_is_current().await)
+        })
+    }
+
+    fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
+        Box::pin(async move { self.get(name).await.map(StoredKey::from) })
+    }
+
     fn retention_hours(&self) -> u32 {
         self.removed.retention_hours_during_migration()
     }
@@ -603,21 +653,20 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
         })
     }
 
-    fn list<'a>(
+    fn find_alias<'a>(
         &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Page> {
-        Box::pin(async move {
-            self.check_key_location()?;
-            self.store.list(prefix, start, limit).await
-        })
+        _alias: &'a str,
+        _freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>> {
+        Box::pin(async { Ok(None) })
     }
 
-    fn close(&self) -> StoreFuture<'_, ()> {
-        self.is_closed.store(true, Ordering::Release);
-        self.store.close()
+    fn list_aliases<'a>(
+        &'a self,
+        _start: &'a str,
+        _limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 }
 

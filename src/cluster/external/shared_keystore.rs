@@ -9,7 +9,6 @@
 //! see a different keystore, it serves no keys at all. Once confirmed, only a majority can overturn the result, so one
 //! misconfigured node doesn't stop the others.
 
-use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -27,7 +26,7 @@ use keswick_keystore::proof_entry::{ProofEntry, read_entry};
 use keswick_keystore::remote::CircuitView;
 use keswick_keystore::replacement::{LookupResult, sample_names};
 use keswick_keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
 use keswick_raft::{KeystoreProbeResult, RaftHandle, SharedKeystoreChallenge};
 use sha2::{Digest as _, Sha256};
@@ -140,11 +139,6 @@ impl<M: MemberProber> SharedKeyStore<M> {
             turn: Arc::default(),
             is_reverification_scheduled: AtomicBool::new(false),
         })
-    }
-
-    /// Downcasts `store`. Returns `None` if it is not a `SharedKeyStore`.
-    pub(crate) fn downcast(store: &dyn KeyStore) -> Option<&Self> {
-        (store as &dyn Any).downcast_ref()
     }
 
     /// Returns the wrapped keystore, which bypasses the verification.
@@ -653,6 +647,10 @@ impl<M: MemberProber> KeyStore for SharedKeyStore<M> {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         self.store.close()
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
     }
 }
 

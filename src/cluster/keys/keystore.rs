@@ -17,10 +17,12 @@ use keswick_base::secret::SecretBytes;
 use keswick_crypto::aws_secret_record::{Salts, parse_name};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
+use keswick_keystore::remote::CircuitView;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
 use keswick_keystore::{
-    Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
-    listing,
+    Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
+    StoreFuture, VersionedStore, listing,
 };
 use keswick_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
 use keswick_machine::{
@@ -487,15 +489,6 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
         KeystoreGuarantees::STRICT
     }
 
-    /// Always returns `true`, because a cluster loses no key without a deletion.
-    fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
-        Box::pin(async { Ok(true) })
-    }
-
-    fn has_versions(&self) -> bool {
-        true
-    }
-
     fn status(&self) -> StoreFuture<'_, Duration> {
         Box::pin(async {
             let asked = Instant::now();
@@ -511,6 +504,47 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
     fn get<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
         let name = name.as_str();
         Box::pin(self.load(move |state| self.open_first_version(state, name), |_| true))
+    }
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        Box::pin(self.page(prefix, start, limit))
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        // Do nothing: the node owns the Raft instance, and a configuration reload must not stop it.
+        Box::pin(async { Ok(()) })
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::Versioned(self)
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
+    }
+}
+
+impl<R: Replica> VersionedStore for RaftKeyStore<R> {
+    fn has_versions(&self) -> bool {
+        true
+    }
+
+    /// Always returns `true`, because a cluster loses no key without a deletion.
+    fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        Box::pin(async { Ok(true) })
     }
 
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
@@ -556,20 +590,6 @@ impl<R: Replica> KeyStore for RaftKeyStore<R> {
                 .map(|(alias, target)| (alias.to_owned(), target))
                 .collect()
         }))
-    }
-
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Page> {
-        Box::pin(self.page(prefix, start, limit))
-    }
-
-    fn close(&self) -> StoreFuture<'_, ()> {
-        // Do nothing: the node owns the Raft instance, and a configuration reload must not stop it.
-        Box::pin(async { Ok(()) })
     }
 }
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
 use keswick_keystore::remote::CircuitView;
 use keswick_keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
 use keswick_machine::{KeyLocation, MigrationStep, State};
 
@@ -57,11 +58,6 @@ impl<R: Replica + Clone> KeyStoreSelector<R> {
 }
 
 impl<R: Replica> KeyStoreSelector<R> {
-    /// Returns the external keystore, whether or not it holds the keys.
-    pub(crate) fn external(&self) -> &dyn KeyStore {
-        &*self.external
-    }
-
     /// Returns the keystores currently in use. The result can't change while any key name is locked.
     pub(crate) fn active_keystores(&self) -> Result<ActiveKeyStores<'_, R>, StoreError> {
         let migration = match self.replica.with_state(State::key_location) {
@@ -181,5 +177,14 @@ impl<R: Replica> KeyStore for KeyStoreSelector<R> {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         self.external.close()
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        // The nodes of a cluster learn of deletions from each other, and need not watch the files.
+        None
     }
 }

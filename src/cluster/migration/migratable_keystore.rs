@@ -9,10 +9,12 @@ use std::time::Duration;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
 use keswick_keystore::remote::CircuitView;
 use keswick_keystore::versions::{DeletedPage, StoredKey, not_restorable, versions_unsupported};
 use keswick_keystore::{
-    Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+    Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
+    StoreFuture, VersionedStore,
 };
 use keswick_machine::{AliasTarget, KeyLocation, State};
 use keswick_raft::RaftHandle;
@@ -49,7 +51,7 @@ impl<R: Replica> MigratableKeyStore<R> {
         self.replica.with_state(State::key_location)
     }
 
-    fn store(&self, place: KeyLocation) -> &dyn KeyStore {
+    fn store(&self, place: KeyLocation) -> &dyn VersionedStore {
         match place {
             KeyLocation::InCluster => &self.records,
             KeyLocation::Elsewhere | KeyLocation::Migrating(_) => &*self.fronted,
@@ -86,7 +88,7 @@ impl<R: Replica> MigratableKeyStore<R> {
     /// if the keys didn't move.
     async fn read<'a, T>(
         &'a self,
-        read: impl Fn(&'a dyn KeyStore) -> StoreFuture<'a, T>,
+        read: impl Fn(&'a dyn VersionedStore) -> StoreFuture<'a, T>,
         is_absence: impl Fn(&T) -> bool,
     ) -> Result<T, StoreError> {
         for _ in 0..LOCATION_ATTEMPTS_MAX {
@@ -123,14 +125,6 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
             ignores_case: self.fronted.properties().ignores_case,
             ..self.store(self.place()).properties()
         }
-    }
-
-    fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
-        self.store(self.place()).may_have_unseen_deletion(name)
-    }
-
-    fn has_versions(&self) -> bool {
-        true
     }
 
     fn status(&self) -> StoreFuture<'_, Duration> {
@@ -174,6 +168,43 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
         Box::pin(self.read(move |store| store.get(name), |_| false))
     }
 
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Page> {
+        Box::pin(self.read(move |store| store.list(prefix, start, limit), |_| true))
+    }
+
+    fn close(&self) -> StoreFuture<'_, ()> {
+        self.fronted.close()
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::Versioned(self)
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        // The nodes of a cluster learn of deletions from each other, and need not watch the files.
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        // Only requests read from this keystore, and `get` reads the newest value where they need it.
+        self.get(name)
+    }
+}
+
+impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
+    fn has_versions(&self) -> bool {
+        true
+    }
+
+    fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        self.store(self.place()).may_have_unseen_deletion(name)
+    }
+
     fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
         // Treat a missing version like a missing key: a lagging node may still read the former keystore, which lacks
         // later versions.
@@ -214,19 +245,6 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
         limit: usize,
     ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
         Box::pin(self.read(move |store| store.list_aliases(start, limit), |_| true))
-    }
-
-    fn list<'a>(
-        &'a self,
-        prefix: &'a str,
-        start: Option<&'a str>,
-        limit: usize,
-    ) -> StoreFuture<'a, Page> {
-        Box::pin(self.read(move |store| store.list(prefix, start, limit), |_| true))
-    }
-
-    fn close(&self) -> StoreFuture<'_, ()> {
-        self.fronted.close()
     }
 }
 

@@ -45,7 +45,7 @@ impl KeystoreHandle {
     }
 
     /// Reads all versions of a key from the given keystore, using
-    /// [`KeyStore::get_all`](keswick_keystore::KeyStore::get_all).
+    /// [`VersionedStore::get_all`](keswick_keystore::VersionedStore::get_all).
     pub(crate) async fn get_from(
         &self,
         current: Arc<CurrentStore>,
@@ -83,7 +83,7 @@ impl KeystoreHandle {
         self.read(StoreCall::List, "list", None, call).await
     }
 
-    /// Lists removed keys with [`KeyStore::list_deleted`](keswick_keystore::KeyStore::list_deleted).
+    /// Lists removed keys with [`VersionedStore::list_deleted`](keswick_keystore::VersionedStore::list_deleted).
     ///
     /// # Errors
     ///
@@ -104,7 +104,7 @@ impl KeystoreHandle {
         self.read(StoreCall::List, "list", None, call).await
     }
 
-    /// Looks up an alias with [`KeyStore::find_alias`](keswick_keystore::KeyStore::find_alias). The lookup runs in the caller's
+    /// Looks up an alias with [`VersionedStore::find_alias`](keswick_keystore::VersionedStore::find_alias). The lookup runs in the caller's
     /// task, because it usually reads only this node's memory.
     ///
     /// # Errors
@@ -118,7 +118,7 @@ impl KeystoreHandle {
         self.current().store.find_alias(alias, freshness).await
     }
 
-    /// Lists aliases with [`KeyStore::list_aliases`](keswick_keystore::KeyStore::list_aliases), in the caller's task.
+    /// Lists aliases with [`VersionedStore::list_aliases`](keswick_keystore::VersionedStore::list_aliases), in the caller's task.
     ///
     /// # Errors
     ///
@@ -145,7 +145,7 @@ impl KeystoreHandle {
     /// Returns the client for the central KES server that acts as the keystore, or `None` for other keystores. Calls on
     /// this client should go through [`Self::read`].
     pub fn central(&self) -> Option<KesStore> {
-        KesStore::downcast(&*self.store()).cloned()
+        self.store().central().cloned()
     }
 
     /// Runs a read-only keystore call. `operation` labels the call in metrics. `verb` and `name` appear in its tracing

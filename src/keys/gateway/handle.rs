@@ -9,9 +9,9 @@ use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_base::text::redaction::redact_urls;
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_keystore::migration::{LiveMigration, MigrationView};
+use keswick_keystore::migration::MigrationView;
 use keswick_keystore::remote::CircuitView;
-use keswick_keystore::{KeyStore, StoreDescription, StoreError};
+use keswick_keystore::{Extension, KeyStore, StoreDescription, StoreError};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -196,7 +196,10 @@ impl KeystoreHandle {
     pub fn view(&self) -> KeystoreStatusSnapshot {
         let current = self.current();
         let description = current.store.describe();
-        let migration = LiveMigration::of(&*current.store).and_then(LiveMigration::view);
+        let migration = match current.store.extension() {
+            Extension::Migration(migration) => migration.view(),
+            _ => None,
+        };
         KeystoreStatusSnapshot {
             description: StoreDescription {
                 location: redact_urls(&description.location),

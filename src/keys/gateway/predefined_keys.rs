@@ -7,7 +7,6 @@ use keswick_crypto::key_version::{KeyGenerationError, KeyVersion};
 use keswick_crypto::signing_secret::{CLIENTS_KEY_CREATOR, is_created_by_server};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::command::{Change, KeyCommand, KeyOrigin};
-use keswick_keystore::kes::KesStore;
 use keswick_keystore::replacement::is_empty;
 use keswick_keystore::{KeyStore, StoreError};
 
@@ -79,7 +78,7 @@ pub async fn clients_key_warning(
     if created_by == creator.admin || is_created_by_server(&created_by) {
         return None;
     }
-    let (creator, hint) = match (created_by.as_str(), KesStore::downcast(store)) {
+    let (creator, hint) = match (created_by.as_str(), store.central()) {
         ("", _) => ("an unknown client", REPLACEMENT),
         (creator, None) => (creator, REPLACEMENT),
         (creator, Some(_)) => (creator, REPLACEMENT_AT_CENTRAL_SERVER),
@@ -102,7 +101,7 @@ const REPLACEMENT_AT_CENTRAL_SERVER: &str = "To replace the key, make the identi
 
 /// Returns the creator of the named key's HMAC key, or `None` if the key can't be read.
 async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String> {
-    if let Some(central) = KesStore::downcast(store) {
+    if let Some(central) = store.central() {
         let known = central.describe_key(name.as_str(), false).await;
         return known.ok().map(|known| known.created_by);
     }

@@ -18,7 +18,6 @@ mod open;
 mod tests;
 mod wrapping_key;
 
-use std::any::Any;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,8 +32,11 @@ use keswick_crypto::api_key::ApiKey;
 use tokio::time::Instant;
 
 use crate::command::{ChangeOutcome, KeyCommand};
+use crate::fs::AsyncDirectory;
 use crate::remote::{CircuitView, HttpClient};
-use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
+use crate::{
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
 pub use wrapping_key::KesWrappingKey;
 
 /// Short name of this keystore in errors and logs. Uses the full config section name, because `kes` alone would be
@@ -89,14 +91,6 @@ struct KesStoreInner {
     denied_aliases: Published<HashMap<String, Instant>>,
 }
 
-impl KesStore {
-    /// Downcasts `store` to a `KesStore`. Returns `None` for other keystores. A `KesStore` has no readable values, so
-    /// callers must forward key operations to it.
-    pub fn downcast(store: &dyn KeyStore) -> Option<&Self> {
-        (store as &dyn Any).downcast_ref()
-    }
-}
-
 impl KeyStore for KesStore {
     fn describe(&self) -> StoreDescription {
         StoreDescription {
@@ -141,6 +135,18 @@ impl KeyStore for KesStore {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         Box::pin(async { Ok(()) })
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::Central(self)
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
     }
 }
 

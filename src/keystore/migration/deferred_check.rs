@@ -14,7 +14,9 @@ use super::markers::{KeystoreUnusable, ensure_in_use, ensure_in_use_with};
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
 use crate::remote::CircuitView;
-use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
+use crate::{
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
 
 /// Checks that a migration has not marked `store` as incomplete or moved, and returns the keystore to serve. If `store`
 /// denies access, the returned keystore makes the check later. `allows_missing_keys` skips the check.
@@ -122,6 +124,10 @@ impl KeyStore for UncheckedKeyStore {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         self.store.close()
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
     }
 }
 

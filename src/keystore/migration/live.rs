@@ -18,7 +18,6 @@ mod fallback;
 mod suspects;
 mod uses;
 
-use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -40,6 +39,7 @@ use self::uses::KeyUseTracker;
 use super::conflict::{Conflict, is_refusal};
 use super::progress::CopyProgress;
 use super::rounds::other_spellings;
+use crate::Extension;
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::comparison::is_written_value;
 use crate::fs::AsyncDirectory;
@@ -122,11 +122,6 @@ impl LiveMigration {
             copying::copy_keys(Arc::downgrade(&migration), lag),
         ));
         migration
-    }
-
-    /// Downcasts `store` to a migration. Returns `None` for any other keystore.
-    pub fn of(store: &dyn KeyStore) -> Option<&Self> {
-        (store as &dyn Any).downcast_ref()
     }
 
     /// Returns the progress of the migration, or `None` after the cut-over.
@@ -370,6 +365,15 @@ impl KeyStore for LiveMigration {
             let (from, to) = tokio::join!(self.from.close(), self.to.close());
             from.and(to)
         })
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::Migration(self)
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        // Only requests read from this keystore, and `get` reads the newest value where they need it.
+        self.get(name)
     }
 }
 

@@ -11,7 +11,6 @@ use keswick_base::text::redaction::redact_urls;
 use keswick_crypto::random;
 use tokio::time::timeout;
 
-use crate::kes::KesStore;
 use crate::unavailable::cluster_unavailable;
 use crate::{KeyStore, StoreError, StoreFuture};
 
@@ -136,7 +135,7 @@ async fn read_once(
     store: &dyn KeyStore,
     name: KeyName<'static>,
 ) -> Result<Option<SecretBytes>, StoreError> {
-    if KesStore::downcast(store).is_some() {
+    if store.central().is_some() {
         return Ok(None);
     }
     match within_timeout(store.get(name)).await {

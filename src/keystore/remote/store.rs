@@ -8,8 +8,10 @@ use keswick_base::secret::SecretBytes;
 
 use super::{CircuitView, HttpClient};
 use crate::command::{ChangeOutcome, KeyCommand};
+use crate::fs::AsyncDirectory;
 use crate::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing, rest,
+    Extension, KeyStore, KeystoreGuarantees, Page, PermissionCheck, StoreDescription, StoreError,
+    StoreFuture, listing, rest,
 };
 
 /// A remote service that stores one value per name. Every implementation is also a [`KeyStore`] and must satisfy that
@@ -57,6 +59,11 @@ pub trait RemoteStore: Send + Sync + 'static {
     /// Checks that the service responds, and returns how long that took.
     fn health(&self) -> impl Future<Output = Result<Duration, StoreError>> + Send {
         rest::check_reachable(Self::NAME, self.client())
+    }
+
+    /// Returns the check of this server's permissions, or `None` if the service doesn't report them.
+    fn permission_check(&self) -> Option<&dyn PermissionCheck> {
+        None
     }
 
     /// Ends the session and background tasks.
@@ -118,5 +125,14 @@ impl<S: RemoteStore> KeyStore for S {
             self.log_out().await;
             Ok(())
         })
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        self.permission_check()
+            .map_or(Extension::None, Extension::PermissionCheck)
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
     }
 }

@@ -1,7 +1,5 @@
 //! Test keystore that counts its calls and can be made to fail or hang.
 
-#![allow(missing_docs, reason = "all of this is test code")]
-
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,9 +10,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::command::{ChangeOutcome, KeyCommand};
-use crate::remote::RemoteError;
+use crate::fs::AsyncDirectory;
+use crate::remote::{CircuitView, RemoteError};
 use crate::testing::memory::MemoryStore;
-use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
+use crate::{
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
 
 /// Kind of keystore operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -246,5 +247,21 @@ impl KeyStore for FaultStore {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         Box::pin(self.fault(Operation::Close, self.inner.close()))
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
     }
 }

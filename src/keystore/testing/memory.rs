@@ -10,11 +10,17 @@ use keswick_base::limits::KEY_VERSIONS_MAX;
 use keswick_base::name::{KeyName, is_metadata_entry};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_machine::AliasTarget;
 
 use crate::command::{Change, ChangeOutcome, KeyCommand};
-use crate::versions::{StoredKey, StoredVersion, VersionState, too_many_versions};
+use crate::fs::AsyncDirectory;
+use crate::remote::CircuitView;
+use crate::versions::{
+    DeletedPage, StoredKey, StoredVersion, VersionState, too_many_versions, versions_unsupported,
+};
 use crate::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,
+    Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
+    StoreFuture, VersionedStore, listing,
 };
 
 const KIND: &str = "In Memory";
@@ -128,18 +134,6 @@ impl KeyStore for MemoryStore {
         }
     }
 
-    fn has_versions(&self) -> bool {
-        true
-    }
-
-    fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
-        Box::pin(async move {
-            let name = self.spelling(name);
-            let key = self.entries().get(&name).cloned();
-            key.ok_or(StoreError::NotFound)
-        })
-    }
-
     fn status(&self) -> StoreFuture<'_, Duration> {
         Box::pin(async { Ok(LATENCY) })
     }
@@ -183,6 +177,69 @@ impl KeyStore for MemoryStore {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         Box::pin(async { Ok(()) })
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::Versioned(self)
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
+    }
+}
+
+impl VersionedStore for MemoryStore {
+    fn has_versions(&self) -> bool {
+        true
+    }
+
+    fn may_have_unseen_deletion<'a>(&'a self, _name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        Box::pin(async { Ok(false) })
+    }
+
+    fn get_all<'a>(&'a self, name: KeyName<'a>, _wanted: u32) -> StoreFuture<'a, StoredKey> {
+        Box::pin(async move {
+            let name = self.spelling(name);
+            let key = self.entries().get(&name).cloned();
+            key.ok_or(StoreError::NotFound)
+        })
+    }
+
+    fn retention_hours(&self) -> u32 {
+        0
+    }
+
+    fn list_deleted<'a>(
+        &'a self,
+        _prefix: &'a str,
+        _start: Option<&'a str>,
+        _limit: usize,
+    ) -> StoreFuture<'a, DeletedPage> {
+        Box::pin(async { Err(versions_unsupported(self.describe().kind)) })
+    }
+
+    fn find_alias<'a>(
+        &'a self,
+        _alias: &'a str,
+        _freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn list_aliases<'a>(
+        &'a self,
+        _start: &'a str,
+        _limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 }
 

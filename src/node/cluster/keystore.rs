@@ -37,7 +37,8 @@ impl RunningCluster {
                 let copying = Arc::clone(&self.copying);
                 let fronted = CoordinatedKeyStore::open_migratable(
                     records.clone(),
-                    external,
+                    external.clone(),
+                    Some(external),
                     copying,
                     &Handle::current(),
                 );

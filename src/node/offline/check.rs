@@ -11,16 +11,13 @@ use keswick_base::name::KeyName;
 use keswick_base::os::os_error;
 use keswick_keys::gateway::{KeyCreationSettings, clients_key_warning};
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
-use keswick_keystore::kes::KesStore;
 use keswick_keystore::migration::{check_in_use, check_pair};
-use keswick_keystore::{KeyStore, StoreError};
-use keswick_providers::vault::VaultStore;
+use keswick_keystore::{Extension, KeyStore, StoreError};
 use keswick_storage::{DataDir, DirError};
 
 use crate::config::{self, Config, KeystoreConfig};
 use crate::node::error::NodeError;
-use crate::node::keystore::MIGRATE_FROM;
-use crate::node::keystore::open;
+use crate::node::keystore::{MIGRATE_FROM, open};
 use crate::node::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
 use crate::node::startup::prepare::{NonKeystoreConfig, key_creator};
 use crate::node::startup::writable::{check_created_directory, check_directory};
@@ -233,7 +230,7 @@ async fn check_keystore_access(
     let Some(name) = KeyName::parse(ABSENT_KEY) else {
         return Ok(());
     };
-    if KesStore::downcast(store).is_none() {
+    if store.central().is_none() {
         match store.get(name).await {
             Ok(_) | Err(StoreError::NotFound) => {}
             Err(error) => warn(format!("failed to read keys: {error}")),
@@ -242,8 +239,8 @@ async fn check_keystore_access(
     if let Err(error) = store.list("", None, 1).await {
         warn(format!("failed to list keys: {error}"));
     }
-    if let Some(vault) = VaultStore::downcast(store) {
-        match vault.missing_capabilities(name).await {
+    if let Extension::PermissionCheck(service) = store.extension() {
+        match service.missing_permissions(name).await {
             Ok(missing) => missing.into_iter().for_each(warn),
             Err(error) => warn(format!(
                 "failed to check the permissions of the login: {error}"

@@ -203,7 +203,12 @@ impl Node {
             gateway.create_keys_when_possible(&gateway.store(), names.clone(), creator.clone());
         }
         let gateway_actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
-        let cache = create_cache(gateway.clone(), cluster.as_ref(), &common.audit);
+        let cache = create_cache(
+            gateway.clone(),
+            cluster.as_ref(),
+            prepared.in_memory,
+            &common.audit,
+        );
         let cache_actor =
             KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
         let (draining, draining_seen) = keswick_api::drain_signal();
@@ -268,15 +273,15 @@ impl Node {
 fn create_cache(
     gateway: KeystoreHandle,
     cluster: Option<&RunningCluster>,
+    in_memory: Option<InMemoryKeyStore>,
     audit: &AuditSink,
 ) -> KeyCache {
     let recorder = audit.own_changes().clone();
     if let Some(cluster) = cluster {
         return cluster.cache(gateway, recorder);
     }
-    let store = gateway.store();
     let cache = KeyCache::new(gateway);
-    if let Some(memory) = InMemoryKeyStore::downcast(&*store) {
+    if let Some(memory) = in_memory {
         let (uses, cache) = (Arc::clone(cache.uses()), cache.clone());
         let invalidate = move |name: &str| cache.invalidate(name);
         drop(task::spawn(

@@ -46,6 +46,8 @@ pub(crate) struct PreparedConfig {
     /// Warnings about the configuration.
     pub warnings: Vec<String>,
     pub(in crate::node) keystore: PreparedKeystore,
+    /// The keystore of a development server, whose keys this node must rotate and purge.
+    pub(in crate::node) in_memory: Option<InMemoryKeyStore>,
     /// Settings of the audit log, if it is enabled.
     pub(in crate::node) audit: Option<AuditLogSettings>,
     pub(in crate::node) tls: TlsState,
@@ -251,6 +253,7 @@ impl PreparedConfig {
             summary,
             path: None,
             address: config.address,
+            in_memory: None,
             warnings,
         })
     }
@@ -270,6 +273,7 @@ impl PreparedConfig {
             .map_err(|error| NodeError::OpenStore(error.to_string()))?;
         Ok(Self {
             address: None,
+            in_memory: Some(store.clone()),
             admin: admin.to_string(),
             error_levels: Levels::uniform(Severity::INFO),
             audit_severity: Severity::INFO,

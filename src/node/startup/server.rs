@@ -22,9 +22,11 @@ use keswick_cluster::KeyShareCollector;
 use keswick_keys::cache::KeyCache;
 use keswick_keys::gateway::KeystoreHandle;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
+use keswick_keystore::remote::CircuitView;
 use keswick_keystore::unavailable::cluster_unavailable;
 use keswick_keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -149,5 +151,21 @@ impl KeyStore for SealedKeyStore {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         Box::pin(std::future::ready(Ok::<_, StoreError>(())))
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
     }
 }

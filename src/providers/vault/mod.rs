@@ -31,7 +31,6 @@ mod wire;
 mod wrapping_key;
 mod write;
 
-use std::any::Any;
 use std::time::{Duration, Instant};
 
 use http::Method;
@@ -41,7 +40,7 @@ use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_keystore::remote::{
     HttpClient, NameLocks, RecentlyDeletedNames, RemoteResponse, RemoteStore, Request, WasDeleted,
 };
-use keswick_keystore::{KeyStore, KeystoreGuarantees, StoreDescription, StoreError};
+use keswick_keystore::{KeystoreGuarantees, PermissionCheck, StoreDescription, StoreError};
 
 use api::{Api, STORE, failed, refused};
 pub use config::{KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit};
@@ -74,11 +73,6 @@ pub struct VaultStore {
 }
 
 impl VaultStore {
-    /// Downcasts `store` to a `VaultStore`. Returns `None` for other keystores.
-    pub fn downcast(store: &dyn KeyStore) -> Option<&Self> {
-        (store as &dyn Any).downcast_ref()
-    }
-
     async fn read_value(
         &self,
         name: KeyName<'_>,
@@ -144,6 +138,10 @@ fn text_of(value: &SecretBytes) -> Result<SecretString, StoreError> {
 
 impl RemoteStore for VaultStore {
     const NAME: &'static str = STORE;
+
+    fn permission_check(&self) -> Option<&dyn PermissionCheck> {
+        Some(self)
+    }
 
     fn description(&self) -> StoreDescription {
         StoreDescription {

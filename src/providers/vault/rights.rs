@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use http::Method;
 use keswick_base::name::KeyName;
-use keswick_keystore::StoreError;
 use keswick_keystore::remote::{Request, RetryPolicy};
+use keswick_keystore::{PermissionCheck, StoreError, StoreFuture};
 use serde::{Deserialize, Serialize};
 
 use super::VaultStore;
@@ -20,6 +20,12 @@ struct CapabilitiesRequest {
 #[derive(Deserialize)]
 struct CapabilitiesResponse(BTreeMap<String, Vec<String>>);
 
+impl PermissionCheck for VaultStore {
+    fn missing_permissions<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, Vec<String>> {
+        Box::pin(self.missing_capabilities(name))
+    }
+}
+
 impl VaultStore {
     /// Checks that the token's policies grant all capabilities needed for the key `name`. Returns one message per path
     /// with a missing capability.
@@ -27,7 +33,10 @@ impl VaultStore {
     /// # Errors
     ///
     /// [`StoreError`] if the capabilities can't be looked up.
-    pub async fn missing_capabilities(&self, name: KeyName<'_>) -> Result<Vec<String>, StoreError> {
+    pub(super) async fn missing_capabilities(
+        &self,
+        name: KeyName<'_>,
+    ) -> Result<Vec<String>, StoreError> {
         let needed = self.layout.required_capabilities(name);
         let question = CapabilitiesRequest {
             paths: needed.iter().map(|(path, _)| path.clone()).collect(),

@@ -12,9 +12,11 @@ use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKey};
-use keswick_keystore::KeystoreGuarantees;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
+use keswick_keystore::remote::CircuitView;
 use keswick_keystore::testing::contract;
+use keswick_keystore::{Extension, KeystoreGuarantees};
 use keswick_raft::{ClusterNode, NodeEnvironment, RaftNodeParts, Settings};
 use keswick_storage::{DiskFile, DiskHooks, NoopDiskHooks, Storage};
 use tokio::runtime::Handle;
@@ -154,6 +156,22 @@ impl KeyStore for SingleNodeCluster {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         self.store.close()
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        self.get(name)
     }
 }
 

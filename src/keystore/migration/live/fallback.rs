@@ -15,7 +15,9 @@ use super::uses::KeyUseTracker;
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
 use crate::remote::CircuitView;
-use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
+use crate::{
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+};
 
 /// The new keystore, with the old one as a fallback for missing keys.
 pub(super) struct FallbackKeyStore {
@@ -142,5 +144,14 @@ impl KeyStore for FallbackKeyStore {
             let (new, old) = tokio::join!(self.new.close(), self.old.close());
             new.and(old)
         })
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
+    }
+
+    fn get_newest<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, SecretBytes> {
+        // Only requests read from this keystore, and `get` reads the newest value where they need it.
+        self.get(name)
     }
 }

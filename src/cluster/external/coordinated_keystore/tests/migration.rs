@@ -29,7 +29,7 @@ fn open_with_progress(
     let store = Arc::new(store.clone());
     let progress = Arc::clone(progress);
     let fronted =
-        CoordinatedKeyStore::open_migratable(records.clone(), store, progress, &Handle::current());
+        CoordinatedKeyStore::open_migratable(records.clone(), store, None, progress, &Handle::current());
     Arc::new(MigratableKeyStore::new(node.clone(), records, fronted))
 }
 

@@ -11,8 +11,11 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
+use keswick_keystore::fs::AsyncDirectory;
+use keswick_keystore::remote::CircuitView;
 use keswick_keystore::{
-    KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture, listing,
+    Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
+    listing,
 };
 use keswick_machine::{Command, Op, Outcome, Proposal, RequestId, State};
 use keswick_raft::{ClusterError, ProposeError};
@@ -523,5 +526,17 @@ impl KeyStore for Store {
 
     fn close(&self) -> StoreFuture<'_, ()> {
         Box::pin(async { Ok(()) })
+    }
+
+    fn extension(&self) -> Extension<'_> {
+        Extension::None
+    }
+
+    fn files(&self) -> Option<&AsyncDirectory> {
+        None
+    }
+
+    fn circuit(&self) -> Option<CircuitView> {
+        None
     }
 }

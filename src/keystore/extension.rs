@@ -1,0 +1,156 @@
+//! Features that only some keystores have.
+
+use keswick_base::name::KeyName;
+use keswick_machine::AliasTarget;
+
+use crate::kes::KesStore;
+use crate::migration::LiveMigration;
+use crate::versions::{DeletedPage, StoredKey, versions_unsupported};
+use crate::{Freshness, KeyStore, StoreFuture};
+
+/// What a keystore offers in addition to [`KeyStore`]. A wrapper doesn't return the extension of the keystore behind it,
+/// because callers would then bypass the wrapper.
+#[derive(Clone, Copy)]
+pub enum Extension<'a> {
+    /// The keystore only stores one value for each name.
+    None,
+    /// The keystore belongs to a cluster.
+    Versioned(&'a dyn VersionedStore),
+    /// The keystore is a central server, which performs all operations and never returns a key.
+    Central(&'a KesStore),
+    /// The keystore moves keys between two other keystores.
+    Migration(&'a LiveMigration),
+    /// The service can report the permissions of this server.
+    PermissionCheck(&'a dyn PermissionCheck),
+}
+
+/// A service that reports permissions without a change to any key.
+pub trait PermissionCheck: Sync {
+    /// Returns a message for each permission that this server lacks for the key `name`.
+    fn missing_permissions<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, Vec<String>>;
+}
+
+/// What a cluster knows about keys in addition to their first value: versions, removed keys and aliases.
+pub trait VersionedStore: KeyStore {
+    /// Returns whether keys can have several versions. That is not so in front of an external keystore.
+    fn has_versions(&self) -> bool;
+
+    /// Returns whether the cluster may have deleted the key `name` although this node still has it in its cache.
+    ///
+    /// # Errors
+    ///
+    /// [`crate::StoreError::Unavailable`] if the cluster has no quorum.
+    fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool>;
+
+    /// Reads all versions of the key `name`. If the requested version exists, the result is guaranteed to include it.
+    ///
+    /// # Errors
+    ///
+    /// Any error of [`KeyStore::get`].
+    fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey>;
+
+    /// Returns the number of hours for which a key that is removed now can be restored, or 0 if removals are final.
+    fn retention_hours(&self) -> u32;
+
+    /// Lists removed keys that can still be restored, with the same paging as [`KeyStore::list`]. Removed keys with the
+    /// same name are never split across pages, so a page can exceed `limit`.
+    fn list_deleted<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, DeletedPage>;
+
+    /// Returns the key that `alias` refers to, or `None` if no such alias is stored.
+    fn find_alias<'a>(
+        &'a self,
+        alias: &'a str,
+        freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>>;
+
+    /// Lists at most `limit` stored aliases in bytewise order, from `start` (inclusive).
+    fn list_aliases<'a>(
+        &'a self,
+        start: &'a str,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>>;
+}
+
+impl dyn KeyStore {
+    /// Returns the central server, or `None` if this is another keystore.
+    pub fn central(&self) -> Option<&KesStore> {
+        match self.extension() {
+            Extension::Central(central) => Some(central),
+            _ => None,
+        }
+    }
+
+    /// Calls [`VersionedStore::has_versions`]. Other keystores have no versions.
+    pub fn has_versions(&self) -> bool {
+        match self.extension() {
+            Extension::Versioned(store) => store.has_versions(),
+            _ => false,
+        }
+    }
+
+    /// Calls [`VersionedStore::may_have_unseen_deletion`]. A server without a cluster doesn't learn of deletions.
+    pub fn may_have_unseen_deletion<'a>(&'a self, name: KeyName<'a>) -> StoreFuture<'a, bool> {
+        match self.extension() {
+            Extension::Versioned(store) => store.may_have_unseen_deletion(name),
+            _ => Box::pin(async { Ok(false) }),
+        }
+    }
+
+    /// Calls [`VersionedStore::get_all`]. Other keystores return their only value.
+    pub fn get_all<'a>(&'a self, name: KeyName<'a>, wanted: u32) -> StoreFuture<'a, StoredKey> {
+        match self.extension() {
+            Extension::Versioned(store) => store.get_all(name, wanted),
+            _ => Box::pin(async move { self.get(name).await.map(StoredKey::from) }),
+        }
+    }
+
+    /// Calls [`VersionedStore::retention_hours`]. In other keystores, removals are final.
+    pub fn retention_hours(&self) -> u32 {
+        match self.extension() {
+            Extension::Versioned(store) => store.retention_hours(),
+            _ => 0,
+        }
+    }
+
+    /// Calls [`VersionedStore::list_deleted`]. Fails for other keystores.
+    pub fn list_deleted<'a>(
+        &'a self,
+        prefix: &'a str,
+        start: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, DeletedPage> {
+        match self.extension() {
+            Extension::Versioned(store) => store.list_deleted(prefix, start, limit),
+            _ => Box::pin(async { Err(versions_unsupported(self.describe().kind)) }),
+        }
+    }
+
+    /// Calls [`VersionedStore::find_alias`]. Other keystores have no aliases.
+    pub fn find_alias<'a>(
+        &'a self,
+        alias: &'a str,
+        freshness: Freshness,
+    ) -> StoreFuture<'a, Option<AliasTarget>> {
+        match self.extension() {
+            Extension::Versioned(store) => store.find_alias(alias, freshness),
+            _ => Box::pin(async { Ok(None) }),
+        }
+    }
+
+    /// Calls [`VersionedStore::list_aliases`]. Other keystores have no aliases.
+    pub fn list_aliases<'a>(
+        &'a self,
+        start: &'a str,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, AliasTarget)>> {
+        match self.extension() {
+            Extension::Versioned(store) => store.list_aliases(start, limit),
+            _ => Box::pin(async { Ok(Vec::new()) }),
+        }
+    }
+}
