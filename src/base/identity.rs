@@ -2,7 +2,6 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::fmt::Write as _;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -29,13 +28,7 @@ impl Identity {
 
     /// Returns the identity of the public key whose SubjectPublicKeyInfo is `spki_der`.
     pub fn from_spki(spki_der: &[u8]) -> Self {
-        let digest = Sha256::digest(spki_der);
-        let mut hex = String::with_capacity(DIGITS);
-        for byte in &digest {
-            // Writing to a String cannot fail.
-            let _ = write!(hex, "{byte:02x}");
-        }
-        Self(Some(Arc::from(hex)))
+        Self(Some(hex::encode(Sha256::digest(spki_der)).into()))
     }
 
     /// Parses an identity that a user typed. A key hash may be in uppercase or in quotes, and is normalized. Any other

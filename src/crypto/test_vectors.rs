@@ -46,8 +46,5 @@ pub(crate) fn counting<const N: usize>(first: u8) -> [u8; N] {
 
 /// Decodes hex.
 pub(crate) fn hex(text: &str) -> Vec<u8> {
-    (0..text.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
-        .collect()
+    hex::decode(text).unwrap()
 }

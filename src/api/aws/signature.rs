@@ -101,9 +101,9 @@ fn signature_of(
         }
         canonical.push('\n');
     }
-    let body = hex(&Sha256::digest(request.body));
+    let body = hex::encode(Sha256::digest(request.body));
     canonical.push_str(&format!("\n{}\n{body}", authorization.headers));
-    let canonical = hex(&Sha256::digest(canonical.as_bytes()));
+    let canonical = hex::encode(Sha256::digest(canonical.as_bytes()));
     let scope = authorization.scope;
     let text = format!("{ALGORITHM}\n{date}\n{scope}\n{canonical}");
     let first = SecretString::new(format!("AWS4{}", secret.expose()));
@@ -111,7 +111,9 @@ fn signature_of(
     for part in scope.split('/').skip(1) {
         key = sum_with(key.as_slice(), part.as_bytes());
     }
-    Some(hex(sum_with(key.as_slice(), text.as_bytes()).as_slice()))
+    Some(hex::encode(
+        sum_with(key.as_slice(), text.as_bytes()).as_slice(),
+    ))
 }
 
 /// Returns the headers of a request signed by `client` at the current time.
@@ -183,16 +185,6 @@ fn parse_amz_date(date: &str) -> Option<i64> {
         part(13, 15)?
     );
     Some(Timestamp::parse_rfc3339(&text)?.seconds)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        use std::fmt::Write as _;
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
 }
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 
 pub(super) mod args;
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Command, CommandFactory as _};
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
 use keswick_base::version::VERSION;
 
 use super::args::{Cli, ManArgs};
@@ -32,7 +33,7 @@ fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
     for below in visible_subcommands(command) {
         write_pages(below, folder)?;
     }
-    fs::write(folder.join(format!("{}.1", name(command))), page(command))
+    fs::write(folder.join(format!("{}.1", name(command))), page(command)?)
 }
 
 fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
@@ -46,90 +47,51 @@ fn name(command: &Command) -> &str {
     command.get_display_name().unwrap_or("kes")
 }
 
-fn about(command: &Command) -> String {
-    command
-        .get_about()
-        .map(ToString::to_string)
-        .unwrap_or_default()
-}
-
-/// Renders the page of `command` in roff, where a line that starts with a dot is a formatting instruction.
-fn page(command: &Command) -> String {
-    let name = name(command);
-    let title = name.to_uppercase();
-    let mut page = format!(".TH {title} 1 \"\" \"Keswick {VERSION}\" Keswick\n");
-    let mut section = |title: &str, text: &str| {
-        if !text.is_empty() {
-            page.push_str(&format!(".SH {title}\n{text}"));
-        }
-    };
-    section(
-        "NAME",
-        &escape_roff(&format!("{name} - {}", about(command))),
-    );
-
+/// Renders the page of `command`. `clap_mangen` would ignore its usage lines, and reflow its examples.
+fn page(command: &Command) -> io::Result<Vec<u8>> {
+    let man = Man::new(command.clone())
+        .title(name(command).to_uppercase())
+        .date("\"\"")
+        .source(format!("Keswick {VERSION}"))
+        .manual("Keswick");
     let usage = command.clone().render_usage().to_string();
     let usage = usage.trim_start_matches("Usage:").lines().map(str::trim);
-    section("SYNOPSIS", &preformatted_block(usage));
-
     let help = command.get_after_help().map(ToString::to_string);
     let help = help.unwrap_or_default();
     let (notes, examples) = help.split_once(EXAMPLES).unwrap_or((&help, ""));
-    let notes = notes.trim().split("\n\n").filter(|text| !text.is_empty());
-    let notes: String = notes
-        .map(|text| match text.contains("\n    ") {
-            true => format!(".PP\n{}", preformatted_block(text.lines())),
-            false => format!(".PP\n{}", escape_roff(text)),
-        })
-        .collect();
-    let summary = escape_roff(&format!("{}.", about(command)));
-    section("DESCRIPTION", &format!("{summary}{notes}"));
 
-    let options = command.get_arguments().filter(|arg| !arg.is_hide_set());
-    section("OPTIONS", &options.map(option).collect::<String>());
-
-    let commands = visible_subcommands(command).map(|below| {
-        let reference = escape_roff(&format!("{}(1)", self::name(below)));
-        format!(".TP\n{reference}{}", escape_roff(&about(below)))
-    });
-    section("COMMANDS", &commands.collect::<String>());
-    section(
-        "EXAMPLES",
-        &preformatted_block(examples.lines().map(str::trim)),
-    );
-    page
-}
-
-fn option(arg: &Arg) -> String {
-    let short = arg.get_short().map(|short| format!("-{short}, "));
-    let mut help = arg.get_help().map(ToString::to_string).unwrap_or_default();
-    let shows_default = arg.get_action().takes_values() && !arg.is_hide_default_value_set();
-    if let Some(default) = arg.get_default_values().first().filter(|_| shows_default) {
-        help.push_str(&format!(" [default: {}]", default.to_string_lossy()));
+    let mut page = Vec::new();
+    man.render_title(&mut page)?;
+    man.render_name_section(&mut page)?;
+    preformatted(Roff::new().control("SH", ["SYNOPSIS"]), usage).to_writer(&mut page)?;
+    man.render_description_section(&mut page)?;
+    let mut paragraphs = Roff::new();
+    for text in notes.trim().split_terminator("\n\n") {
+        paragraphs.control("PP", []);
+        match text.contains("\n    ") {
+            true => preformatted(&mut paragraphs, text.lines()),
+            false => paragraphs.text([roman(text)]),
+        };
     }
-    let typed = escape_roff(&format!("{}{arg}", short.unwrap_or_default()));
-    format!(".TP\n{typed}{}", escape_roff(&help))
-}
-
-/// Renders `lines` as a preformatted block, which `man` doesn't reflow.
-fn preformatted_block<'a>(lines: impl Iterator<Item = &'a str>) -> String {
-    let text: String = lines.map(escape_roff).collect();
-    match text.is_empty() {
-        true => text,
-        false => format!(".nf\n{text}.fi\n"),
+    paragraphs.to_writer(&mut page)?;
+    man.render_options_section(&mut page)?;
+    if visible_subcommands(command).next().is_some() {
+        man.render_subcommands_section(&mut page)?;
     }
+    if !examples.is_empty() {
+        let examples = examples.lines().map(str::trim);
+        preformatted(Roff::new().control("SH", ["EXAMPLES"]), examples).to_writer(&mut page)?;
+    }
+    Ok(page)
 }
 
-/// Escapes `text` for roff, so that no line is parsed as an instruction and hyphens can be copied as ASCII.
-fn escape_roff(text: &str) -> String {
-    let escaped = text.replace('\\', "\\e").replace('-', "\\-");
-    let lines = escaped
-        .lines()
-        .map(|line| match line.starts_with(['.', '\'']) {
-            true => format!("\\&{line}\n"),
-            false => format!("{line}\n"),
-        });
-    lines.collect()
+/// Adds `lines` as a block that `man` doesn't reflow.
+fn preformatted<'a, 'b>(roff: &'a mut Roff, lines: impl Iterator<Item = &'b str>) -> &'a mut Roff {
+    roff.control("nf", []);
+    for line in lines {
+        roff.text([roman(line)]);
+    }
+    roff.control("fi", [])
 }
 
 #[cfg(test)]
@@ -148,7 +110,7 @@ mod tests {
         for text in [
             ".SH NAME\nkes\\-log\\-level \\- Show log levels, or change them temporarily\n",
             ".SH SYNOPSIS\n.nf\nkes log level [options] [<module>=<level>...]\n.fi\n",
-            ".TP\n\\-k, \\-\\-insecure\nDo not verify the certificate of the server\n",
+            "\\fB\\-\\-insecure\\fR\nDo not verify the certificate of the server\n",
             ".SH EXAMPLES\n.nf\n$ kes log level\n$ kes log level raft=debug \\-\\-for 10m\n.fi\n",
         ] {
             assert!(page.contains(text), "{text}: {page}");
@@ -159,6 +121,7 @@ mod tests {
 
     #[test]
     fn roff_instructions_in_text_are_escaped() {
-        assert_eq!(escape_roff(".SH\n'a\\b-c"), "\\&.SH\n\\&'a\\eb\\-c\n");
+        let text = preformatted(&mut Roff::new(), [".SH", "a-b"].into_iter()).to_roff();
+        assert_eq!(text, ".nf\n\\&.SH\na\\-b\n.fi\n");
     }
 }

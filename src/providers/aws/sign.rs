@@ -32,7 +32,7 @@ pub(super) fn sign(
         .build()
         .map_err(|error| unusable(&error))?;
     // Pass only the hash of the body, because the signing library logs its input.
-    let digest = SignableBody::Precomputed(hex(&Sha256::digest(body)));
+    let digest = SignableBody::Precomputed(hex::encode(Sha256::digest(body)));
     let headers = headers.iter().copied();
     let request = SignableRequest::new("POST", url.as_str(), headers, digest)
         .map_err(|error| unusable(&error))?;
@@ -44,8 +44,4 @@ pub(super) fn sign(
     });
     let headers: Result<Vec<_>, _> = headers.collect();
     headers.map_err(|error| unusable(&error))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

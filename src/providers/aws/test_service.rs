@@ -253,10 +253,10 @@ fn check_signature(request: &FakeRequest) -> Result<(), FakeResponse> {
         .split(';')
         .map(|name| format!("{name}:{}\n", request.header(name).unwrap_or_default()))
         .collect();
-    let body = hex(&Sha256::digest(&request.body));
+    let body = hex::encode(Sha256::digest(&request.body));
     let canonical = format!("{}\n/\n\n{headers}\n{signed}\n{body}", request.method);
     let date = request.header("x-amz-date").unwrap_or_default();
-    let digest = hex(&Sha256::digest(canonical.as_bytes()));
+    let digest = hex::encode(Sha256::digest(canonical.as_bytes()));
     let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{digest}");
     let day = &date[..8];
     let parts = [day, REGION, "secretsmanager", "aws4_request"];
@@ -265,7 +265,7 @@ fn check_signature(request: &FakeRequest) -> Result<(), FakeResponse> {
         .fold(format!("AWS4{SECRET}").into_bytes(), |key, part| {
             mac(&key, part)
         });
-    match hex(&mac(&key, &to_sign)) == signature && scope == parts.join("/") {
+    match hex::encode(mac(&key, &to_sign)) == signature && scope == parts.join("/") {
         true => Ok(()),
         false => Err(refused("InvalidSignatureException")),
     }
@@ -275,8 +275,4 @@ fn mac(key: &[u8], text: &str) -> Vec<u8> {
     let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("any length");
     mac.update(text.as_bytes());
     mac.finalize().into_bytes().to_vec()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

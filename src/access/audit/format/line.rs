@@ -189,33 +189,19 @@ fn field(out: &mut Vec<u8>, name: &str) {
 
 /// Appends `bytes` in lowercase hexadecimal.
 pub(in crate::audit) fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    // Append in chunks, because checking the capacity for each digit costs more than encoding it.
-    for piece in bytes.chunks(16) {
-        let mut digits = [0; 32];
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(piece) {
-            pair[0] = DIGITS[usize::from(byte >> 4)];
-            pair[1] = DIGITS[usize::from(byte & 15)];
-        }
-        out.extend_from_slice(&digits[..2 * piece.len()]);
-    }
+    let start = out.len();
+    out.resize(start + 2 * bytes.len(), 0);
+    // Ignore the error, which only occurs if the slice has the wrong length.
+    let _ = hex::encode_to_slice(bytes, &mut out[start..]);
 }
 
 /// Decodes lowercase hexadecimal into `out`. Returns `None` if the length is wrong or `digits` contains any other
 /// character. Uppercase is rejected so that each record has exactly one encoding.
 pub(in crate::audit) fn from_hex(digits: &[u8], out: &mut [u8]) -> Option<()> {
-    if digits.len() != out.len() * 2 {
+    if digits.iter().any(u8::is_ascii_uppercase) {
         return None;
     }
-    let value = |digit: u8| match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    };
-    for (byte, pair) in out.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = value(pair[0])? << 4 | value(pair[1])?;
-    }
-    Some(())
+    hex::decode_to_slice(digits, out).ok()
 }
 
 pub(in crate::audit) fn number(out: &mut Vec<u8>, mut value: u64) {

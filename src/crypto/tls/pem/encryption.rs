@@ -4,8 +4,9 @@
 //! The ciphertext is not authenticated. A wrong password usually shows up as invalid padding.
 
 use aes::{Aes128, Aes192, Aes256};
-use cbc::cipher::{BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt};
-use cbc::cipher::{KeyInit, KeyIvInit};
+use cbc::cipher::{
+    BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, KeyInit, KeyIvInit,
+};
 use des::{Des, TdesEde3};
 use md5::{Digest, Md5};
 use zeroize::{Zeroize, Zeroizing};
@@ -65,7 +66,8 @@ pub(super) fn decrypt(
     let (name, iv) = dek_info.split_once(',').ok_or(PemError::MalformedDekInfo)?;
     let algorithm =
         Algorithm::parse(name).ok_or_else(|| PemError::UnknownEncryption(name.to_owned()))?;
-    let iv = parse_hex(iv)
+    let iv = hex::decode(iv)
+        .ok()
         .filter(|iv| iv.len() == algorithm.block_bytes())
         .ok_or(PemError::MalformedDekInfo)?;
     let key = derive_key(password, &iv[..SALT_BYTES], algorithm.key_bytes());
@@ -104,7 +106,7 @@ pub(super) fn encrypt(content: &[u8], password: &[u8]) -> Result<(String, Vec<u8
     data.extend_from_slice(content);
     data.resize(content.len() + padding, u8::try_from(padding).unwrap_or(0));
     encrypt_blocks::<Aes256>(&key, &iv, &mut data)?;
-    let iv: String = iv.iter().map(|byte| format!("{byte:02x}")).collect();
+    let iv = hex::encode(&iv[..]);
     let encrypted = std::mem::take(&mut *data);
     Ok((format!("AES-256-CBC,{iv}"), encrypted))
 }
@@ -169,15 +171,4 @@ fn unpadded_length(data: &[u8], block_bytes: usize) -> Option<usize> {
         .iter()
         .all(|byte| *byte == last)
         .then_some(content.len())
-}
-
-fn parse_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    if !text.len().is_multiple_of(2) {
-        return None;
-    }
-    text.as_bytes()
-        .chunks_exact(2)
-        .map(|pair| u8::try_from(digit(pair[0])? << 4 | digit(pair[1])?).ok())
-        .collect()
 }

@@ -1,4 +1,6 @@
 //! Encrypted private keys in PKCS#8 (RFC 5958), as OpenSSL writes them today: PBES2 with PBKDF2 (RFC 8018).
+//!
+//! The crate `pkcs8` is not used, because it rejects salts of more than 32 bytes, which `openssl pkcs8 -saltlen` writes.
 
 use std::num::NonZeroU32;
 

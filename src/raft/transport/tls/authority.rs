@@ -63,11 +63,7 @@ impl AuthorityId {
 
     /// Returns the first eight bytes in hexadecimal.
     pub(super) fn short(self) -> String {
-        let mut text = String::with_capacity(16);
-        for byte in &self.0[..8] {
-            text.push_str(&format!("{byte:02x}"));
-        }
-        text
+        hex::encode(&self.0[..8])
     }
 }
 
