@@ -6,6 +6,7 @@
 pub mod clock;
 pub mod identity;
 pub mod limits;
+pub mod log_throttle;
 pub mod name;
 pub mod os;
 pub mod phase;

@@ -14,11 +14,11 @@ use keswick_crypto::tls::certificate::{self, CertificateRequest};
 use keswick_crypto::tls::pem::PemError;
 use keswick_crypto::tls::server_verifier::TrustedServerVerifier;
 use keswick_crypto::tls::system_roots::{system_root_paths, system_roots};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::Error;
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
-use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 use self::reloading::{ReloadingCertificate, ReloadingVerifier};
 use crate::error::ClientError;
@@ -44,7 +44,7 @@ impl TlsConfigs {
         let (loopback, remote): (Arc<dyn ServerCertVerifier>, Arc<dyn ServerCertVerifier>) =
             match trust {
                 TrustedServerCertificates::Insecure => {
-                    let any = Arc::new(AcceptAnyServer(Arc::clone(&provider)));
+                    let any = Arc::new(AcceptAnyServer);
                     (any.clone(), any)
                 }
                 TrustedServerCertificates::File(path) => {
@@ -213,7 +213,7 @@ fn certified_key(
 
 /// Verifier that accepts any server certificate. The server must still prove that it has the private key.
 #[derive(Debug)]
-struct AcceptAnyServer(Arc<CryptoProvider>);
+struct AcceptAnyServer;
 
 impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
@@ -227,29 +227,7 @@ impl ServerCertVerifier for AcceptAnyServer {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+    keswick_crypto::standard_signature_methods!();
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::command::{Op, RequestId};
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::level::KEPT_AFTER_MIGRATION_LEVEL;
+use crate::op_properties::KeyEffect;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{Header, KeyLocation, KeyRecord, Migration, MigrationStep};
 use crate::state::State;
@@ -35,77 +36,24 @@ impl Batch<'_> {
     /// since the operation was proposed.
     pub(crate) fn check_key_location(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let place = self.state.key_location();
-        let is_admitted = match op {
-            // This is a retry of a creation that succeeded before the migration started.
-            Op::CreateKey { name, .. } if self.check_key(name, id).is_ok() => true,
-            Op::CreateKey { .. }
-            | Op::DeleteKey { .. }
-            | Op::AddVersion { .. }
-            | Op::UseVersion { .. }
-            | Op::RetireKey { .. }
-            | Op::ReviveKey { .. }
-            | Op::MoveDeletedKey { .. }
-            | Op::AddDeletedKey { .. }
-            | Op::ChangeSetting { .. }
-            | Op::ChangeVersion { .. }
-            | Op::EraseVersion { .. }
-            | Op::RetireKeyRestorably { .. }
-            | Op::MoveDeletedKeys { .. }
-            | Op::RestoreAddedVersion { .. }
-            | Op::EraseAddedVersion { .. }
-            | Op::MergeKeys { .. }
-            | Op::MergeAttributes { .. }
-            | Op::ReviveKeyDisabled { .. }
-            | Op::EditKey { .. }
-            | Op::ChangeAlias { .. }
-            | Op::MergeVersion { .. } => place == KeyLocation::InCluster,
-            Op::Reserve { name, .. } => {
+        // This is a retry of a creation that succeeded before the migration started.
+        if matches!(op, Op::CreateKey { name, .. } if self.check_key(name, id).is_ok()) {
+            return Ok(());
+        }
+        let is_admitted = match op.key_effect() {
+            KeyEffect::Create | KeyEffect::Change => place == KeyLocation::InCluster,
+            KeyEffect::Claim { name, .. } => {
                 place != KeyLocation::InCluster || self.state.reservation(name).is_some()
             }
-            Op::CreateCopy { holder, name, .. }
-            | Op::DeleteCopy { holder, name }
-            | Op::RetireCopy { holder, name, .. } => {
+            KeyEffect::Copy { holder, name } => {
                 let is_migrating = matches!(place, KeyLocation::Migrating(_));
                 let claim = self.state.reservation(name);
-                if is_migrating && claim.is_none_or(|claim| claim.holder != *holder) {
+                if is_migrating && claim.is_none_or(|claim| claim.holder != holder) {
                     return Err(Rejection::Changed);
                 }
                 is_migrating
             }
-            Op::Found { .. }
-            | Op::PutPolicy { .. }
-            | Op::DeletePolicy { .. }
-            | Op::AssignIdentity { .. }
-            | Op::DeleteIdentity { .. }
-            | Op::BeginRootRotation { .. }
-            | Op::Reseal { .. }
-            | Op::EndRootRotation { .. }
-            | Op::Release { .. }
-            | Op::BeginRestore { .. }
-            | Op::RestoreKey { .. }
-            | Op::RestorePolicy { .. }
-            | Op::RestoreIdentity { .. }
-            | Op::EndRestore { .. }
-            | Op::TakeOver { .. }
-            | Op::ResealReservation { .. }
-            | Op::BeginMigration { .. }
-            | Op::CompleteMigration { .. }
-            | Op::EndMigration { .. }
-            | Op::CutOver { .. }
-            | Op::RaiseLevel { .. }
-            | Op::Exclude { .. }
-            | Op::RestoreVersion { .. }
-            | Op::RestoreSettings { .. }
-            | Op::RestoreDeleted { .. }
-            | Op::RestoreDeletedVersion { .. }
-            | Op::RestoreHours { .. }
-            | Op::RestoreAttributes { .. }
-            | Op::PurgeKey { .. }
-            | Op::ResealDeleted { .. }
-            | Op::NoteUses { .. }
-            | Op::PassHour { .. } => true,
-            #[cfg(debug_assertions)]
-            Op::Note { .. } => true,
+            KeyEffect::Independent => true,
         };
         is_admitted.then_some(()).ok_or(Rejection::OtherPlace)
     }

@@ -1,7 +1,8 @@
-//! Properties that every operation must define: its feature level, its ciphertexts and its size.
+//! Properties that every operation must define: its effect on keys, its feature level, its ciphertexts and its size.
 //!
 //! The matches have no wildcards, so a new operation doesn't compile until it is listed here.
 
+use crate::PendingKeyChange;
 use crate::command::{Op, RequestId};
 use crate::keys::merge::MergedKey;
 #[cfg(debug_assertions)]
@@ -12,7 +13,99 @@ use crate::level::{
 };
 use crate::record::{Sealed, SealedVersion};
 
+/// What an operation does to keys. This determines where the keys must be stored when it is applied.
+pub(crate) enum KeyEffect<'a> {
+    /// Adds a key or a version to the cluster.
+    Create,
+    /// Changes a key that the cluster stores.
+    Change,
+    /// Locks a name in an external keystore. `creates` is set if a key is about to be created there.
+    Claim { name: &'a str, creates: bool },
+    /// Changes the cluster's copy of a key during a migration, under the lock of `holder`.
+    Copy { holder: RequestId, name: &'a str },
+    /// Applies wherever the keys are stored.
+    Independent,
+}
+
 impl Op {
+    /// Returns whether this operation creates a key or a version, in the cluster or in an external keystore.
+    pub fn creates_key_or_version(&self) -> bool {
+        matches!(
+            self.key_effect(),
+            KeyEffect::Create | KeyEffect::Claim { creates: true, .. }
+        )
+    }
+
+    pub(crate) fn key_effect(&self) -> KeyEffect<'_> {
+        match self {
+            Self::CreateKey { .. }
+            | Self::AddVersion { .. }
+            | Self::MergeKeys { .. }
+            | Self::MergeVersion { .. } => KeyEffect::Create,
+            Self::DeleteKey { .. }
+            | Self::UseVersion { .. }
+            | Self::RetireKey { .. }
+            | Self::ReviveKey { .. }
+            | Self::MoveDeletedKey { .. }
+            | Self::AddDeletedKey { .. }
+            | Self::ChangeSetting { .. }
+            | Self::ChangeVersion { .. }
+            | Self::EraseVersion { .. }
+            | Self::RetireKeyRestorably { .. }
+            | Self::MoveDeletedKeys { .. }
+            | Self::RestoreAddedVersion { .. }
+            | Self::EraseAddedVersion { .. }
+            | Self::MergeAttributes { .. }
+            | Self::ReviveKeyDisabled { .. }
+            | Self::EditKey { .. }
+            | Self::ChangeAlias { .. } => KeyEffect::Change,
+            Self::Reserve { name, reservation } => KeyEffect::Claim {
+                name,
+                creates: matches!(reservation.change, PendingKeyChange::Create(_)),
+            },
+            Self::CreateCopy { holder, name, .. }
+            | Self::DeleteCopy { holder, name }
+            | Self::RetireCopy { holder, name, .. } => KeyEffect::Copy {
+                holder: *holder,
+                name,
+            },
+            Self::Found { .. }
+            | Self::PutPolicy { .. }
+            | Self::DeletePolicy { .. }
+            | Self::AssignIdentity { .. }
+            | Self::DeleteIdentity { .. }
+            | Self::BeginRootRotation { .. }
+            | Self::Reseal { .. }
+            | Self::EndRootRotation { .. }
+            | Self::Release { .. }
+            | Self::BeginRestore { .. }
+            | Self::RestoreKey { .. }
+            | Self::RestorePolicy { .. }
+            | Self::RestoreIdentity { .. }
+            | Self::EndRestore { .. }
+            | Self::TakeOver { .. }
+            | Self::ResealReservation { .. }
+            | Self::BeginMigration { .. }
+            | Self::CompleteMigration { .. }
+            | Self::EndMigration { .. }
+            | Self::CutOver { .. }
+            | Self::RaiseLevel { .. }
+            | Self::Exclude { .. }
+            | Self::RestoreVersion { .. }
+            | Self::RestoreSettings { .. }
+            | Self::RestoreDeleted { .. }
+            | Self::RestoreDeletedVersion { .. }
+            | Self::RestoreHours { .. }
+            | Self::RestoreAttributes { .. }
+            | Self::PurgeKey { .. }
+            | Self::ResealDeleted { .. }
+            | Self::NoteUses { .. }
+            | Self::PassHour { .. } => KeyEffect::Independent,
+            #[cfg(debug_assertions)]
+            Self::Note { .. } => KeyEffect::Independent,
+        }
+    }
+
     /// Returns the feature level that a node must support to apply this operation.
     pub fn level(&self) -> Level {
         match self {

@@ -24,6 +24,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use keswick_base::os::atomic_file::{self, parent_of, with_suffix};
 use keswick_crypto::random;
 use keswick_machine::MinimumRelease;
 use keswick_machine::level::Level;
@@ -319,18 +320,9 @@ pub(crate) fn create_directory(path: &Path) -> Result<(), DirError> {
     Ok(())
 }
 
-pub(crate) fn parent_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    }
-}
-
 /// Syncs a directory, so that file creations, renames and removals in it are durable.
 pub(crate) fn sync_directory(path: &Path) -> Result<(), DirError> {
-    File::open(path)
-        .and_then(|directory| directory.sync_all())
-        .map_err(to_dir_error("sync directory", path))
+    atomic_file::sync_directory(path).map_err(to_dir_error("sync directory", path))
 }
 
 /// Replaces a small file atomically and durably.
@@ -340,26 +332,20 @@ pub(crate) fn sync_directory(path: &Path) -> Result<(), DirError> {
 /// [`DirError::Io`] if writing fails. The file then has either its old or its complete new content.
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), DirError> {
     let temporary = temporary_path(path);
-    let written = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)
-        .and_then(|mut file| {
-            file.write_all(content)?;
-            file.sync_all()
-        });
-    written.map_err(to_dir_error("write", &temporary))?;
-    std::fs::rename(&temporary, path).map_err(to_dir_error("create", path))?;
+    let mut step = ("write", temporary.as_path());
+    let written = atomic_file::replace(path, &temporary, 0o600, |file| {
+        file.write_all(content)?;
+        file.sync_all()?;
+        step = ("create", path);
+        Ok(())
+    });
+    written.map_err(to_dir_error(step.0, step.1))?;
     sync_directory(parent_of(path))
 }
 
 /// Returns the path at which [`replace_file`] prepares the new content of `path`.
 fn temporary_path(path: &Path) -> PathBuf {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".tmp");
-    PathBuf::from(temporary)
+    with_suffix(path, ".tmp")
 }
 
 pub(crate) fn to_dir_error(

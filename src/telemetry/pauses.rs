@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keswick_base::limits::{PAUSE_MIN, PAUSES_REPORTED_FROM, RECENT_PERIOD};
+use keswick_base::log_throttle::LogThrottle;
 use keswick_base::recent_events::RecentEvents;
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +26,7 @@ pub struct Pauses {
 impl Pauses {
     /// Measures pauses, and logs when they add up. Never returns.
     pub async fn watch(&self) {
-        let (mut ticked_at, mut logged_at) = (Instant::now(), None::<Instant>);
+        let (mut ticked_at, warnings) = (Instant::now(), LogThrottle::default());
         loop {
             sleep(TICK).await;
             let delay = std::mem::replace(&mut ticked_at, Instant::now())
@@ -40,10 +41,7 @@ impl Pauses {
                 Ordering::Relaxed,
             );
             let total = self.recent_total();
-            if total >= PAUSES_REPORTED_FROM
-                && logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
-            {
-                logged_at = Some(ticked_at);
+            if total >= PAUSES_REPORTED_FROM && warnings.allow(LOG_INTERVAL) {
                 tracing::warn!(
                     "this process did not run for {} s of the last 15 minutes; check CPU limits, swapping and the load \
                      of the machine",

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::AUDIT_SYSLOG_BYTES;
+use keswick_base::log_throttle::LogThrottle;
 use keswick_base::os::os_error;
 use keswick_telemetry::audit::AuditMetrics;
 use rustix::io::Errno;
@@ -108,7 +109,7 @@ impl Syslog {
             pace,
             connection: None,
             connect_at: Instant::now(),
-            logged_at: None,
+            errors: LogThrottle::default(),
             is_away: false,
             is_oversize_reported: false,
         };
@@ -177,7 +178,7 @@ struct SyslogSender {
     connection: Option<Connection>,
     /// Earliest time of the next connection attempt.
     connect_at: Instant,
-    logged_at: Option<Instant>,
+    errors: LogThrottle,
     /// Whether the current syslog outage has already been logged.
     is_away: bool,
     /// Whether an oversized line has already been reported.
@@ -283,12 +284,10 @@ impl SyslogSender {
             self.figures
                 .count_syslog_lost(connection.lost_before(error));
         }
-        let is_due = |told: Instant| told.elapsed() >= ERROR_LOG_INTERVAL;
-        if self.is_away || !self.logged_at.is_none_or(is_due) {
+        if self.is_away || !self.errors.allow(ERROR_LOG_INTERVAL) {
             return;
         }
         self.is_away = true;
-        self.logged_at = Some(Instant::now());
         let reason = match is_slow {
             true => "no response".to_owned(),
             false => os_error::reason(error),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{AbortHandle, Abortable};
 use keswick_base::limits::KEEP_ALIVE;
+use keswick_base::log_throttle::LogThrottle;
 
 use super::request_handler::{Connection, RequestHandler};
 
@@ -31,7 +32,7 @@ struct WorkerConnections {
     next_id: Cell<u64>,
     /// Whether a task is searching for idle connections.
     is_searching: Cell<bool>,
-    warned_at: Cell<Option<Instant>>,
+    warnings: LogThrottle,
 }
 
 struct OpenConnection {
@@ -94,12 +95,7 @@ impl WorkerConnections {
         if open.len() < limit {
             return true;
         }
-        if self
-            .warned_at
-            .get()
-            .is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
-        {
-            self.warned_at.set(Some(Instant::now()));
+        if self.warnings.allow(WARNING_INTERVAL) {
             tracing::warn!(
                 connections = limit,
                 "a worker thread has reached its limit of connections and closes idle ones; new clients wait while all are \

@@ -1,5 +1,6 @@
 //! Files, disks and settings of the operating system.
 
+pub mod atomic_file;
 pub mod free_space;
 pub mod http_proxy;
 pub mod input_file;

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
+use super::atomic_file::{parent_of, sync_directory};
+
 /// Mode of a file that only its owner can read.
 pub const PRIVATE: u32 = 0o600;
 
@@ -170,8 +172,7 @@ pub fn rename_without_replacing(from: &Path, to: &Path) -> io::Result<()> {
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
 
-    let parent = path.parent().filter(|parent| *parent != Path::new(""));
-    match File::open(parent.unwrap_or(Path::new("."))).and_then(|parent| parent.sync_all()) {
+    match sync_directory(parent_of(path)) {
         // Ignore these errors: a writable directory may be unreadable, and some file systems can't sync a directory.
         Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
             Ok(())

@@ -4,4 +4,5 @@ pub mod certificate;
 pub mod chain;
 pub mod pem;
 pub mod server_verifier;
+pub mod signatures;
 pub mod system_roots;

@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_base::limits::{CLUSTER_NODES_MAX, DESCRIBE_TIMEOUT};
-use keswick_machine::{Op, PendingKeyChange, Proposal};
+use keswick_machine::Proposal;
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
-use crate::peers::PeerClient;
 use crate::recovery::Recovery;
 
 /// How often a recovered cluster looks for a second cluster with the same ID.
@@ -70,71 +69,6 @@ fn lock(names: &Mutex<BTreeMap<String, Instant>>) -> MutexGuard<'_, BTreeMap<Str
     names.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns whether `proposal` creates a key or a key version.
-fn creates_key_or_version(proposal: &Proposal) -> bool {
-    match &proposal.op {
-        Op::CreateKey { .. } | Op::AddVersion { .. } => true,
-        Op::MergeKeys { .. } | Op::MergeVersion { .. } => true,
-        Op::Reserve { reservation, .. } => {
-            matches!(reservation.change, PendingKeyChange::Create(_))
-        }
-        Op::Found { .. }
-        | Op::DeleteKey { .. }
-        | Op::PutPolicy { .. }
-        | Op::DeletePolicy { .. }
-        | Op::AssignIdentity { .. }
-        | Op::DeleteIdentity { .. }
-        | Op::BeginRootRotation { .. }
-        | Op::Reseal { .. }
-        | Op::EndRootRotation { .. }
-        | Op::Release { .. }
-        | Op::BeginRestore { .. }
-        | Op::RestoreKey { .. }
-        | Op::RestorePolicy { .. }
-        | Op::RestoreIdentity { .. }
-        | Op::EndRestore { .. }
-        | Op::TakeOver { .. }
-        | Op::ResealReservation { .. }
-        | Op::BeginMigration { .. }
-        | Op::CompleteMigration { .. }
-        | Op::EndMigration { .. }
-        | Op::CutOver { .. }
-        | Op::RetireCopy { .. }
-        | Op::CreateCopy { .. }
-        | Op::DeleteCopy { .. }
-        | Op::RaiseLevel { .. }
-        | Op::Exclude { .. }
-        | Op::UseVersion { .. }
-        | Op::RestoreVersion { .. }
-        | Op::RestoreSettings { .. }
-        | Op::RestoreDeleted { .. }
-        | Op::RestoreDeletedVersion { .. }
-        | Op::RestoreHours { .. }
-        | Op::RetireKey { .. }
-        | Op::ReviveKey { .. }
-        | Op::ReviveKeyDisabled { .. }
-        | Op::MoveDeletedKey { .. }
-        | Op::AddDeletedKey { .. }
-        | Op::PurgeKey { .. }
-        | Op::ResealDeleted { .. }
-        | Op::ChangeSetting { .. }
-        | Op::ChangeVersion { .. }
-        | Op::EraseVersion { .. }
-        | Op::RetireKeyRestorably { .. }
-        | Op::MoveDeletedKeys { .. }
-        | Op::RestoreAddedVersion { .. }
-        | Op::EraseAddedVersion { .. }
-        | Op::NoteUses { .. }
-        | Op::EditKey { .. }
-        | Op::ChangeAlias { .. }
-        | Op::RestoreAttributes { .. }
-        | Op::MergeAttributes { .. }
-        | Op::PassHour { .. } => false,
-        #[cfg(debug_assertions)]
-        Op::Note { .. } => false,
-    }
-}
-
 impl Recovery {
     /// Returns [`ClusterError::Duplicated`] if there is a second cluster with the same ID, otherwise `None`.
     pub fn duplicate_cluster_error(&self) -> Option<ClusterError> {
@@ -150,7 +84,10 @@ impl Recovery {
     /// [`ClusterError::Duplicated`] if one of the proposals creates a key, or a version of a key, and there is a second
     /// cluster with the same id.
     pub(crate) fn check_duplicate(&self, proposals: &[Proposal]) -> Result<(), ClusterError> {
-        match proposals.iter().any(creates_key_or_version) {
+        match proposals
+            .iter()
+            .any(|proposal| proposal.op.creates_key_or_version())
+        {
             true => self.duplicate_cluster_error().map_or(Ok(()), Err),
             false => Ok(()),
         }
@@ -203,12 +140,11 @@ pub(crate) async fn watch_for_duplicates(recovery: Arc<Recovery>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
 
     #[test]
     fn a_merge_counts_as_a_creation() {
         let (name, keys) = ("key".to_owned(), Vec::new());
-        let (request_id, op) = (1, Op::MergeKeys { name, keys });
-        assert!(creates_key_or_version(&Proposal { request_id, op }));
+        let op = keswick_machine::Op::MergeKeys { name, keys };
+        assert!(op.creates_key_or_version());
     }
 }

@@ -16,6 +16,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use keswick_base::os::atomic_file::parent_of;
 use rustix::fs::{CWD, RenameFlags};
 
 use crate::dir::{
@@ -165,7 +166,7 @@ impl Drop for ScratchDir {
     fn drop(&mut self) {
         // Ignore the errors: the parent may have other content, and the next start removes leftovers.
         let _ = remove_directory(&self.0);
-        let _ = std::fs::remove_dir(dir::parent_of(&self.0));
+        let _ = std::fs::remove_dir(parent_of(&self.0));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keswick_base::log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 /// Minimum interval between log messages about failed trace or metric exports.
@@ -10,7 +11,7 @@ const EXPORT_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Rate limiter for log messages about failed exports. Logs the first failure, then at most one per interval.
 pub(crate) struct ExportFailureLog {
     what: &'static str,
-    logged: Option<Instant>,
+    warnings: LogThrottle,
     last: Option<Instant>,
     /// Number of items that failed to export since the last log message.
     items: usize,
@@ -21,7 +22,7 @@ impl ExportFailureLog {
     pub(crate) fn new(what: &'static str) -> Self {
         Self {
             what,
-            logged: None,
+            warnings: LogThrottle::default(),
             last: None,
             items: 0,
         }
@@ -31,10 +32,9 @@ impl ExportFailureLog {
     pub(crate) fn record_failure(&mut self, items: usize, reason: &str, endpoint: &str) {
         self.items += items;
         self.last = Some(Instant::now());
-        if self.logged.is_none_or(has_log_interval_elapsed) {
+        if self.warnings.allow(EXPORT_FAILURE_LOG_INTERVAL) {
             let (what, items) = (self.what, self.items);
             tracing::warn!(endpoint, items, "failed to export {what}: {reason}");
-            self.logged = Some(Instant::now());
             self.items = 0;
         }
     }

@@ -4,11 +4,11 @@
 use std::ffi::OsString;
 use std::fs::{DirEntry, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use keswick_base::os::atomic_file::{self, with_suffix};
 use keswick_base::tasks::background;
 use zstd::bulk::Compressor;
 
@@ -184,26 +184,17 @@ fn rotated_file_is_compressed(name: &OsString, prefix: &OsString) -> Option<bool
 
 /// Replaces a file with its compressed version.
 fn compress_file(path: &Path) -> io::Result<()> {
-    let named = |ending: &str| {
-        let mut name = path.as_os_str().to_owned();
-        name.push(ending);
-        PathBuf::from(name)
-    };
-    let (temporary, target) = (named(".zst.new"), named(".zst"));
+    let (temporary, target) = (with_suffix(path, ".zst.new"), with_suffix(path, ".zst"));
     let mut source = File::open(path)?;
-    let out = std::fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o640)
-        .open(&temporary)?;
-    let copied = compress(&mut source, &out).and_then(|()| out.sync_all());
+    let copied = atomic_file::replace(&target, &temporary, 0o640, |out| {
+        compress(&mut source, out)?;
+        out.sync_all()
+    });
     if let Err(error) = copied {
         // Remove the partial file to free disk space.
         let _ = std::fs::remove_file(&temporary);
         return Err(error);
     }
-    std::fs::rename(&temporary, &target)?;
     std::fs::remove_file(path)
 }
 

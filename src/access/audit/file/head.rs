@@ -4,10 +4,10 @@
 //! The head file is updated only after that line is on disk. A crash between the two writes leaves the head file behind
 //! the log, which is harmless. If the head file is ahead of the log, records were lost.
 
-use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+
+use keswick_base::os::atomic_file::{self, parent_of, sync_directory, with_suffix};
 
 use crate::audit::format::envelope::is_line_signed_by;
 use crate::audit::format::line::{Hash, from_hex};
@@ -48,32 +48,13 @@ impl Head {
 /// Atomically replaces the head file of the audit log at `path`. Syncs it to disk if `is_synced` is set.
 pub(in crate::audit) fn replace(path: &Path, line: &[u8], is_synced: bool) -> io::Result<()> {
     let target = head_path(path);
-    let mut name = target.clone().into_os_string();
-    name.push(".new");
-    let temporary = PathBuf::from(name);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o640)
-        .open(&temporary)?;
-    file.write_all(line)?;
-    file.write_all(b"\n")?;
+    atomic_file::replace(&target, &with_suffix(&target, ".new"), 0o640, |file| {
+        file.write_all(line)?;
+        file.write_all(b"\n")?;
+        if is_synced { file.sync_data() } else { Ok(()) }
+    })?;
     if is_synced {
-        file.sync_data()?;
-    }
-    std::fs::rename(&temporary, &target)?;
-    if is_synced {
-        sync_directory(path)?;
+        sync_directory(parent_of(path))?;
     }
     Ok(())
-}
-
-/// Syncs the directory that contains `path`, so that its entries survive a crash.
-pub(in crate::audit) fn sync_directory(path: &Path) -> io::Result<()> {
-    let directory = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    File::open(directory)?.sync_all()
 }

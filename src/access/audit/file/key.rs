@@ -1,10 +1,11 @@
 //! Loads and stores the audit log's signing key.
 
-use std::fs::{OpenOptions, Permissions};
+use std::fs::Permissions;
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use keswick_base::os::atomic_file::{self, parent_of, with_suffix};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::signature::SigningKey;
 
@@ -156,10 +157,7 @@ fn remove_group_access(path: &Path) {
 /// Returns the device and inode of the directory that contains `path`. They change if a volume is mounted or unmounted
 /// there.
 fn directory_inode(path: &Path) -> Option<(u64, u64)> {
-    let parent = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
-    let found = parent.unwrap_or(Path::new(".")).metadata().ok()?;
+    let found = parent_of(path).metadata().ok()?;
     Some((found.dev(), found.ino()))
 }
 
@@ -171,22 +169,10 @@ fn log_exists(log: &Path) -> bool {
 
 /// Writes the key file atomically, because a partial key would prevent the next start.
 fn write(path: &Path, text: &SecretBytes) -> io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let temporary = Path::new(&name);
-    // Remove any leftover from an interrupted start, because it may be a symlink or readable by other users.
-    match std::fs::remove_file(temporary) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(temporary)?;
-    file.write_all(text.expose())?;
-    file.sync_all()?;
-    std::fs::rename(temporary, path)
+    atomic_file::replace(path, &with_suffix(path, ".new"), 0o600, |file| {
+        file.write_all(text.expose())?;
+        file.sync_all()
+    })
 }
 
 #[cfg(test)]

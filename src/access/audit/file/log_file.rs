@@ -8,12 +8,13 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use keswick_base::os::atomic_file::{parent_of, sync_directory};
 use keswick_base::os::unwritten;
 use keswick_crypto::random;
 use keswick_crypto::signature::SigningKey;
 
 use super::archive::{RotatedFileArchiver, highest_rotated_number};
-use super::head::{self, sync_directory};
+use super::head;
 use super::preallocation::Preallocation;
 use super::recovery::{self, ExistingLog, FileEnding, HeadFileState};
 use crate::audit::error::AuditLogError;
@@ -428,7 +429,7 @@ impl LogFile {
             .open(path)?;
         let metadata = file.metadata()?;
         if self.settings.sync != SyncPolicy::Never {
-            sync_directory(path)?;
+            sync_directory(parent_of(path))?;
         }
         Ok(OpenFile {
             inode: inode(&metadata),
@@ -531,7 +532,7 @@ impl LogFile {
             rotated_name(&self.settings.path, number),
         )?;
         if self.settings.sync != SyncPolicy::Never {
-            sync_directory(&self.settings.path)?;
+            sync_directory(parent_of(&self.settings.path))?;
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use keswick_base::limits::DATA_DISK_RESERVE_BYTES;
+use keswick_base::os::atomic_file::sync_directory;
 use keswick_base::os::free_space::free_bytes;
 use keswick_base::os::os_error;
 use keswick_crypto::at_rest::{ClusterId, Keyring};
@@ -226,7 +227,7 @@ impl BackupDirectory {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)?;
-        File::open(&self.path)?.sync_all()
+        sync_directory(&self.path)
     }
 
     /// Returns the Unix time in a file name and the text after `.snapshot`, or `None` if the file is not one of this cluster.

@@ -1,9 +1,10 @@
 //! Serves openraft's own calls, and validates them before passing them on.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
+use keswick_base::log_throttle::LogThrottle;
 use keswick_base::version::VERSION;
 use keswick_machine::LoggedCommand;
 use keswick_machine::codec::CodecError;
@@ -11,7 +12,6 @@ use keswick_storage::{Entry, LogId, NodeId, TypeConfig};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{NodeServer, stopped, with_time_limit};
@@ -25,8 +25,8 @@ pub(super) struct RaftApi {
     node: NodeServer,
     /// Limits the number of Raft snapshots received concurrently.
     receiving: Arc<Semaphore>,
-    /// When this node last logged that its release is too old for the cluster.
-    told_old_at: Mutex<Option<Instant>>,
+    /// Limits the messages that this node's release is too old for the cluster.
+    outdated_errors: LogThrottle,
 }
 
 /// How often a node logs that its release is too old for the cluster.
@@ -38,7 +38,7 @@ impl RaftApi {
         Self {
             node,
             receiving,
-            told_old_at: Mutex::new(None),
+            outdated_errors: LogThrottle::default(),
         }
     }
 
@@ -76,12 +76,7 @@ impl RaftApi {
     }
 
     fn log_outdated_release(&self, unknown: &CodecError) {
-        let mut logged_at = self
-            .told_old_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= OUTDATED_LOG_INTERVAL) {
-            *logged_at = Some(Instant::now());
+        if self.outdated_errors.allow(OUTDATED_LOG_INTERVAL) {
             tracing::error!(
                 "the cluster has changes that version {VERSION} of this program cannot read \
                  ({unknown}); update this node. Until then this node accepts no changes. Its data \
