@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -54,7 +53,7 @@ fn record(number: u32) -> RequestRecord<'static> {
 
 /// Writes the audit log.
 pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
-    let metrics = Metrics::new(Uptime::start(), std::iter::empty())?;
+    let metrics = Metrics::new(Uptime::start(), std::iter::empty());
     let settings = AuditLogSettings {
         mode: Mode::Required,
         key: args.path.with_extension("key"),
@@ -73,7 +72,7 @@ pub(crate) async fn run(args: &Args) -> Result<(), Failure> {
     };
     let watch = ActorExitGuard::new("audit log", |_| {});
     let began = Instant::now();
-    let trail = writer::start(settings, Arc::new(metrics.register_audit_metrics()?), watch)?;
+    let trail = writer::start(settings, metrics.enable_audit_metrics(), watch)?;
     for number in 0..args.records {
         let written = match (number + 1) % RECORDS_PER_BATCH {
             0 => trail.submit_change(&record(number)),

@@ -84,7 +84,7 @@ impl TestApi {
             policies: None,
             audit: recorder.sink(),
             error_log: ErrorLog::new(console),
-            metrics: Arc::new(Metrics::new(uptime, measured_routes()).expect("metrics")),
+            metrics: Arc::new(Metrics::new(uptime, measured_routes())),
             traces: TracingState::default(),
             routes: Published::new(RouteSettingsTable::new(&[], Some(transit), aws)),
             uptime,

@@ -70,7 +70,7 @@ impl TestFrontEnd {
         let gateway = KeystoreHandle::new(store, Handle::current());
         let authorizer = Authorizer::new(policies);
         let guard = Guard::new(authorizer, recorder.sink(), Handle::current());
-        let metrics = Metrics::new(Uptime::start(), std::iter::empty()).expect("metrics");
+        let metrics = Metrics::new(Uptime::start(), std::iter::empty());
         metrics.set_max_counted_keys(10);
         let (cache, metrics) = (KeyCache::new(gateway), Arc::new(metrics));
         Self {

@@ -108,7 +108,7 @@ pub(super) fn start(
     let sink = AuditActor::start_with(console, shown, Arc::clone(metrics), watch("audit"));
     let trail = match trail {
         Some(settings) => {
-            let figures = Arc::new(metrics.register_audit_metrics()?);
+            let figures = metrics.enable_audit_metrics();
             Some(writer::start(settings, figures, watch("audit log"))?)
         }
         None => None,

@@ -121,9 +121,6 @@ pub(crate) enum NodeError {
         /// The underlying operating system error.
         source: std::io::Error,
     },
-    /// The metrics cannot be registered.
-    #[error(transparent)]
-    Metrics(#[from] prometheus::Error),
     /// An actor didn't accept or respond to a message.
     #[error("the {0} actor does not respond")]
     ActorUnresponsive(&'static str),

@@ -6,6 +6,7 @@
 //! Hot path: counting a request is a few atomic operations.
 
 mod cluster;
+mod counter;
 mod export;
 mod exposition;
 pub mod histogram;
@@ -16,25 +17,28 @@ mod prometheus_model;
 mod requests;
 mod tls;
 
-use std::sync::OnceLock;
+use std::ops::Range;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::phase::Phase;
 use keswick_base::version::VERSION;
-use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
 use crate::audit::AuditMetrics;
-use crate::keystore::{KeystoreMetrics, KeystoreStats};
+use crate::keystore::KeystoreStats;
 use crate::pauses::Pauses;
 use crate::process::{ProcessStats, Uptime, processors, usable_processors};
 use crate::traces::SpanCounters;
 #[cfg(any(test, feature = "test-util"))]
 pub use cluster::ROLES;
 pub use cluster::{BackupStats, ClusterStats, StorageStats};
+pub(crate) use counter::Counter;
 pub use export::{MetricExport, MetricExportSettings};
 pub use exposition::{Format, MetricsSnapshot};
 use key_uses::KeyUseCounters;
+use prometheus_model::Family;
 pub(crate) use prometheus_model::MetricFamilyBuilder;
 use requests::RequestMetrics;
 pub use requests::{MeasuredRoute, Rejection};
@@ -49,22 +53,19 @@ const CODES: usize = 600;
 
 /// The metrics of a node.
 pub struct Metrics {
-    registry: Registry,
     uptime: Uptime,
-    active: IntGauge,
-    success: CodeCounter,
-    error: CodeCounter,
-    failure: CodeCounter,
-    audit_events: IntCounter,
-    error_events: IntCounter,
-    system: SystemGauges,
-    keystore: KeystoreMetrics,
+    active: AtomicI64,
+    /// Number of responses, indexed by status code.
+    responses: Box<[Counter]>,
+    audit_events: Counter,
+    audit: OnceLock<Arc<AuditMetrics>>,
+    spans: Option<SpanCounters>,
     requests: RequestMetrics,
     tls: TlsMetrics,
     key_uses: KeyUseCounters,
     pauses: Pauses,
     /// Counters of successful and of failed metric exports.
-    exports: [IntCounter; 2],
+    exports: [Counter; 2],
 }
 
 /// A snapshot of statistics collected by other components.
@@ -92,95 +93,44 @@ pub struct NodeStats {
     pub would_not_start: bool,
 }
 
-/// Gauges that are read from the system at every scrape.
-struct SystemGauges {
-    heap_objects: IntGauge,
-    heap_used: IntGauge,
-    stack_used: IntGauge,
-    processors: IntGauge,
-    processors_used: IntGauge,
-    threads: IntGauge,
-    uptime: Gauge,
-}
-
 impl Metrics {
-    /// Registers all metrics. `routes` are the node's routes, in the order of their indexes.
-    ///
-    /// # Errors
-    ///
-    /// If a metric name is invalid or registered twice, which is a bug that would fail every start.
-    pub fn new(
-        uptime: Uptime,
-        routes: impl Iterator<Item = MeasuredRoute>,
-    ) -> Result<Self, prometheus::Error> {
-        let registry = Registry::new();
-        let metrics = Self {
-            active: gauge(
-                &registry,
-                "kes_http_request_active",
-                "Number of active requests that are not finished, yet.",
-            )?,
-            success: CodeCounter::register(
-                &registry,
-                "kes_http_request_success",
-                "Number of requests that have been served successfully.",
-            )?,
-            error: CodeCounter::register(
-                &registry,
-                "kes_http_request_error",
-                "Number of request that failed due to some error. (HTTP 4xx status code)",
-            )?,
-            failure: CodeCounter::register(
-                &registry,
-                "kes_http_request_failure",
-                "Number of request that failed due to some internal failure. (HTTP 5xx status code)",
-            )?,
-            audit_events: counter(
-                &registry,
-                "kes_log_audit_events",
-                "Number of audit log events written to the audit log targets.",
-            )?,
-            error_events: counter(
-                &registry,
-                "kes_log_error_events",
-                "Number of error log events written to the error log targets.",
-            )?,
-            system: SystemGauges::register(&registry)?,
-            keystore: KeystoreMetrics::register(&registry)?,
+    /// Creates the metrics. `routes` are the node's routes, in the order of their indexes.
+    pub fn new(uptime: Uptime, routes: impl Iterator<Item = MeasuredRoute>) -> Self {
+        Self {
+            uptime,
+            active: AtomicI64::new(0),
+            responses: (0..CODES).map(|_| Counter::default()).collect(),
+            audit_events: Counter::default(),
+            audit: OnceLock::new(),
+            spans: None,
             requests: RequestMetrics::new(routes),
             tls: TlsMetrics::new(),
             key_uses: KeyUseCounters::new(),
             pauses: Pauses::default(),
-            exports: export::counters(&registry)?,
-            registry,
-            uptime,
-        };
-        Ok(metrics)
+            exports: Default::default(),
+        }
     }
 
-    /// Registers the counters of exported and dropped trace spans.
-    ///
-    /// # Errors
-    ///
-    /// If they are already registered.
-    pub fn register_span_counters(&self, spans: &SpanCounters) -> Result<(), prometheus::Error> {
-        spans.register(&self.registry)
+    /// Adds the counters of exported and dropped trace spans.
+    #[must_use]
+    pub fn with_span_counters(self, spans: SpanCounters) -> Self {
+        Self {
+            spans: Some(spans),
+            ..self
+        }
     }
 
     /// Counts a request as active until [`Self::request_ended`]. Only call this for routes covered by the MinIO KES
     /// metrics.
     pub fn request_started(&self) {
-        self.active.inc();
+        self.active.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts the end of an active request. `status` is `None` if it ended without a response.
     pub fn request_ended(&self, status: Option<u16>) {
-        self.active.dec();
-        let Some(status) = status else { return };
-        match status {
-            ..400 => self.success.inc(status),
-            400..500 => self.error.inc(status),
-            500.. => self.failure.inc(status),
+        self.active.fetch_sub(1, Ordering::Relaxed);
+        if let Some(counter) = status.and_then(|status| self.responses.get(usize::from(status))) {
+            counter.inc();
         }
     }
 
@@ -245,13 +195,9 @@ impl Metrics {
         self.audit_events.inc();
     }
 
-    /// Registers the metrics of the audit log, on nodes that have one.
-    ///
-    /// # Errors
-    ///
-    /// If they are already registered.
-    pub fn register_audit_metrics(&self) -> Result<AuditMetrics, prometheus::Error> {
-        AuditMetrics::register(&self.registry)
+    /// Returns the metrics of the audit log, which are exported from the first call on.
+    pub fn enable_audit_metrics(&self) -> Arc<AuditMetrics> {
+        Arc::clone(self.audit.get_or_init(|| Arc::new(AuditMetrics::new())))
     }
 
     /// Counts a metrics export. `is_taken` is true if the receiver accepted it.
@@ -262,13 +208,24 @@ impl Metrics {
 
     /// Returns the current values of all metrics.
     pub fn snapshot(&self, figures: &NodeStats) -> MetricsSnapshot {
-        self.keystore.refresh(&figures.keystore);
-        let error_events = figures.error_events;
-        self.error_events
-            .inc_by(error_events.saturating_sub(self.error_events.get()));
         let process = ProcessStats::read();
-        self.system.refresh(self.uptime, &process);
         let mut families = MetricFamilyBuilder::default();
+        self.add_minio_kes_metrics(&mut families, figures, &process);
+        if let Some(audit) = self.audit.get() {
+            audit.add_to(&mut families);
+        }
+        if let Some(spans) = &self.spans {
+            spans.add_to(&mut families);
+        }
+        families.counters(
+            "kes_metric_exports_total",
+            "Number of metric exports over OTLP, by outcome.",
+            |family| {
+                let [ok, failed] = &self.exports;
+                family.add(&[("outcome", "failed")], failed.get() as f64);
+                family.add(&[("outcome", "ok")], ok.get() as f64);
+            },
+        );
         self.requests.add_to(&mut families);
         self.key_uses.add_to(&mut families);
         let cluster = figures.cluster.as_ref();
@@ -336,115 +293,93 @@ impl Metrics {
             "The version of the server, as a label.",
             |family| family.add(&[("version", VERSION)], 1.0),
         );
-        let mut all = self.registry.gather();
-        all.extend(families.into_inner());
-        MetricsSnapshot::new(all)
-    }
-}
-
-/// A counter labeled by HTTP status code. Per-code counters are looked up by index, without locking.
-struct CodeCounter {
-    family: IntCounterVec,
-    children: Vec<OnceLock<IntCounter>>,
-}
-
-impl CodeCounter {
-    fn register(registry: &Registry, name: &str, help: &str) -> Result<Self, prometheus::Error> {
-        let family = IntCounterVec::new(Opts::new(name, help), &["code"])?;
-        registry.register(Box::new(family.clone()))?;
-        Ok(Self {
-            family,
-            children: (0..CODES).map(|_| OnceLock::new()).collect(),
-        })
+        MetricsSnapshot::new(families.into_inner())
     }
 
-    fn inc(&self, status: u16) {
-        if let Some(child) = self.children.get(usize::from(status)) {
-            child
-                .get_or_init(|| {
-                    self.family
-                        .with_label_values(&[status.to_string().as_str()])
-                })
-                .inc();
-        }
-    }
-}
-
-impl SystemGauges {
-    fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let uptime = Gauge::new(
+    /// Adds the metrics that have the names and help texts of MinIO KES.
+    fn add_minio_kes_metrics(
+        &self,
+        families: &mut MetricFamilyBuilder,
+        figures: &NodeStats,
+        process: &ProcessStats,
+    ) {
+        families.gauge(
+            "kes_http_request_active",
+            "Number of active requests that are not finished, yet.",
+            self.active.load(Ordering::Relaxed) as f64,
+        );
+        families.counters(
+            "kes_http_request_success",
+            "Number of requests that have been served successfully.",
+            |family| self.add_responses(family, 0..400),
+        );
+        families.counters(
+            "kes_http_request_error",
+            "Number of request that failed due to some error. (HTTP 4xx status code)",
+            |family| self.add_responses(family, 400..500),
+        );
+        families.counters(
+            "kes_http_request_failure",
+            "Number of request that failed due to some internal failure. (HTTP 5xx status code)",
+            |family| self.add_responses(family, 500..CODES),
+        );
+        families.counter(
+            "kes_log_audit_events",
+            "Number of audit log events written to the audit log targets.",
+            self.audit_events.get(),
+        );
+        families.counter(
+            "kes_log_error_events",
+            "Number of error log events written to the error log targets.",
+            figures.error_events,
+        );
+        families.gauge(
             "kes_system_up_time",
             "The time the server has been up and running in seconds.",
-        )?;
-        registry.register(Box::new(uptime.clone()))?;
-        Ok(Self {
-            heap_objects: gauge(
-                registry,
-                "kes_system_mem_heap_objects",
-                "The number of objects that are currently allocated on the heap memory.",
-            )?,
-            heap_used: gauge(
-                registry,
-                "kes_system_mem_heap_used",
-                "The number of bytes that are currently allocated on the heap memory.",
-            )?,
-            stack_used: gauge(
-                registry,
-                "kes_system_mem_stack_used",
-                "The bytes of stack memory obtained from the OS.",
-            )?,
-            processors: gauge(
-                registry,
-                "kes_system_num_cpu",
-                "The number of logical CPUs available on the system. It may be larger than the number of usable CPUs.",
-            )?,
-            processors_used: gauge(
-                registry,
-                "kes_system_num_cpu_used",
-                "The number of logical CPUs usable by the server. It may be smaller than the number of available CPUs.",
-            )?,
-            threads: gauge(
-                registry,
-                "kes_system_num_threads",
-                "The number of concurrent co-routines/threads that currently exists.",
-            )?,
-            uptime,
-        })
+            (self.uptime.seconds() * 100.0).round() / 100.0,
+        );
+        // The allocator doesn't count objects.
+        families.gauge(
+            "kes_system_mem_heap_objects",
+            "The number of objects that are currently allocated on the heap memory.",
+            0.0,
+        );
+        families.gauge(
+            "kes_system_mem_heap_used",
+            "The number of bytes that are currently allocated on the heap memory.",
+            process.heap_bytes as f64,
+        );
+        families.gauge(
+            "kes_system_mem_stack_used",
+            "The bytes of stack memory obtained from the OS.",
+            process.stack_bytes as f64,
+        );
+        families.gauge(
+            "kes_system_num_cpu",
+            "The number of logical CPUs available on the system. It may be larger than the number of usable CPUs.",
+            processors() as f64,
+        );
+        families.gauge(
+            "kes_system_num_cpu_used",
+            "The number of logical CPUs usable by the server. It may be smaller than the number of available CPUs.",
+            usable_processors() as f64,
+        );
+        families.gauge(
+            "kes_system_num_threads",
+            "The number of concurrent co-routines/threads that currently exists.",
+            process.threads as f64,
+        );
     }
 
-    fn refresh(&self, uptime: Uptime, figures: &ProcessStats) {
-        let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        // The allocator doesn't count objects, but the metric must exist for compatibility with MinIO KES.
-        self.heap_objects.set(0);
-        self.heap_used.set(signed(figures.heap_bytes));
-        self.stack_used.set(signed(figures.stack_bytes));
-        self.processors
-            .set(i64::try_from(processors()).unwrap_or(1));
-        self.processors_used
-            .set(i64::try_from(usable_processors()).unwrap_or(1));
-        self.threads.set(signed(figures.threads));
-        self.uptime.set((uptime.seconds() * 100.0).round() / 100.0);
+    /// Adds a sample for each of the status `codes` that has occurred.
+    fn add_responses(&self, family: &mut Family, codes: Range<usize>) {
+        for code in codes {
+            let count = self.responses[code].get();
+            if count > 0 {
+                family.add(&[("code", &code.to_string())], count as f64);
+            }
+        }
     }
-}
-
-pub(crate) fn gauge(
-    registry: &Registry,
-    name: &str,
-    help: &str,
-) -> Result<IntGauge, prometheus::Error> {
-    let gauge = IntGauge::new(name, help)?;
-    registry.register(Box::new(gauge.clone()))?;
-    Ok(gauge)
-}
-
-pub(crate) fn counter(
-    registry: &Registry,
-    name: &str,
-    help: &str,
-) -> Result<IntCounter, prometheus::Error> {
-    let counter = IntCounter::new(name, help)?;
-    registry.register(Box::new(counter.clone()))?;
-    Ok(counter)
 }
 
 #[cfg(test)]

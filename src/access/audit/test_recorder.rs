@@ -1,9 +1,8 @@
 //! Test helper that captures audit records and audit events for the tests of other modules.
 
-#![allow(missing_docs, reason = "all of this is test code")]
+#![allow(missing_docs, clippy::expect_used, reason = "all of this is test code")]
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::tasks::exit::ActorExitGuard;
@@ -52,9 +51,9 @@ impl CapturingAuditSink {
     /// Starts a recorder with a queue capacity of `room` audit events.
     pub fn start(room: usize) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let metrics = Metrics::new(Uptime::start(), std::iter::empty()).expect("metrics");
+        let metrics = Metrics::new(Uptime::start(), std::iter::empty());
         let settings = audit_log_settings(dir.path(), Mode::Required);
-        let figures = Arc::new(metrics.register_audit_metrics().expect("figures"));
+        let figures = metrics.enable_audit_metrics();
         let watch = ActorExitGuard::new("audit log", |_| {});
         let trail = writer::start(settings, figures, watch).expect("a log");
         let (queue, events) = mpsc::channel(room);

@@ -531,10 +531,10 @@ fn an_unrelated_file_is_not_modified() {
     assert_eq!(log.verify().finding, None);
 }
 
-/// Returns a metrics registry and its audit metrics.
+/// Returns the metrics of a node and its audit metrics.
 pub(super) fn audit_metrics() -> (Metrics, Arc<AuditMetrics>) {
-    let metrics = Metrics::new(Uptime::start(), std::iter::empty()).expect("metrics");
-    let figures = Arc::new(metrics.register_audit_metrics().expect("figures"));
+    let metrics = Metrics::new(Uptime::start(), std::iter::empty());
+    let figures = metrics.enable_audit_metrics();
     (metrics, figures)
 }
 

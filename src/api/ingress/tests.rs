@@ -57,7 +57,7 @@ impl RunningServer {
         let store = FaultStore::new();
         let gateway = KeystoreHandle::new(store.clone(), Handle::current());
         let uptime = Uptime::start();
-        let metrics = Arc::new(Metrics::new(uptime, measured_routes()).expect("metrics"));
+        let metrics = Arc::new(Metrics::new(uptime, measured_routes()));
         let console = Console::start("test", std::io::sink()).expect("a thread");
         let admin = identity_of(&certificate).expect("an identity");
         let policies = PolicySet::new(admin, Timestamp::ZERO, std::iter::empty());

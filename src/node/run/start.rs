@@ -146,9 +146,9 @@ impl Node {
             () = is_waiting.notified() => None,
         };
 
-        let audit_settings = AuditConsoleSettings::new();
+        let audit_settings = AuditConsoleSettings::default();
         audit_settings.configure(prepared.audit_severity, prepared.format);
-        let metrics = create_metrics(&telemetry, prepared.metric_keys)?;
+        let metrics = create_metrics(&telemetry, prepared.metric_keys);
         let console = (telemetry.audit_console.clone(), audit_settings.clone());
         let common = CommonParts {
             audit: audit_log::start(console, prepared.audit.clone(), &metrics, &watch)?,
@@ -301,14 +301,14 @@ fn bind_other_addresses(
 }
 
 /// Creates the node's metrics, with separate usage counters for up to `keys` keys. Starts measuring pauses.
-fn create_metrics(telemetry: &Telemetry, keys: usize) -> Result<Arc<Metrics>, NodeError> {
-    let metrics = Metrics::new(telemetry.uptime, keswick_api::measured_routes())?;
-    metrics.register_span_counters(telemetry.traces.counters())?;
+fn create_metrics(telemetry: &Telemetry, keys: usize) -> Arc<Metrics> {
+    let metrics = Metrics::new(telemetry.uptime, keswick_api::measured_routes());
+    let metrics = metrics.with_span_counters(telemetry.traces.counters().clone());
     metrics.set_max_counted_keys(keys);
     let metrics = Arc::new(metrics);
     let watched = Arc::clone(&metrics);
     drop(task::spawn(async move { watched.pauses().watch().await }));
-    Ok(metrics)
+    metrics
 }
 
 fn export_metrics(

@@ -7,7 +7,6 @@ use std::time::Duration;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::EXPORT_FLUSH_TIMEOUT;
 use keswick_base::tasks::task;
-use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -84,19 +83,6 @@ impl MetricExport {
             self.task.abort();
         }
     }
-}
-
-/// Registers the counters of successful and of failed exports.
-pub(super) fn counters(registry: &Registry) -> Result<[IntCounter; 2], prometheus::Error> {
-    let family = IntCounterVec::new(
-        Opts::new(
-            "kes_metric_exports_total",
-            "Number of metric exports over OTLP, by outcome.",
-        ),
-        &["outcome"],
-    )?;
-    registry.register(Box::new(family.clone()))?;
-    Ok(["ok", "failed"].map(|outcome| family.with_label_values(&[outcome])))
 }
 
 struct Export<T> {

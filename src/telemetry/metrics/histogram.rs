@@ -45,6 +45,19 @@ pub static LATENCY: Bounds = Bounds {
     per_shown: 1e9,
 };
 
+/// Bounds for writes to the audit log, from 0.1 ms (a write to the page cache) to 5 s.
+pub(crate) static AUDIT_WRITE_TIME: Bounds = Bounds {
+    values: &[
+        100 * MICROSECOND,
+        MILLISECOND,
+        10 * MILLISECOND,
+        100 * MILLISECOND,
+        SECOND,
+        5 * SECOND,
+    ],
+    per_shown: 1e9,
+};
+
 /// Bounds for batch sizes.
 pub static COUNT: Bounds = Bounds {
     values: &[1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024],
@@ -82,7 +95,7 @@ impl Histogram {
         self.sum.fetch_add(value, Ordering::Relaxed);
     }
 
-    /// Records a duration. Only for histograms with [`LATENCY`] bounds.
+    /// Records a duration. Only for histograms whose bounds are times.
     pub fn observe_time(&self, time: Duration) {
         self.observe(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     }

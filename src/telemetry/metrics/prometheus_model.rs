@@ -34,9 +34,8 @@ impl MetricFamilyBuilder {
         self.family(MetricType::GAUGE, name, help, fill);
     }
 
-    /// Adds a family of counters. The name must end in `_total`.
+    /// Adds a family of counters. The name of a new one should end in `_total`.
     pub(crate) fn counters(&mut self, name: &str, help: &str, fill: impl FnOnce(&mut Family)) {
-        debug_assert!(name.ends_with("_total"), "{name}");
         self.family(MetricType::COUNTER, name, help, fill);
     }
 
@@ -46,7 +45,7 @@ impl MetricFamilyBuilder {
     }
 
     /// Returns the families.
-    pub(super) fn into_inner(self) -> Vec<MetricFamily> {
+    pub(crate) fn into_inner(self) -> Vec<MetricFamily> {
         self.0
     }
 

@@ -18,14 +18,12 @@ const ROUTES: [MeasuredRoute; 2] = [
 ];
 
 fn metrics() -> Metrics {
-    Metrics::new(Uptime::start(), ROUTES.into_iter()).expect("metrics")
+    Metrics::new(Uptime::start(), ROUTES.into_iter())
 }
 
 /// Returns metrics and figures in which every family has a value.
 pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
-    let metrics = metrics();
-    let spans = metrics.register_span_counters(&SpanCounters::default());
-    spans.expect("metrics of spans");
+    let metrics = metrics().with_span_counters(SpanCounters::default());
     metrics.set_max_counted_keys(1);
     for key in ["my-key", "another-key"] {
         metrics.key_used(key);

@@ -10,12 +10,12 @@ use keswick_base::tasks::task;
 use opentelemetry::Context;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{Span, SpanData, SpanExporter as _, SpanProcessor};
-use prometheus::{IntCounter, Registry};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::exporter::Exporter;
+use crate::metrics::{Counter, MetricFamilyBuilder};
 use crate::otlp::ExportFailureLog;
 
 /// Maximum number of spans queued for export, about a kilobyte each. Further spans are dropped and counted.
@@ -28,38 +28,24 @@ const TRACE_BATCH_SPANS: usize = 512;
 const TRACE_BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Counters of exported and dropped spans.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct SpanCounters {
-    exported: IntCounter,
-    dropped: IntCounter,
-}
-
-impl Default for SpanCounters {
-    fn default() -> Self {
-        #[expect(clippy::expect_used, reason = "the names are constants that are valid")]
-        let counter = |name, help| IntCounter::new(name, help).expect("a valid name");
-        Self {
-            exported: counter(
-                "kes_trace_spans_exported",
-                "Number of spans exported to the trace receiver.",
-            ),
-            dropped: counter(
-                "kes_trace_spans_dropped",
-                "Number of spans dropped because the trace receiver was unreachable or too slow.",
-            ),
-        }
-    }
+    exported: Arc<Counter>,
+    dropped: Arc<Counter>,
 }
 
 impl SpanCounters {
-    /// Registers the counters with `registry`.
-    ///
-    /// # Errors
-    ///
-    /// If metrics with these names are already registered.
-    pub(crate) fn register(&self, registry: &Registry) -> Result<(), prometheus::Error> {
-        registry.register(Box::new(self.exported.clone()))?;
-        registry.register(Box::new(self.dropped.clone()))
+    pub(crate) fn add_to(&self, families: &mut MetricFamilyBuilder) {
+        families.counter(
+            "kes_trace_spans_exported",
+            "Number of spans exported to the trace receiver.",
+            self.exported.get(),
+        );
+        families.counter(
+            "kes_trace_spans_dropped",
+            "Number of spans dropped because the trace receiver was unreachable or too slow.",
+            self.dropped.get(),
+        );
     }
 
     fn drop_spans(&self, spans: usize) {
