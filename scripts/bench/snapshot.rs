@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use keswick_base::clock::Timestamp;
-use keswick_cluster::{RecordSealer, write_backup};
+use keswick_cluster::{RecordSealer, write_snapshot};
 use keswick_crypto::at_rest::{Keyring, RootKey};
 use keswick_crypto::cipher::Cipher;
 use keswick_crypto::key_version::KeyVersion;
@@ -93,7 +93,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             apply(&mut state, key + u128::from(number), add)?;
         }
     }
-    write_backup(
+    write_snapshot(
         &state,
         keyring()?,
         BufWriter::new(File::create(&args.path)?),

@@ -8,7 +8,7 @@ use keswick_access::authz::Authorizer;
 use keswick_access::{ClientProblems, Guard};
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::pulse::ThreadHeartbeat;
-use keswick_cluster::{ClusterAdmin, KeyShareCollector, PolicyAdmin, Sealed};
+use keswick_cluster::{ClusterAdmin, KeyShareCollector, NodeSealed, PolicyAdmin};
 use keswick_keys::Keys;
 use keswick_keys::cache::KeyCache;
 use keswick_keys::gateway::KeystoreHandle;
@@ -106,7 +106,7 @@ impl Api {
     }
 
     /// Returns the unseal status if the node waits for key shares, otherwise `None`.
-    pub(crate) fn seal_status(&self) -> Option<Sealed> {
+    pub(crate) fn seal_status(&self) -> Option<NodeSealed> {
         match self.cluster {
             Some(_) => None,
             None => self.key_holders.as_ref().map(KeyShareCollector::sealed),

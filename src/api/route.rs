@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keswick_access::Access;
 use keswick_base::limits::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
-use keswick_crypto::at_rest::BACKUP_HEAD_BYTES;
+use keswick_crypto::at_rest::SNAPSHOT_HEAD_BYTES;
 use keswick_telemetry::metrics::MeasuredRoute;
 use keswick_wire::aws_secrets::AWS_SECRETS_PATH;
 use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
@@ -296,7 +296,7 @@ pub(crate) static ROUTES: [Route; 60] = [
         60,
     ),
     Route {
-        body_bytes_max: BACKUP_HEAD_BYTES,
+        body_bytes_max: SNAPSHOT_HEAD_BYTES,
         ..cluster_route(
             Operation::InspectSnapshot,
             "POST",

@@ -133,20 +133,20 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
     let path = file.path().to_owned();
     let backup = output_file::temporary_sibling(&path);
     let existed = output_file::exists(&path).map_err(failed("open", &path))?;
-    let has_backup = existed && fs::hard_link(&path, &backup).is_ok();
+    let has_snapshot = existed && fs::hard_link(&path, &backup).is_ok();
     let published = file.publish().map_err(failed("open", &path));
     let completed = published.and_then(|()| {
         let completed = sync_parent(&path).and_then(|()| publish_all(files));
         completed.inspect_err(|_| {
             // Ignore the errors: the caller reports the one that caused the rollback.
-            if has_backup {
+            if has_snapshot {
                 let _ = fs::rename(&backup, &path);
             } else if !existed {
                 let _ = fs::remove_file(&path);
             }
         })
     });
-    if has_backup {
+    if has_snapshot {
         // Ignore the error: the rollback has renamed the backup.
         let _ = fs::remove_file(&backup);
     }

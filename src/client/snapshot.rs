@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, replaceable_target};
-use keswick_crypto::at_rest::{BACKUP_HEAD_BYTES, BackupHeader};
+use keswick_crypto::at_rest::{SNAPSHOT_HEAD_BYTES, SnapshotHeader};
 use keswick_wire::cluster::{self, SNAPSHOT_CONTENT_TYPE, SnapshotSummary};
 use reqwest::Method;
 
@@ -62,7 +62,7 @@ impl fmt::Display for StaleSnapshot {
 
 /// Header and summary of a snapshot file.
 pub(crate) struct SnapshotInfo {
-    pub(crate) header: BackupHeader,
+    pub(crate) header: SnapshotHeader,
     /// `None` if the server cannot decrypt the snapshot, or is too old to inspect it.
     pub(crate) summary: Option<SnapshotSummary>,
 }
@@ -80,7 +80,7 @@ async fn download(
             let limit = usize::try_from(SNAPSHOT_BYTES_MAX).unwrap_or(usize::MAX);
             return Err(ClientError::ResponseTooLarge { limit });
         }
-        let missing = BACKUP_HEAD_BYTES.saturating_sub(head.len());
+        let missing = SNAPSHOT_HEAD_BYTES.saturating_sub(head.len());
         head.extend_from_slice(&chunk[..chunk.len().min(missing)]);
         write(&chunk).await?;
         client.count_snapshot_bytes(chunk.len() as u64);
@@ -189,7 +189,7 @@ impl Client {
     /// Parses the snapshot file header in `head`, and asks the server to summarize the snapshot. Returns `None` if the
     /// header is invalid.
     pub(crate) async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
-        let header = BackupHeader::read(&mut head.as_slice()).ok()?;
+        let header = SnapshotHeader::read(&mut head.as_slice()).ok()?;
         let call = Call::new(Method::POST, INSPECT).with_body(head);
         let summary = async {
             let answer = self.send(&call).await?;

@@ -8,7 +8,7 @@ use keswick_base::os::os_error;
 use keswick_base::os::output_file::{
     OutputFile, existing_start, rename_without_replacing, sync_parent,
 };
-use keswick_crypto::at_rest::{BACKUP_HEAD_BYTES, BackupError, BackupHeader};
+use keswick_crypto::at_rest::{SNAPSHOT_HEAD_BYTES, SnapshotFormatError, SnapshotHeader};
 use keswick_wire::cluster::MergeSummary;
 
 use crate::error::ClientError;
@@ -52,10 +52,10 @@ pub(crate) struct NewSnapshot<'a> {
 ///
 /// [`ClientError::NoSnapshot`] if the file is not a snapshot, or can't be read.
 pub(crate) fn existing_snapshot_head(path: &Path) -> Result<Vec<u8>, ClientError> {
-    let reason = match existing_start(path, BACKUP_HEAD_BYTES) {
+    let reason = match existing_start(path, SNAPSHOT_HEAD_BYTES) {
         Ok(head) if head.is_empty() => return Ok(head),
-        Ok(head) => match BackupHeader::read(&mut head.as_slice()) {
-            Err(BackupError::NotABackup) => "it is not a snapshot".to_owned(),
+        Ok(head) => match SnapshotHeader::read(&mut head.as_slice()) {
+            Err(SnapshotFormatError::NotASnapshot) => "it is not a snapshot".to_owned(),
             _ => return Ok(head),
         },
         Err(error) => format!("it can't be read: {}", os_error::reason(&error)),
@@ -250,7 +250,7 @@ fn reason_not_to_replace(
 #[cfg(test)]
 mod tests {
     use keswick_base::clock::Timestamp;
-    use keswick_crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, RootKey, Sealer};
+    use keswick_crypto::at_rest::{ClusterId, RootKey, SNAPSHOT_RANDOM_BYTES, Sealer};
     use keswick_wire::cluster::SnapshotSummary;
 
     use super::*;
@@ -260,14 +260,14 @@ mod tests {
     fn backup(cluster: u8, keys: Option<u64>) -> SnapshotInfo {
         let key = RootKey::generate().expect("a root key");
         let sealer = Sealer::new(&key, ClusterId([cluster; 16]), 1);
-        let writer = sealer.seal_backup(Vec::new(), &[1; BACKUP_RANDOM_BYTES]);
+        let writer = sealer.seal_snapshot(Vec::new(), &[1; SNAPSHOT_RANDOM_BYTES]);
         let sealed = writer.and_then(|writer| writer.finish()).expect("sealed");
         let summary = |keys| SnapshotSummary {
             keys,
             ..SnapshotSummary::default()
         };
         SnapshotInfo {
-            header: BackupHeader::read(&mut sealed.as_slice()).expect("a header"),
+            header: SnapshotHeader::read(&mut sealed.as_slice()).expect("a header"),
             summary: keys.map(summary),
         }
     }

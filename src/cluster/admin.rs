@@ -16,7 +16,7 @@ use keswick_raft::{
     ReportedMemberStatus,
 };
 use keswick_storage::NodeId;
-use keswick_telemetry::metrics::{BackupStats, ClusterStats};
+use keswick_telemetry::metrics::{ClusterStats, SnapshotStats};
 use keswick_telemetry::request::with_current_request;
 use keswick_wire::scheduled_snapshots::ScheduledSnapshots;
 use tokio::runtime::Handle;
@@ -29,7 +29,7 @@ use crate::root_key::availability::RootKeyAvailability;
 use crate::root_key::rotation::{RootRotationResult, RotationError, rotate};
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::restore::RestoreCoordinator;
-use crate::snapshot::save::Backups;
+use crate::snapshot::save::SnapshotSaver;
 
 /// Handle for administering the cluster. Clones share their state.
 #[derive(Clone)]
@@ -40,7 +40,7 @@ pub struct ClusterAdmin {
     /// Allows one root key rotation at a time.
     rotation: Arc<Semaphore>,
     kept: Arc<RootKeyAvailability>,
-    backups: Backups,
+    backups: SnapshotSaver,
     scheduled: Published<Option<ScheduledSnapshots>>,
     restores: RestoreCoordinator,
     migration: Arc<MigrationProgress>,
@@ -117,7 +117,7 @@ impl ClusterAdmin {
         external: Published<Option<Arc<SharedKeyStore>>>,
         runtime: Handle,
     ) -> Self {
-        let backups = Backups::new(
+        let backups = SnapshotSaver::new(
             raft.clone(),
             Arc::clone(&seals),
             Arc::clone(&kept),
@@ -137,7 +137,7 @@ impl ClusterAdmin {
         }
     }
 
-    /// Makes the results of the [`BackupScheduler`](crate::BackupScheduler) part of the metrics and reports.
+    /// Makes the results of the [`SnapshotScheduler`](crate::SnapshotScheduler) part of the metrics and reports.
     pub fn with_scheduled_snapshots(
         self,
         scheduled: Published<Option<ScheduledSnapshots>>,
@@ -155,7 +155,7 @@ impl ClusterAdmin {
         ClusterStats {
             has_root_keys: self.kept.problem().is_none()
                 && self.kept.join_secret_problem().is_none(),
-            backups: self.scheduled_snapshots().map(|known| BackupStats {
+            backups: self.scheduled_snapshots().map(|known| SnapshotStats {
                 age: known.age(Timestamp::now().seconds),
                 interval: known.interval,
                 is_failing: known.error.is_some(),
@@ -219,7 +219,7 @@ impl ClusterAdmin {
     }
 
     /// Returns the handle that creates snapshot files.
-    pub fn backups(&self) -> &Backups {
+    pub fn backups(&self) -> &SnapshotSaver {
         &self.backups
     }
 

@@ -31,10 +31,10 @@ pub use policies::{
     replicated_policies, replicated_update,
 };
 pub use root_key::availability::RootKeyAvailability;
-pub use root_key::key_holders::{KeyShareCollector, Sealed, UnusableShare};
+pub use root_key::key_holders::{KeyShareCollector, NodeSealed, UnusableShare};
 pub use root_key::rotation::RotationError;
 pub use root_key::seals::{RecordSealer, SealError};
-pub use snapshot::open::{OpenBackupError, read_backup};
+pub use snapshot::open::{OpenSnapshotError, read_snapshot};
 pub use snapshot::restore::{MergeConflict, MergeReport, RestoreError, UploadError};
-pub use snapshot::save::{BackupError, BackupStream, write_backup};
-pub use snapshot::schedule::{BackupSchedule, BackupScheduler};
+pub use snapshot::save::{SaveSnapshotError, SnapshotStream, write_snapshot};
+pub use snapshot::schedule::{SnapshotSchedule, SnapshotScheduler};

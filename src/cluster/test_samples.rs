@@ -116,7 +116,9 @@ pub(crate) fn rotate(seals: &RecordSealer, state: &mut State, name: &str, value:
 
 /// Encrypts `content` as a snapshot file with `sealer`.
 pub(crate) fn sealed(sealer: &Sealer, content: &[u8]) -> Vec<u8> {
-    let mut writer = sealer.seal_backup(Vec::new(), &[9; 23]).expect("a writer");
+    let mut writer = sealer
+        .seal_snapshot(Vec::new(), &[9; 23])
+        .expect("a writer");
     writer.write_all(content).expect("written");
     writer.finish().expect("finished")
 }

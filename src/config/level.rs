@@ -4,14 +4,14 @@ use std::fmt;
 
 /// Severity of a log record. A record is written if its level is at least the configured level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Level(pub i32);
+pub(crate) struct LogLevel(pub i32);
 
 /// Error for a string that is not a log level.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{0}' is not a log level; use debug, info, warn, error, on, off or a number")]
 pub(crate) struct LevelError(String);
 
-impl Level {
+impl LogLevel {
     /// Details for troubleshooting.
     pub(crate) const DEBUG: Self = Self(-4);
     /// Events of normal operation.
@@ -69,7 +69,7 @@ fn parse_integer(text: &str) -> Option<i32> {
 }
 
 /// Formats the level as a name plus an offset, such as `INFO`, `ERROR+1` or `DEBUG-96`.
-impl fmt::Display for Level {
+impl fmt::Display for LogLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, base) = match self.0 {
             ..0 => ("DEBUG", Self::DEBUG),
@@ -112,10 +112,10 @@ mod tests {
             ("-3", "DEBUG+1"),
         ];
         for (text, expected) in table {
-            let level = Level::parse(text).expect(text);
+            let level = LogLevel::parse(text).expect(text);
             assert_eq!(level.to_string(), expected, "{text}");
         }
-        assert_eq!(Level::parse("9999999999"), Ok(Level(i32::MAX)));
+        assert_eq!(LogLevel::parse("9999999999"), Ok(LogLevel(i32::MAX)));
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
             "5.0",
             "99999999999999999999",
         ] {
-            let error = Level::parse(&format!(" {text} ")).expect_err(text);
+            let error = LogLevel::parse(&format!(" {text} ")).expect_err(text);
             let expected = format!(
                 "'{text}' is not a log level; use debug, info, warn, error, on, off or a number"
             );

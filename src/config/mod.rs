@@ -45,7 +45,7 @@ pub(crate) use cache::CacheConfig;
 pub(crate) use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 pub(crate) use error::ConfigError;
 pub(crate) use keystore::KeystoreConfig;
-pub(crate) use level::Level;
+pub(crate) use level::LogLevel;
 pub(crate) use node::YamlSubtreeFingerprint;
 pub(crate) use telemetry::{ExportConfig, TelemetryConfig};
 pub(crate) use transit::TransitConfig;
@@ -150,11 +150,11 @@ pub(crate) struct RouteConfig {
 /// Settings of the `log` section.
 pub(crate) struct LogConfig {
     /// Minimum level for the error log.
-    pub error: Level,
+    pub error: LogLevel,
     /// Per-module overrides of the error log level.
-    pub modules: Vec<(Module, Level)>,
+    pub modules: Vec<(Module, LogLevel)>,
     /// Minimum log level for audit events. All audit events are logged at INFO.
-    pub audit: Level,
+    pub audit: LogLevel,
     /// Console format of the error log and of audit events.
     pub format: LogFormat,
 }

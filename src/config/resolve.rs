@@ -14,7 +14,7 @@ use crate::config::cluster::RawClusterConfig;
 use crate::config::error::ConfigError;
 use crate::config::file::{File, RawMigrateConfig, RawPolicyConfig, RawRouteConfig, RawTlsConfig};
 use crate::config::identities::IdentityReader;
-use crate::config::level::Level;
+use crate::config::level::LogLevel;
 use crate::config::{
     Config, KeystoreConfig, LogConfig, LogFormat, MigrateConfig, PolicyConfig, RouteConfig,
     TlsConfig,
@@ -224,14 +224,14 @@ fn resolve_policies(
     Ok(policies)
 }
 
-fn resolve_level(key: &str, text: &str) -> Result<Level, ConfigError> {
-    Level::parse(text).map_err(|source| ConfigError::LogLevel {
+fn resolve_level(key: &str, text: &str) -> Result<LogLevel, ConfigError> {
+    LogLevel::parse(text).map_err(|source| ConfigError::LogLevel {
         key: key.to_owned(),
         source,
     })
 }
 
-fn resolve_modules(levels: Vec<(String, String)>) -> Result<Vec<(Module, Level)>, ConfigError> {
+fn resolve_modules(levels: Vec<(String, String)>) -> Result<Vec<(Module, LogLevel)>, ConfigError> {
     let levels = levels.into_iter().map(|(name, level)| {
         let key = format!("log.levels.{name}");
         let module = Module::parse(&name).ok_or(ConfigError::LogModule(name))?;

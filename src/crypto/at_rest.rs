@@ -12,7 +12,9 @@ mod share_relay;
 mod tests;
 mod wrapped_root_key;
 
-pub use backup_format::{BACKUP_HEAD_BYTES, BACKUP_RANDOM_BYTES, BackupError, BackupHeader};
+pub use backup_format::{
+    SNAPSHOT_HEAD_BYTES, SNAPSHOT_RANDOM_BYTES, SnapshotFormatError, SnapshotHeader,
+};
 pub use join_secret::JoinSecret;
 pub use key_share::{KeyShare, KeyShareError, ShareSetMetadata};
 #[cfg(test)]

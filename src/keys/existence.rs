@@ -3,7 +3,7 @@
 //! These functions take no permission, so the front end must not reveal their results to an unauthorized client.
 
 use keswick_base::name::KeyName;
-use keswick_keystore::versions::DeletedKey;
+use keswick_keystore::versions::RemovedKeySummary;
 
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
@@ -64,7 +64,7 @@ impl Keys {
     pub(crate) async fn first_removed_keys(
         &self,
         prefix: &str,
-    ) -> Result<Vec<DeletedKey>, KeyError> {
+    ) -> Result<Vec<RemovedKeySummary>, KeyError> {
         match self.list_deleted_with_prefix(prefix).await {
             Err(KeyError::Store(_, error)) if error.is_unsupported() => Ok(Vec::new()),
             listed => listed,

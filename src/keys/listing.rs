@@ -4,7 +4,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::LIST_RESPONSE_BYTES_MAX;
 use keswick_base::name::{KeyName, ListPattern};
 use keswick_keystore::StoreError;
-use keswick_keystore::versions::DeletedKey;
+use keswick_keystore::versions::RemovedKeySummary;
 use keswick_machine::{AliasTarget, KeyAttributes};
 
 use crate::error::KeyError;
@@ -106,7 +106,7 @@ impl Keys {
     pub(crate) async fn list_deleted_with_prefix(
         &self,
         prefix: &str,
-    ) -> Result<Vec<DeletedKey>, KeyError> {
+    ) -> Result<Vec<RemovedKeySummary>, KeyError> {
         // A pattern may end in a hyphen only before a `*`.
         let pattern = if prefix.ends_with('-') {
             &format!("{prefix}*")
@@ -144,7 +144,7 @@ impl Keys {
         let call = async move { central.deleted_keys(&path).await };
         let page = gateway.read(StoreCall::List, "list", None, call);
         let page = page.await.map_err(failed)?;
-        let keys = page.keys.into_iter().map(|deleted| DeletedKey {
+        let keys = page.keys.into_iter().map(|deleted| RemovedKeySummary {
             name: deleted.name,
             created_at: Timestamp::ZERO,
             attributes: KeyAttributes::default(),
@@ -164,7 +164,10 @@ impl Keys {
 }
 
 /// Returns the most recently removed key called `name`. Skips the removed keys that are part of the current key.
-pub(crate) fn last_removed(keys: Vec<DeletedKey>, name: KeyName<'_>) -> Option<DeletedKey> {
+pub(crate) fn last_removed(
+    keys: Vec<RemovedKeySummary>,
+    name: KeyName<'_>,
+) -> Option<RemovedKeySummary> {
     let restorable = keys
         .into_iter()
         .filter(|key| key.name == name.as_str() && key.hours.is_some());

@@ -6,7 +6,7 @@ use keswick_crypto::cipher::Cipher;
 pub use keswick_keystore::command::{
     AliasChange, Deleted, PurgePrecondition, RestoreMode as RestoreHow,
 };
-use keswick_keystore::versions::DeletedKey;
+use keswick_keystore::versions::RemovedKeySummary;
 use keswick_machine::KeyEdit;
 
 use crate::error::KeyError;
@@ -288,7 +288,7 @@ about_several_keys!(List, ListDeleted);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemovedKeyPage {
     /// The keys, sorted by name.
-    pub keys: Vec<DeletedKey>,
+    pub keys: Vec<RemovedKeySummary>,
     /// Number of hours for which a key that is removed now can be restored. `None` if a central server doesn't report it.
     pub retention_hours: Option<u32>,
     /// Pattern to request for the next page. Empty on the last page.

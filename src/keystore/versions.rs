@@ -178,9 +178,9 @@ impl StoredKey {
     }
 }
 
-/// A removed key, which can still be restored.
+/// What a listing shows of a removed key, which can still be restored.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DeletedKey {
+pub struct RemovedKeySummary {
     /// Name of the key.
     pub name: String,
     /// ID that distinguishes this key from other removed keys with the same name.
@@ -199,4 +199,4 @@ pub struct DeletedKey {
 }
 
 /// One page of removed keys, and the name at which the next page starts.
-pub type DeletedPage = (Vec<DeletedKey>, Option<String>);
+pub type DeletedPage = (Vec<RemovedKeySummary>, Option<String>);

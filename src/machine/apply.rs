@@ -13,7 +13,7 @@ use keswick_crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
 use crate::codec;
 use crate::command::{Command, Op, Proposal, RequestId, RestoreId};
 use crate::keys::attributes::KeyAttributes;
-use crate::keys::deleted_keys::{DeletedKey, DeletedVersion};
+use crate::keys::deleted_keys::{DeletedVersion, RemovedKeyRecord};
 use crate::keys::settings::{KeySettings, SettingChange};
 use crate::keys::uses::LastUse;
 use crate::level::Level;
@@ -510,7 +510,7 @@ impl Batch<'_> {
         self.clear::<VersionRecord>();
         self.clear::<KeySettings>();
         self.clear::<LastUse>();
-        self.clear::<DeletedKey>();
+        self.clear::<RemovedKeyRecord>();
         self.clear::<DeletedVersion>();
         self.clear::<KeyAttributes>();
         Ok(Outcome::Done)

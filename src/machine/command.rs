@@ -8,7 +8,7 @@ use keswick_crypto::at_rest::{ClusterId, Epoch};
 use serde::{Deserialize, Serialize};
 
 use crate::keys::attributes::{KeyAttributes, KeyEdit};
-use crate::keys::deleted_keys::DeletedKey;
+use crate::keys::deleted_keys::RemovedKeyRecord;
 use crate::keys::merge::MergedKey;
 use crate::keys::settings::{KeySettings, SettingChange};
 use crate::keys::uses::KeyUse;
@@ -350,7 +350,7 @@ pub enum Op {
         /// Name of the key.
         name: String,
         /// The removed key.
-        deleted: DeletedKey,
+        deleted: RemovedKeyRecord,
     },
     /// Writes a version of a removed key from the snapshot file. The removed key must be written first. Requires
     /// level 2.

@@ -28,7 +28,7 @@ pub use command::{Command, Op, Proposal, RequestId, RestoreId};
 pub use keys::added_keys::KEY_PREDECESSORS_MAX;
 pub use keys::aliases::AliasTarget;
 pub use keys::attributes::{KeyAttributes, KeyEdit};
-pub use keys::deleted_keys::{DeletedKey, DeletedStage, deleted_id, deleted_version_id};
+pub use keys::deleted_keys::{DeletedStage, RemovedKeyRecord, deleted_id, deleted_version_id};
 pub use keys::merge::{MergedKey, MergedRecord};
 pub use keys::settings::{KeySettings, Schedule, SettingChange};
 pub use keys::uses::{KeyUse, LastUse};

@@ -441,7 +441,7 @@ pub enum RecordKind {
     Settings,
     /// The [`LastUse`](crate::LastUse) of a key version, stored by [`version_id`](crate::version_id).
     Use,
-    /// A [`DeletedKey`](crate::DeletedKey), stored by [`deleted_id`](crate::deleted_id).
+    /// A [`RemovedKeyRecord`](crate::RemovedKeyRecord), stored by [`deleted_id`](crate::deleted_id).
     Deleted,
     /// A version of a removed key, stored by `deleted_id` and version number.
     DeletedVersion,

@@ -20,7 +20,7 @@ use crate::codec::{self, CodecError};
 use crate::command::{RequestId, RestoreId};
 use crate::image;
 use crate::keys::attributes::KeyAttributes;
-use crate::keys::deleted_keys::{DeletedKey, DeletedVersion};
+use crate::keys::deleted_keys::{DeletedVersion, RemovedKeyRecord};
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
@@ -46,7 +46,7 @@ pub struct State {
     pub(crate) versions: Map<VersionRecord>,
     pub(crate) settings: Map<KeySettings>,
     pub(crate) uses: Map<LastUse>,
-    pub(crate) deleted: Map<DeletedKey>,
+    pub(crate) deleted: Map<RemovedKeyRecord>,
     pub(crate) deleted_versions: Map<DeletedVersion>,
     pub(crate) attributes: Map<KeyAttributes>,
     /// Index of `attributes`: the name of the record that contains each alias.
@@ -316,7 +316,7 @@ impl State {
 
     /// Returns the state to save in a snapshot file. Keys are omitted during a migration into the cluster, because they
     /// are only a copy of the external keystore and may be incomplete.
-    pub fn for_backup(&self) -> Self {
+    pub fn for_snapshot(&self) -> Self {
         let keys = match self.key_location() {
             KeyLocation::Migrating(migration) if migration.into_cluster => Map::default(),
             _ => self.keys.clone(),
@@ -553,7 +553,7 @@ impl Record for LastUse {
     }
 }
 
-impl Record for DeletedKey {
+impl Record for RemovedKeyRecord {
     const KIND: RecordKind = RecordKind::Deleted;
     const COUNT_MAX: usize = CLUSTER_DELETED_MAX;
 

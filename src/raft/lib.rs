@@ -34,7 +34,7 @@ pub use levels::{FeatureLevelStatus, LevelWaitReason};
 pub use local_node::LocalNode;
 pub use members::Members;
 pub use members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
-pub use members::snapshot_status::BackupStatus;
+pub use members::snapshot_status::SnapshotStatus;
 pub use members::survey::MemberObjection;
 pub use members::withdrawals::Withdrawal;
 pub use membership::Membership;

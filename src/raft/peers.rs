@@ -16,7 +16,7 @@ use crate::election::pre_vote::PreVoteReply;
 use crate::error::{ClusterError, ProposeError};
 use crate::levels::LevelSupport;
 use crate::members::settings::MemberSettings;
-use crate::members::snapshot_status::BackupStatus;
+use crate::members::snapshot_status::SnapshotStatus;
 use crate::requests::messages::CommittedBatch;
 
 /// Future returned by a call to another node.
@@ -66,7 +66,7 @@ pub(crate) struct NodeDescription {
     /// The node's settings that concern the whole cluster, if reported.
     pub settings: Option<MemberSettings>,
     /// The node's part in writing scheduled snapshot files, if it has one.
-    pub backups: Option<BackupStatus>,
+    pub backups: Option<SnapshotStatus>,
 }
 
 impl NodeDescription {

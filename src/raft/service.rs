@@ -49,7 +49,7 @@ impl ControlRpc for RaftHandle {
                 expects_cluster: self.local().settings.cluster_id.is_some(),
                 rejects_leader: self.recovery().conflicts_with_leader(),
                 settings: Some(self.local().settings.shared()),
-                backups: **self.members().backup_status.load(),
+                backups: **self.members().snapshot_status.load(),
             }
         })
     }

@@ -50,7 +50,7 @@ pub use log::leaders::LeaderHistory;
 pub use log::store::LogStore;
 pub use log::traced::TracedProposals;
 pub use log::write_delay::WriteDelay;
-pub use raft_snapshot::file::SnapshotFile;
+pub use raft_snapshot::file::RaftSnapshotFile;
 use raft_snapshot::store::RaftSnapshotStore;
 use repair::clean_mark::DiskCleanupTracker;
 pub use repair::clean_mark::OldRecordLocation;
@@ -385,13 +385,13 @@ impl StorageHandle {
         self.clean.prune_leftover_paths();
     }
 
-    /// Creates a file for receiving a Raft snapshot with [`SnapshotFile::append`] and [`SnapshotFile::verify`]. The
+    /// Creates a file for receiving a Raft snapshot with [`RaftSnapshotFile::append`] and [`RaftSnapshotFile::verify`]. The
     /// file is removed on drop, unless Raft has installed it. Blocks.
     ///
     /// # Errors
     ///
     /// [`DbError::Io`] if the file cannot be created.
-    pub fn receive_snapshot(&self) -> Result<SnapshotFile, DbError> {
+    pub fn receive_snapshot(&self) -> Result<RaftSnapshotFile, DbError> {
         self.images.receive()
     }
 

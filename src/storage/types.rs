@@ -4,7 +4,7 @@ use keswick_machine::{LoggedCommand, Reply};
 use serde::{Deserialize, Serialize};
 
 use crate::raft_runtime::RaftRuntime;
-use crate::raft_snapshot::file::SnapshotFile;
+use crate::raft_snapshot::file::RaftSnapshotFile;
 
 /// ID of a node. Generated at the first use of its data directory (`storage::dir`), never 0, and never reused.
 pub type NodeId = u64;
@@ -29,7 +29,7 @@ openraft::declare_raft_types!(
         NodeId = NodeId,
         Node = Member,
         Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = SnapshotFile,
+        SnapshotData = RaftSnapshotFile,
         AsyncRuntime = RaftRuntime,
 );
 

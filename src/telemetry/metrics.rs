@@ -31,9 +31,7 @@ use crate::keystore::KeystoreStats;
 use crate::pauses::Pauses;
 use crate::process::{ProcessStats, Uptime, processors, usable_processors};
 use crate::traces::SpanCounters;
-#[cfg(any(test, feature = "test-util"))]
-pub use cluster::ROLES;
-pub use cluster::{BackupStats, ClusterStats, StorageStats};
+pub use cluster::{ClusterStats, ROLES, SnapshotStats, StorageStats};
 pub(crate) use counter::Counter;
 pub use export::{MetricExport, MetricExportSettings};
 pub use exposition::{Format, MetricsSnapshot};

@@ -3,7 +3,7 @@
 
 use futures_util::stream;
 use keswick_base::clock::Timestamp;
-use keswick_cluster::{BackupStream, MergeReport, RestoreError};
+use keswick_cluster::{MergeReport, RestoreError, SnapshotStream};
 use keswick_machine::RestoreId;
 use keswick_wire::cluster::{
     MergeSummary, RestoreBeginResponse, RestoreSummary, SNAPSHOT_CONTENT_TYPE, SnapshotSummary,
@@ -22,9 +22,9 @@ use crate::request::routed_request::RoutedRequest;
 pub(crate) async fn save(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let backups = cluster(api)?.backups().clone();
     let begun = async move { Ok(backups.begin().await?) };
-    let message = |_: &BackupStream| "cluster snapshot taken".to_owned();
+    let message = |_: &SnapshotStream| "cluster snapshot taken".to_owned();
     let backup = run_audited_with(api, request, message, begun).await?;
-    Ok(backup_reply(backup))
+    Ok(snapshot_reply(backup))
 }
 
 /// Streams a snapshot file built from this node's local data, which may be stale. It includes all changes up to the
@@ -33,16 +33,16 @@ pub(crate) async fn save_local(api: &Api, request: &RoutedRequest<'_>) -> Result
     let backups = cluster(api)?.backups().clone();
     let begun = async move { Ok(backups.begin_from_local_state()?) };
     let message =
-        |_: &(BackupStream, Option<Timestamp>)| "snapshot of this node alone taken".to_owned();
+        |_: &(SnapshotStream, Option<Timestamp>)| "snapshot of this node alone taken".to_owned();
     let (backup, complete_until) = run_audited_with(api, request, message, begun).await?;
-    let mut reply = backup_reply(backup);
+    let mut reply = snapshot_reply(backup);
     if let Some(time) = complete_until {
         reply.headers.push(("Last-Modified", time.to_http_date()));
     }
     Ok(reply)
 }
 
-fn backup_reply(backup: BackupStream) -> Reply {
+fn snapshot_reply(backup: SnapshotStream) -> Reply {
     let pieces = stream::unfold(backup, |mut backup| async move {
         let piece = backup.next().await?;
         Some((piece.map_err(|_broken_off| StreamAborted), backup))

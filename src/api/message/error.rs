@@ -7,7 +7,7 @@ use keswick_access::Refusal;
 use keswick_access::audit::{AuditLogUnwritable, Overloaded};
 use keswick_base::phase::Phase;
 use keswick_cluster::{
-    BackupError, MigrationError, PolicyChangeError, RestoreError, RotationError, Sealed,
+    MigrationError, NodeSealed, PolicyChangeError, RestoreError, RotationError, SaveSnapshotError,
     UnusableShare,
 };
 use keswick_crypto::at_rest::KeyShareError;
@@ -81,7 +81,7 @@ pub enum ApiError {
     /// A change of the cluster membership failed.
     Membership(MembershipError),
     /// Creating a snapshot file failed.
-    NoBackup(Arc<BackupError>),
+    NoSnapshot(Arc<SaveSnapshotError>),
     /// Restoring a snapshot file failed.
     NotRestored(Arc<RestoreError>),
     /// The log module is unknown.
@@ -91,7 +91,7 @@ pub enum ApiError {
     /// The node is not ready, for a reason other than the keystore.
     NotReady(Phase),
     /// The node is sealed and waiting for key shares.
-    Sealed(Sealed),
+    Sealed(NodeSealed),
     /// This node can't use the submitted key share.
     UselessShare(UnusableShare),
     /// The submitted value is not a key share.
@@ -144,7 +144,7 @@ impl ApiError {
                 ))
             }
             Self::InvalidBody | Self::InvalidImportBody => Some("invalid request body".to_owned()),
-            Self::NoBackup(error) => Some(error.to_string()),
+            Self::NoSnapshot(error) => Some(error.to_string()),
             // The task that runs the restore logs the outcome, even if the client has disconnected.
             Self::NotRestored(_) => None,
             Self::RootKeyNotRotated(error) => Some(error.to_string()),
@@ -167,9 +167,9 @@ impl From<MembershipError> for ApiError {
     }
 }
 
-impl From<BackupError> for ApiError {
-    fn from(error: BackupError) -> Self {
-        Self::NoBackup(Arc::new(error))
+impl From<SaveSnapshotError> for ApiError {
+    fn from(error: SaveSnapshotError) -> Self {
+        Self::NoSnapshot(Arc::new(error))
     }
 }
 

@@ -7,10 +7,10 @@ use keswick_access::Failure;
 use keswick_base::phase::Phase;
 use keswick_base::text::printable::escape_for_display;
 use keswick_cluster::{
-    BackupError, CutOverError, MigrationError, OpenBackupError, PolicyChangeError, RestoreError,
-    RotationError, SealError, UploadError,
+    CutOverError, MigrationError, OpenSnapshotError, PolicyChangeError, RestoreError,
+    RotationError, SaveSnapshotError, SealError, UploadError,
 };
-use keswick_crypto::at_rest::BackupError as SealedBackupError;
+use keswick_crypto::at_rest::SnapshotFormatError;
 use keswick_keys::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
 use keswick_raft::{ClusterError, MembershipError, ProposeError};
 use keswick_telemetry::levels::Module;
@@ -166,7 +166,7 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         ApiError::PolicyNotFound => fixed(404, keswick_wire::error::POLICY_NOT_FOUND),
         ApiError::IdentityNotFound => fixed(404, keswick_wire::error::IDENTITY_NOT_FOUND),
         ApiError::Membership(error) => membership_error(error),
-        ApiError::NoBackup(error) => backup_error(error),
+        ApiError::NoSnapshot(error) => snapshot_error(error),
         ApiError::NotRestored(error) => restore_error(error),
         ApiError::UnknownLogModule(name) => {
             let known = Module::names();
@@ -271,12 +271,12 @@ fn policy_change_error(error: &PolicyChangeError) -> (u16, Cow<'static, str>) {
     (status, error.to_string().into())
 }
 
-fn backup_error(error: &BackupError) -> (u16, Cow<'static, str>) {
+fn snapshot_error(error: &SaveSnapshotError) -> (u16, Cow<'static, str>) {
     let status = match error {
-        BackupError::Cluster(_) | BackupError::Busy | BackupError::Seal(SealError::NotFounded) => {
-            503
-        }
-        BackupError::Seal(_) | BackupError::Write(_) => 500,
+        SaveSnapshotError::Cluster(_)
+        | SaveSnapshotError::Busy
+        | SaveSnapshotError::Seal(SealError::NotFounded) => 503,
+        SaveSnapshotError::Seal(_) | SaveSnapshotError::Write(_) => 500,
     };
     (status, error.to_string().into())
 }
@@ -300,12 +300,12 @@ fn restore_error(error: &RestoreError) -> (u16, Cow<'static, str>) {
             UploadError::Io(_) => 500,
         },
         RestoreError::Open(error) => match error {
-            OpenBackupError::Sealed(SealedBackupError::Io(_)) | OpenBackupError::Io(_) => 500,
-            OpenBackupError::UnknownRootKey { .. } | OpenBackupError::Seal(_) => 409,
-            OpenBackupError::Sealed(_)
-            | OpenBackupError::Image(_)
-            | OpenBackupError::Contradiction
-            | OpenBackupError::Rejected(_) => 400,
+            OpenSnapshotError::Sealed(SnapshotFormatError::Io(_)) | OpenSnapshotError::Io(_) => 500,
+            OpenSnapshotError::UnknownRootKey { .. } | OpenSnapshotError::Seal(_) => 409,
+            OpenSnapshotError::Sealed(_)
+            | OpenSnapshotError::Image(_)
+            | OpenSnapshotError::Contradiction
+            | OpenSnapshotError::Rejected(_) => 400,
         },
         RestoreError::Storage(_) => 500,
         RestoreError::NoCluster | RestoreError::Propose(_) | RestoreError::Cluster(_) => 503,

@@ -27,7 +27,7 @@ use self::model::{Model, Origin, Step, StepResult, VersionChange};
 use self::model_changes::change_of;
 use super::*;
 use crate::root_key::rotation;
-use crate::snapshot::open::OpenedBackup;
+use crate::snapshot::open::OpenedSnapshot;
 use crate::snapshot::restore::merge_plan;
 use crate::test_samples::{self, backup};
 
@@ -250,7 +250,7 @@ impl ModelHarness {
             }
             // Before the feature level is raised, a cluster doesn't remember which keys it has deleted.
             Step::Save if store.raft.with_state(State::level) == 0 => {}
-            Step::Save => self.saved = Some(store.raft.with_state(State::for_backup)),
+            Step::Save => self.saved = Some(store.raft.with_state(State::for_snapshot)),
             Step::MergeSaved => self.saved.iter().for_each(|saved| self.merge(saved)),
             Step::RotateRoot => self.rotate_root(),
             _ => {
@@ -290,11 +290,11 @@ impl ModelHarness {
     }
 
     /// Continues with an empty cluster of the same feature level, and returns a snapshot file of the former cluster.
-    fn replace_with_empty_cluster(&mut self) -> OpenedBackup {
+    fn replace_with_empty_cluster(&mut self) -> OpenedSnapshot {
         let seals = Arc::clone(&self.store.seals);
-        let state = self.store.raft.with_state(State::for_backup);
+        let state = self.store.raft.with_state(State::for_snapshot);
         let content = backup(&seals, &state);
-        let opened = OpenedBackup::open(content.as_slice(), &seals).expect("a backup");
+        let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
         let replica = SingleReplica::default();
         let found = seals.founding_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");

@@ -7,7 +7,7 @@ use keswick_base::limits::KEY_DELETED_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::command::{PurgePrecondition, RestoreMode};
-use keswick_keystore::versions::{DeletedKey, DeletedPage, not_restorable};
+use keswick_keystore::versions::{DeletedPage, RemovedKeySummary, not_restorable};
 use keswick_keystore::{Freshness, StoreError};
 use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_machine::{
@@ -223,11 +223,11 @@ impl<R: Replica> RaftKeyStore<R> {
 }
 
 /// Returns metadata for the removed keys with the given name, most recently removed first.
-pub(crate) fn deleted_keys_newest_first(state: &State, name: &str) -> Vec<DeletedKey> {
+pub(crate) fn deleted_keys_newest_first(state: &State, name: &str) -> Vec<RemovedKeySummary> {
     let deleted = state.deleted_keys_of(name);
     let described =
         deleted.filter_map(|(id, deleted)| describe_deleted_key(state, name, id, deleted));
-    let mut found: Vec<DeletedKey> = described.collect();
+    let mut found: Vec<RemovedKeySummary> = described.collect();
     found.sort_by_key(|deleted| Reverse(deleted.deleted_at));
     found
 }
@@ -237,8 +237,8 @@ fn describe_deleted_key(
     state: &State,
     name: &str,
     id: RequestId,
-    deleted: &keswick_machine::DeletedKey,
-) -> Option<DeletedKey> {
+    deleted: &keswick_machine::RemovedKeyRecord,
+) -> Option<RemovedKeySummary> {
     let hours = match deleted.stage {
         DeletedStage::Kept { until } => Some(until.saturating_sub(state.hours())),
         DeletedStage::Added { to, .. } | DeletedStage::AddedWithHmacOf { to, .. } => {
@@ -248,7 +248,7 @@ fn describe_deleted_key(
             }
         }
     };
-    Some(DeletedKey {
+    Some(RemovedKeySummary {
         name: name.to_owned(),
         id,
         created_at: deleted.key.created_at,

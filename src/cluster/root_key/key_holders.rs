@@ -52,7 +52,7 @@ impl UnsealProgress {
 /// The node can't serve requests yet, because its startup is blocked.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 #[error("{}", sealed_message(missing, *waits_for))]
-pub struct Sealed {
+pub struct NodeSealed {
     /// The progress for each root key that needs key shares.
     missing: Vec<UnsealProgress>,
     /// What else the node has waited for, if anything.
@@ -250,11 +250,11 @@ impl KeyShareCollector {
     }
 
     /// Returns the error that a sealed node reports while it waits for key shares.
-    pub fn sealed(&self) -> Sealed {
+    pub fn sealed(&self) -> NodeSealed {
         let keys = self.keys();
         let awaited = keys.iter().filter(|key| key.is_awaited);
         let entered = awaited.map(SplitKey::unseal_progress);
-        Sealed {
+        NodeSealed {
             missing: entered
                 .filter(|entered| !entered.is_reconstructed())
                 .collect(),

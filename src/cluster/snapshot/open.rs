@@ -5,8 +5,7 @@ use std::iter::Peekable;
 
 use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX};
 use keswick_crypto::at_rest::{
-    BackupError as SealedBackupError, BackupHeader, ClusterId, Epoch, FIRST_EPOCH, Keyring,
-    RootKeyId, Sealer,
+    ClusterId, Epoch, FIRST_EPOCH, Keyring, RootKeyId, Sealer, SnapshotFormatError, SnapshotHeader,
 };
 use keswick_machine::image::{self, ImageError};
 use keswick_machine::level::supported;
@@ -19,10 +18,10 @@ use crate::root_key::seals::{RecordSealer, SealError};
 
 /// Reason why this node can't restore a snapshot file.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenBackupError {
+pub enum OpenSnapshotError {
     /// The file is not a snapshot file, or it is corrupted or truncated.
     #[error(transparent)]
-    Sealed(#[from] SealedBackupError),
+    Sealed(#[from] SnapshotFormatError),
     /// The snapshot is encrypted with a root key that is not configured on this node.
     #[error(
         "the snapshot is encrypted with root key {key_id} (epoch {epoch}), which is not configured \
@@ -53,7 +52,7 @@ pub enum OpenBackupError {
 
 /// Metadata and record counts of a snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BackupSummary {
+pub struct SnapshotContents {
     /// ID of the cluster that the snapshot was taken from.
     pub cluster_id: ClusterId,
     /// ID of the root key that encrypts the snapshot.
@@ -62,17 +61,17 @@ pub struct BackupSummary {
     pub counts: RecordCounts,
 }
 
-impl BackupSummary {
+impl SnapshotContents {
     /// Reads the summary from the start of a snapshot file. `head` must hold at least
-    /// [`BACKUP_HEAD_BYTES`](keswick_crypto::at_rest::BACKUP_HEAD_BYTES) bytes, or the whole file.
+    /// [`SNAPSHOT_HEAD_BYTES`](keswick_crypto::at_rest::SNAPSHOT_HEAD_BYTES) bytes, or the whole file.
     ///
     /// # Errors
     ///
-    /// [`OpenBackupError`] if `head` cannot be decrypted or parsed. Corruption after `head` is not detected.
-    pub(crate) fn read(mut head: &[u8], seals: &RecordSealer) -> Result<Self, OpenBackupError> {
-        let header = BackupHeader::read(&mut head)?;
+    /// [`OpenSnapshotError`] if `head` cannot be decrypted or parsed. Corruption after `head` is not detected.
+    pub(crate) fn read(mut head: &[u8], seals: &RecordSealer) -> Result<Self, OpenSnapshotError> {
+        let header = SnapshotHeader::read(&mut head)?;
         let sealer = sealer_of(&header, seals)?;
-        let mut image = sealer.open_backup(&header, head)?;
+        let mut image = sealer.open_snapshot(&header, head)?;
         Ok(Self {
             cluster_id: header.cluster_id,
             root_key_id: header.root_key_id,
@@ -82,10 +81,10 @@ impl BackupSummary {
 }
 
 /// Returns the `Sealer` that decrypts the snapshot file with this `header`.
-fn sealer_of(header: &BackupHeader, seals: &RecordSealer) -> Result<Sealer, OpenBackupError> {
+fn sealer_of(header: &SnapshotHeader, seals: &RecordSealer) -> Result<Sealer, OpenSnapshotError> {
     let keyring = seals.keyring();
     let Some(key) = keyring.get(header.root_key_id) else {
-        return Err(OpenBackupError::UnknownRootKey {
+        return Err(OpenSnapshotError::UnknownRootKey {
             key_id: header.root_key_id,
             epoch: header.epoch,
         });
@@ -97,25 +96,25 @@ fn sealer_of(header: &BackupHeader, seals: &RecordSealer) -> Result<Sealer, Open
 const DRY_RUN_RESTORE_ID: RestoreId = 0;
 
 /// A decrypted snapshot file that has passed all checks and can be restored.
-pub(crate) struct OpenedBackup {
+pub(crate) struct OpenedSnapshot {
     state: State,
     /// Digest of the content. Cached, because computing it reads every record.
     digest: Digest32,
 }
 
-impl OpenedBackup {
+impl OpenedSnapshot {
     /// Decrypts and validates the whole snapshot file in `input`. Blocks until done.
     ///
     /// # Errors
     ///
-    /// [`OpenBackupError`] if the file cannot be read, decrypted or restored.
+    /// [`OpenSnapshotError`] if the file cannot be read, decrypted or restored.
     pub(crate) fn open(
         mut input: impl Read,
         seals: &RecordSealer,
-    ) -> Result<Self, OpenBackupError> {
-        let header = BackupHeader::read(&mut input)?;
+    ) -> Result<Self, OpenSnapshotError> {
+        let header = SnapshotHeader::read(&mut input)?;
         let sealer = sealer_of(&header, seals)?;
-        let mut image = sealer.open_backup(&header, input)?;
+        let mut image = sealer.open_snapshot(&header, input)?;
         let state = image::read(&mut image).map_err(image_error)?;
         let root = state.current_root();
         let is_consistent = state.cluster_id() == Some(header.cluster_id)
@@ -124,14 +123,14 @@ impl OpenedBackup {
                 (root.epoch, RootKeyId(root.key_id)) == (header.epoch, header.root_key_id)
             });
         if !is_consistent {
-            return Err(OpenBackupError::Contradiction);
+            return Err(OpenSnapshotError::Contradiction);
         }
         seals.check(&state)?;
         let digest = state.content_digest();
         let backup = Self { state, digest };
         backup
             .dry_run_restore()
-            .map_err(OpenBackupError::Rejected)?;
+            .map_err(OpenSnapshotError::Rejected)?;
         Ok(backup)
     }
 
@@ -218,9 +217,9 @@ impl OpenedBackup {
 ///
 /// # Errors
 ///
-/// [`OpenBackupError`] if the file cannot be read, decrypted or restored.
-pub fn read_backup(input: impl Read, keyring: Keyring) -> Result<State, OpenBackupError> {
-    Ok(OpenedBackup::open(input, &RecordSealer::new(keyring))?.state)
+/// [`OpenSnapshotError`] if the file cannot be read, decrypted or restored.
+pub fn read_snapshot(input: impl Read, keyring: Keyring) -> Result<State, OpenSnapshotError> {
+    Ok(OpenedSnapshot::open(input, &RecordSealer::new(keyring))?.state)
 }
 
 /// Builds the operations that restore the current key and all removed keys with the given name.
@@ -328,14 +327,16 @@ fn next_batch(operations: &mut Peekable<impl Iterator<Item = Op>>) -> Option<Vec
 }
 
 /// Attributes an error to the layer that caused it: reading the file, decrypting it, or parsing its content.
-fn image_error(error: ImageError) -> OpenBackupError {
+fn image_error(error: ImageError) -> OpenSnapshotError {
     let ImageError::Io(error) = error else {
-        return OpenBackupError::Image(error);
+        return OpenSnapshotError::Image(error);
     };
-    let is_seal = |inner: &(dyn std::error::Error + 'static)| inner.is::<SealedBackupError>();
+    let is_seal = |inner: &(dyn std::error::Error + 'static)| inner.is::<SnapshotFormatError>();
     match error.get_ref() {
-        Some(inner) if is_seal(inner) => OpenBackupError::Sealed(SealedBackupError::NotAuthentic),
-        _ => OpenBackupError::Io(error),
+        Some(inner) if is_seal(inner) => {
+            OpenSnapshotError::Sealed(SnapshotFormatError::NotAuthentic)
+        }
+        _ => OpenSnapshotError::Io(error),
     }
 }
 

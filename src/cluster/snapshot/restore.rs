@@ -33,7 +33,7 @@ use self::unused_clients_key::UnusedClientsKey;
 use self::upload::Upload;
 pub use self::upload::UploadError;
 use crate::root_key::seals::RecordSealer;
-use crate::snapshot::open::{OpenBackupError, OpenedBackup, first_rejection};
+use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot, first_rejection};
 
 /// Time without new data after which an upload is discarded.
 const RESTORE_IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -112,7 +112,7 @@ pub enum RestoreError {
     Storage(#[from] DbError),
     /// The uploaded file is not a snapshot that can be restored. Nothing has changed.
     #[error(transparent)]
-    Open(#[from] OpenBackupError),
+    Open(#[from] OpenSnapshotError),
     /// Another restore has started on another node in the meantime.
     #[error("this restore was superseded by another one")]
     Replaced,
@@ -261,11 +261,11 @@ impl RestoreCoordinator {
         upload.ok_or(RestoreError::Unknown)
     }
 
-    async fn open(&self, upload: Upload) -> Result<OpenedBackup, RestoreError> {
+    async fn open(&self, upload: Upload) -> Result<OpenedSnapshot, RestoreError> {
         let seals = Arc::clone(&self.seals);
         self.blocking(move || {
-            let input = upload.into_reader().map_err(OpenBackupError::Io)?;
-            Ok(OpenedBackup::open(input, &seals)?)
+            let input = upload.into_reader().map_err(OpenSnapshotError::Io)?;
+            Ok(OpenedSnapshot::open(input, &seals)?)
         })
         .await
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use keswick_base::clock::Timestamp;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
-use keswick_crypto::at_rest::{BACKUP_RANDOM_BYTES, ClusterId, Keyring, RootKeyId, Sealer};
+use keswick_crypto::at_rest::{ClusterId, Keyring, RootKeyId, SNAPSHOT_RANDOM_BYTES, Sealer};
 use keswick_crypto::random;
 use keswick_machine::State;
 use keswick_machine::image::{self, ImageError};
@@ -22,20 +22,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::root_key::availability::RootKeyAvailability;
 use crate::root_key::seals::{RecordSealer, SealError};
-use crate::snapshot::open::{BackupSummary, OpenBackupError};
+use crate::snapshot::open::{OpenSnapshotError, SnapshotContents};
 
 /// Maximum number of concurrent snapshot downloads. Each one holds a point-in-time copy of the cluster state.
-const BACKUPS_MAX: usize = 2;
+const SNAPSHOTS_MAX: usize = 2;
 
 /// How long a client may stop reading before its download is aborted.
-const BACKUP_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Number of chunks that are buffered for the client. Each is about a megabyte.
-const BACKUP_BUFFERED_CHUNKS: usize = 1;
+const SNAPSHOT_BUFFERED_CHUNKS: usize = 1;
 
 /// An error while creating a snapshot file.
 #[derive(Debug, thiserror::Error)]
-pub enum BackupError {
+pub enum SaveSnapshotError {
     /// The current state of the cluster is not available.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
@@ -46,18 +46,18 @@ pub enum BackupError {
     #[error(transparent)]
     Write(#[from] ImageError),
     /// The maximum number of snapshots is already in progress.
-    #[error("{BACKUPS_MAX} snapshots are already in progress; try again later")]
+    #[error("{SNAPSHOTS_MAX} snapshots are already in progress; try again later")]
     Busy,
 }
 
 /// The snapshot stream ended early. The bytes received so far are not a valid snapshot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("snapshot download aborted")]
-pub struct BackupTruncated;
+pub struct SnapshotTruncated;
 
 /// Stream of a snapshot file that is being created. Dropping it cancels the work.
-pub struct BackupStream {
-    pieces: mpsc::Receiver<BackupMessage>,
+pub struct SnapshotStream {
+    pieces: mpsc::Receiver<SnapshotMessage>,
     has_ended: bool,
     /// Receives the Unix time at which the last chunk was read.
     completed_at: Published<Option<i64>>,
@@ -65,23 +65,23 @@ pub struct BackupStream {
 
 /// A message from the snapshot writer thread. `End` is sent explicitly, so that a closed channel is never mistaken for
 /// completion.
-enum BackupMessage {
+enum SnapshotMessage {
     Bytes(Bytes),
     End,
 }
 
-impl BackupStream {
+impl SnapshotStream {
     /// Returns the next chunk, or `None` after the last one.
     ///
     /// # Errors
     ///
-    /// [`BackupTruncated`], once, if the stream ends early.
-    pub async fn next(&mut self) -> Option<Result<Bytes, BackupTruncated>> {
+    /// [`SnapshotTruncated`], once, if the stream ends early.
+    pub async fn next(&mut self) -> Option<Result<Bytes, SnapshotTruncated>> {
         if self.has_ended {
             return None;
         }
         let piece = self.pieces.recv().await;
-        if let Some(BackupMessage::Bytes(bytes)) = piece {
+        if let Some(SnapshotMessage::Bytes(bytes)) = piece {
             return Some(Ok(bytes));
         }
         self.has_ended = true;
@@ -90,14 +90,14 @@ impl BackupStream {
                 self.completed_at.publish(Some(Timestamp::now().seconds));
                 None
             }
-            None => Some(Err(BackupTruncated)),
+            None => Some(Err(SnapshotTruncated)),
         }
     }
 }
 
 /// Creates snapshot files.
 #[derive(Clone)]
-pub struct Backups {
+pub struct SnapshotSaver {
     raft: RaftHandle,
     seals: Arc<RecordSealer>,
     runtime: Handle,
@@ -106,7 +106,7 @@ pub struct Backups {
     last_download: Published<Option<i64>>,
 }
 
-impl Backups {
+impl SnapshotSaver {
     pub(crate) fn new(
         raft: RaftHandle,
         seals: Arc<RecordSealer>,
@@ -118,7 +118,7 @@ impl Backups {
             seals,
             kept,
             runtime,
-            permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
+            permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             last_download: Published::new(None),
         }
     }
@@ -127,12 +127,12 @@ impl Backups {
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if there is no quorum, a restore or too many snapshots are in progress, or the root key is
+    /// [`SaveSnapshotError`] if there is no quorum, a restore or too many snapshots are in progress, or the root key is
     /// missing.
-    pub async fn begin(&self) -> Result<BackupStream, BackupError> {
+    pub async fn begin(&self) -> Result<SnapshotStream, SaveSnapshotError> {
         let permit = self.permit()?;
         self.raft.reads().read_barrier().await?;
-        Ok(BackupStream {
+        Ok(SnapshotStream {
             completed_at: self.last_download.clone(),
             ..self.begin_from_state(self.raft.local().state(), permit)?
         })
@@ -148,8 +148,10 @@ impl Backups {
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if a restore or too many snapshots are in progress, or the root key is missing.
-    pub fn begin_from_local_state(&self) -> Result<(BackupStream, Option<Timestamp>), BackupError> {
+    /// [`SaveSnapshotError`] if a restore or too many snapshots are in progress, or the root key is missing.
+    pub fn begin_from_local_state(
+        &self,
+    ) -> Result<(SnapshotStream, Option<Timestamp>), SaveSnapshotError> {
         let permit = self.permit()?;
         // Read the time since this node last heard from a quorum before copying the state. The copy is then at least
         // that recent.
@@ -163,17 +165,19 @@ impl Backups {
         Ok((self.begin_from_state(state, permit)?, complete_until))
     }
 
-    fn permit(&self) -> Result<OwnedSemaphorePermit, BackupError> {
+    fn permit(&self) -> Result<OwnedSemaphorePermit, SaveSnapshotError> {
         let permits = Arc::clone(&self.permits);
-        permits.try_acquire_owned().map_err(|_| BackupError::Busy)
+        permits
+            .try_acquire_owned()
+            .map_err(|_| SaveSnapshotError::Busy)
     }
 
     fn begin_from_state(
         &self,
         state: State,
         permit: OwnedSemaphorePermit,
-    ) -> Result<BackupStream, BackupError> {
-        let state = state.for_backup();
+    ) -> Result<SnapshotStream, SaveSnapshotError> {
+        let state = state.for_snapshot();
         if state.restore_in_progress().is_some() {
             return Err(ClusterError::Restoring.into());
         }
@@ -188,14 +192,14 @@ impl Backups {
     }
 }
 
-impl Backups {
-    /// Returns the summary of the snapshot file that starts with `head`. See `BackupSummary::read`.
+impl SnapshotSaver {
+    /// Returns the summary of the snapshot file that starts with `head`. See `SnapshotContents::read`.
     ///
     /// # Errors
     ///
-    /// [`OpenBackupError`] if `head` is not the start of a snapshot file that this node can decrypt.
-    pub fn inspect(&self, head: &[u8]) -> Result<BackupSummary, OpenBackupError> {
-        BackupSummary::read(head, &self.seals)
+    /// [`OpenSnapshotError`] if `head` is not the start of a snapshot file that this node can decrypt.
+    pub fn inspect(&self, head: &[u8]) -> Result<SnapshotContents, OpenSnapshotError> {
+        SnapshotContents::read(head, &self.seals)
     }
 
     /// Returns a warning if the root key `key_id` is known to be missing from storage. A snapshot encrypted with that
@@ -216,10 +220,10 @@ fn stream(
     runtime: &Handle,
     state: State,
     sealer: Arc<Sealer>,
-    random: [u8; BACKUP_RANDOM_BYTES],
+    random: [u8; SNAPSHOT_RANDOM_BYTES],
     permit: OwnedSemaphorePermit,
-) -> BackupStream {
-    let (sender, pieces) = mpsc::channel(BACKUP_BUFFERED_CHUNKS);
+) -> SnapshotStream {
+    let (sender, pieces) = mpsc::channel(SNAPSHOT_BUFFERED_CHUNKS);
     let runtime_there = runtime.clone();
     drop(task::spawn_blocking_on(runtime, move || {
         let _permit = permit;
@@ -230,7 +234,7 @@ fn stream(
         };
         let written = write(&state, &sealer, &random, output);
         let ended = written.and_then(|output| {
-            output.send(BackupMessage::End)?;
+            output.send(SnapshotMessage::End)?;
             Ok(output.bytes)
         });
         match ended {
@@ -241,7 +245,7 @@ fn stream(
             Err(error) => tracing::warn!(%error, "snapshot download aborted"),
         }
     }));
-    BackupStream {
+    SnapshotStream {
         pieces,
         has_ended: false,
         completed_at: Published::new(None),
@@ -253,13 +257,13 @@ fn stream(
 ///
 /// # Errors
 ///
-/// [`BackupError`] if `keyring` lacks the root key, or `output` cannot be written.
-pub fn write_backup(
+/// [`SaveSnapshotError`] if `keyring` lacks the root key, or `output` cannot be written.
+pub fn write_snapshot(
     state: &State,
     keyring: Keyring,
     output: impl Write,
-) -> Result<(), BackupError> {
-    let state = state.for_backup();
+) -> Result<(), SaveSnapshotError> {
+    let state = state.for_snapshot();
     let sealer = RecordSealer::new(keyring).current_sealer(&state)?;
     let random = random::array().map_err(SealError::Random)?;
     write(&state, &sealer, &random, output)?;
@@ -270,26 +274,26 @@ pub fn write_backup(
 fn write<W: Write>(
     state: &State,
     sealer: &Sealer,
-    random: &[u8; BACKUP_RANDOM_BYTES],
+    random: &[u8; SNAPSHOT_RANDOM_BYTES],
     output: W,
 ) -> Result<W, ImageError> {
-    let mut writer = sealer.seal_backup(output, random)?;
+    let mut writer = sealer.seal_snapshot(output, random)?;
     image::write(state, &mut writer)?;
     Ok(writer.finish()?)
 }
 
-/// Writer that sends its data to a `BackupStream` and blocks while the channel is full. Use only on threads that may
+/// Writer that sends its data to a `SnapshotStream` and blocks while the channel is full. Use only on threads that may
 /// block.
 struct ChunkSender {
     runtime: Handle,
-    sender: mpsc::Sender<BackupMessage>,
+    sender: mpsc::Sender<SnapshotMessage>,
     bytes: u64,
 }
 
 impl ChunkSender {
-    fn send(&self, piece: BackupMessage) -> io::Result<()> {
+    fn send(&self, piece: SnapshotMessage) -> io::Result<()> {
         // Time out, so that a stalled or disconnected client can't tie up this thread and the state copy.
-        let sent = self.sender.send_timeout(piece, BACKUP_STALL_TIMEOUT);
+        let sent = self.sender.send_timeout(piece, SNAPSHOT_STALL_TIMEOUT);
         self.runtime
             .block_on(sent)
             .map_err(|error| io::Error::other(error.to_string()))
@@ -298,7 +302,7 @@ impl ChunkSender {
 
 impl Write for ChunkSender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.send(BackupMessage::Bytes(Bytes::copy_from_slice(bytes)))?;
+        self.send(SnapshotMessage::Bytes(Bytes::copy_from_slice(bytes)))?;
         self.bytes += bytes.len() as u64;
         Ok(bytes.len())
     }

@@ -15,13 +15,13 @@ use keswick_base::clock::Timestamp;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_machine::State;
-use keswick_raft::{BackupStatus, RaftHandle};
+use keswick_raft::{RaftHandle, SnapshotStatus};
 use keswick_storage::NodeId;
 use keswick_wire::scheduled_snapshots::ScheduledSnapshots;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use self::directory::{BackupDirectory, BackupFileError, CLOCK_TOLERANCE_SECONDS};
+use self::directory::{CLOCK_TOLERANCE_SECONDS, SnapshotDirectory, SnapshotFileError};
 use crate::root_key::seals::RecordSealer;
 
 /// Longest time between two checks whether a file is due.
@@ -35,7 +35,7 @@ const FILE_OPERATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The settings in `cluster.snapshots`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BackupSchedule {
+pub struct SnapshotSchedule {
     /// Existing directory for the files.
     pub directory: PathBuf,
     /// Time between two files of the cluster.
@@ -45,7 +45,7 @@ pub struct BackupSchedule {
 }
 
 /// What the scheduler needs from its node.
-pub trait BackupNode {
+pub trait SnapshotNode {
     /// Returns the ID of the node.
     fn id(&self) -> NodeId;
 
@@ -59,13 +59,13 @@ pub trait BackupNode {
     fn confirmed_state(&self) -> impl Future<Output = Option<State>>;
 
     /// Sets what the node reports to the other members.
-    fn announce(&self, status: Option<BackupStatus>);
+    fn announce(&self, status: Option<SnapshotStatus>);
 
     /// Returns the announcements of the other members that respond.
-    fn others(&self) -> impl Future<Output = Vec<(NodeId, BackupStatus)>>;
+    fn others(&self) -> impl Future<Output = Vec<(NodeId, SnapshotStatus)>>;
 }
 
-impl BackupNode for RaftHandle {
+impl SnapshotNode for RaftHandle {
     fn id(&self) -> NodeId {
         self.local().view().node_id
     }
@@ -85,24 +85,24 @@ impl BackupNode for RaftHandle {
         Some(self.local().state()).filter(|state| state.restore_in_progress().is_none())
     }
 
-    fn announce(&self, status: Option<BackupStatus>) {
-        self.members().set_backup_status(status);
+    fn announce(&self, status: Option<SnapshotStatus>) {
+        self.members().set_snapshot_status(status);
     }
 
-    async fn others(&self) -> Vec<(NodeId, BackupStatus)> {
-        self.members().backup_status_of_members().await
+    async fn others(&self) -> Vec<(NodeId, SnapshotStatus)> {
+        self.members().snapshot_status_of_members().await
     }
 }
 
 /// Writes this node's share of the scheduled snapshot files.
-pub struct BackupScheduler<N = RaftHandle> {
+pub struct SnapshotScheduler<N = RaftHandle> {
     node: N,
     seals: Arc<RecordSealer>,
     /// The node's data directory, whose disk the files must not fill.
     data: PathBuf,
     /// Facts for metrics and `kes diagnose`. `None` without a schedule.
     overview: Published<Option<ScheduledSnapshots>>,
-    status: BackupStatus,
+    status: SnapshotStatus,
     /// Whether the node could not get the latest state at its last attempt.
     is_cut_off: bool,
     /// Whether the cluster had never stored anything when a file was last due.
@@ -116,7 +116,7 @@ pub struct BackupScheduler<N = RaftHandle> {
     clock_correction: i64,
 }
 
-impl<N: BackupNode> BackupScheduler<N> {
+impl<N: SnapshotNode> SnapshotScheduler<N> {
     /// Creates the scheduler of the node with the data directory `data`. It publishes its results in `overview`.
     pub fn new(
         node: N,
@@ -129,7 +129,7 @@ impl<N: BackupNode> BackupScheduler<N> {
             seals,
             data,
             overview,
-            status: BackupStatus::default(),
+            status: SnapshotStatus::default(),
             is_cut_off: false,
             is_unused: false,
             failure: None,
@@ -139,7 +139,7 @@ impl<N: BackupNode> BackupScheduler<N> {
     }
 
     /// Follows `schedule`, which a reload may change. Never returns.
-    pub async fn run(mut self, schedule: Published<Option<BackupSchedule>>) {
+    pub async fn run(mut self, schedule: Published<Option<SnapshotSchedule>>) {
         loop {
             let current = schedule.load_full();
             let (Some(current), Some(cluster)) = (&*current, self.node.cluster_id()) else {
@@ -160,8 +160,8 @@ impl<N: BackupNode> BackupScheduler<N> {
     }
 
     /// Writes a file if one is due and it is this node's turn.
-    async fn check(&mut self, schedule: &BackupSchedule, cluster: ClusterId) {
-        let directory = BackupDirectory {
+    async fn check(&mut self, schedule: &SnapshotSchedule, cluster: ClusterId) {
+        let directory = SnapshotDirectory {
             path: schedule.directory.clone(),
             cluster,
             keep: schedule.keep,
@@ -205,9 +205,9 @@ impl<N: BackupNode> BackupScheduler<N> {
     /// Reads the directory, queries the other members, and publishes the results. Returns the members' announcements.
     async fn refresh(
         &mut self,
-        schedule: &BackupSchedule,
-        directory: &BackupDirectory,
-    ) -> Vec<(NodeId, BackupStatus)> {
+        schedule: &SnapshotSchedule,
+        directory: &SnapshotDirectory,
+    ) -> Vec<(NodeId, SnapshotStatus)> {
         let (directory, now, correction) =
             (directory.clone(), self.node.now(), self.clock_correction);
         let content = self
@@ -225,7 +225,7 @@ impl<N: BackupNode> BackupScheduler<N> {
         {
             tracing::info!("scheduled snapshots are written again");
         }
-        self.status = BackupStatus {
+        self.status = SnapshotStatus {
             interval_seconds: schedule.interval.as_secs(),
             latest,
             checked_at: now,
@@ -250,7 +250,7 @@ impl<N: BackupNode> BackupScheduler<N> {
     }
 
     /// Sets the clock correction from the median of the members' clocks. Returns whether the correction has changed.
-    fn update_clock_correction(&mut self, others: &[(NodeId, BackupStatus)]) -> bool {
+    fn update_clock_correction(&mut self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         let now = self.node.now();
         // A member that is writing may have announced its time minutes ago.
         let idle = others.iter().filter(|(_, status)| !status.is_writing);
@@ -276,7 +276,7 @@ impl<N: BackupNode> BackupScheduler<N> {
     }
 
     /// Returns the age of the cluster's latest file in seconds, or `None` if no responding member has a file.
-    fn youngest_age(&self, others: &[(NodeId, BackupStatus)]) -> Option<u64> {
+    fn youngest_age(&self, others: &[(NodeId, SnapshotStatus)]) -> Option<u64> {
         others
             .iter()
             .filter_map(|(_, status)| status.age())
@@ -285,7 +285,7 @@ impl<N: BackupNode> BackupScheduler<N> {
     }
 
     /// Returns whether the cluster needs a file that no other member is writing. The shortest interval of all members applies.
-    fn is_due(&self, others: &[(NodeId, BackupStatus)]) -> bool {
+    fn is_due(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         let interval = others
             .iter()
             .map(|(_, status)| status.interval_seconds)
@@ -295,12 +295,12 @@ impl<N: BackupNode> BackupScheduler<N> {
     }
 
     /// Returns whether no other candidate has waited longer for its turn.
-    fn is_first(&self, others: &[(NodeId, BackupStatus)]) -> bool {
+    fn is_first(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         let mut candidates = others.iter().filter(|(_, status)| status.is_candidate);
         candidates.all(|(id, status)| (self.status.latest, self.node.id()) < (status.latest, *id))
     }
 
-    fn is_pausing(&self, schedule: &BackupSchedule) -> bool {
+    fn is_pausing(&self, schedule: &SnapshotSchedule) -> bool {
         let pause = schedule.interval.min(RETRY_PAUSE_MAX).as_secs();
         self.failure
             .as_ref()
@@ -310,18 +310,18 @@ impl<N: BackupNode> BackupScheduler<N> {
     /// Runs `work` on its own thread, which a stopping node doesn't wait for. Returns `None` after a recorded failure.
     async fn run_file_operation<T: Send + 'static>(
         &mut self,
-        work: impl FnOnce() -> Result<T, BackupFileError> + Send + 'static,
+        work: impl FnOnce() -> Result<T, SnapshotFileError> + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
         // Ignore the errors: without a thread the receiver fails, and without a receiver the node has stopped.
         let _ = std::thread::Builder::new()
             .name("snapshots".to_owned())
             .spawn(move || drop(sender.send(work())));
-        let mut done = pin!(async { receiver.await.unwrap_or(Err(BackupFileError::NoThread)) });
+        let mut done = pin!(async { receiver.await.unwrap_or(Err(SnapshotFileError::NoThread)) });
         let result = match timeout(FILE_OPERATION_TIMEOUT, &mut done).await {
             Ok(result) => result,
             Err(_) => {
-                self.record_failure(&BackupFileError::TimedOut);
+                self.record_failure(&SnapshotFileError::TimedOut);
                 // Withdraw the announcement, whose age no longer advances. Keep waiting, so that threads don't pile up.
                 self.node.announce(None);
                 done.await
@@ -330,7 +330,7 @@ impl<N: BackupNode> BackupScheduler<N> {
         result.inspect_err(|error| self.record_failure(error)).ok()
     }
 
-    fn record_failure(&mut self, error: &BackupFileError) {
+    fn record_failure(&mut self, error: &SnapshotFileError) {
         let message = error.to_string();
         if self
             .failure

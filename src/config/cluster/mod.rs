@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keswick_base::secret::SecretString;
-use keswick_cluster::BackupSchedule;
+use keswick_cluster::SnapshotSchedule;
 use keswick_crypto::at_rest::ClusterId;
 
 use crate::config::keystore::WrappingKeyConfig;
@@ -59,7 +59,7 @@ pub(crate) struct ClusterConfig {
     /// Interval in hours at which new keys are rotated automatically. 0 disables rotation.
     pub rotate_every_hours: u32,
     /// Where and how often snapshot files are written, or `None` if this node writes none.
-    pub snapshots: Option<BackupSchedule>,
+    pub snapshots: Option<SnapshotSchedule>,
 }
 
 /// Source of secrets that all nodes of a cluster share.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use keswick_base::text::duration::GoDuration;
-use keswick_cluster::BackupSchedule;
+use keswick_cluster::SnapshotSchedule;
 
 use super::resolve::{NOT_SPECIFIED, duration, invalid, invalid_value};
 use crate::config::error::ConfigError;
@@ -35,7 +35,7 @@ impl RawSnapshotsConfig {
     }
 
     /// Validates the section and applies the defaults. `data` is the value of `cluster.path`.
-    pub(super) fn resolve(self, data: &str) -> Result<BackupSchedule, ConfigError> {
+    pub(super) fn resolve(self, data: &str) -> Result<SnapshotSchedule, ConfigError> {
         const DIRECTORY: &str = "cluster.snapshots.directory";
         const INTERVAL: &str = "cluster.snapshots.interval";
         if self.directory.is_empty() {
@@ -68,7 +68,7 @@ impl RawSnapshotsConfig {
                 ));
             }
         };
-        Ok(BackupSchedule {
+        Ok(SnapshotSchedule {
             directory: self.directory.into(),
             interval,
             keep,

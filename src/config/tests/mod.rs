@@ -82,8 +82,8 @@ fn the_smallest_file_has_the_documented_defaults() {
     assert_eq!(config.cache.any, Duration::from_secs(300));
     assert_eq!(config.cache.unused, Duration::from_secs(30));
     assert_eq!(config.cache.offline, Duration::ZERO);
-    assert_eq!(config.log.error, Level::INFO);
-    assert_eq!(config.log.audit, Level::INFO);
+    assert_eq!(config.log.error, LogLevel::INFO);
+    assert_eq!(config.log.audit, LogLevel::INFO);
     assert_eq!(config.log.format, LogFormat::Text);
     assert_eq!(fs_path(&config), Path::new("/keys"));
     assert!(config.policies.is_empty() && config.api.is_empty() && config.keys.is_empty());
@@ -116,7 +116,7 @@ fn the_annotated_sample_parses_to_the_expected_values() {
     assert!(config.api[0].skip_auth && config.api[1].skip_auth && !config.api[2].skip_auth);
     assert_eq!(config.api[0].timeout, Some(Duration::from_secs(10)));
     assert_eq!(config.api[1].timeout, None);
-    assert_eq!(config.log.audit, Level::OFF);
+    assert_eq!(config.log.audit, LogLevel::OFF);
     assert_eq!(config.keys, ["tenant-default", "tenant-backup"]);
     assert_eq!(config.warnings, Vec::<String>::new());
 }
@@ -604,7 +604,7 @@ fn values_are_checked_in_order() {
         parsed(&base("log: {error: true, audit: false}\n"))
             .log
             .audit,
-        Level::OFF
+        LogLevel::OFF
     );
     assert_eq!(
         parsed(&base("log: {error: '  on ', format: JSON}\n"))

@@ -23,29 +23,29 @@ use super::sealer::{self, Sealer};
 use super::{ClusterId, Epoch};
 
 /// Number of random bytes needed to encrypt a snapshot file: the salt, followed by the nonce prefix.
-pub const BACKUP_RANDOM_BYTES: usize = SALT_BYTES + PREFIX_BYTES;
+pub const SNAPSHOT_RANDOM_BYTES: usize = SALT_BYTES + PREFIX_BYTES;
 
 const MAGIC: [u8; 8] = *b"kes-bkup";
 const VERSION: u8 = 1;
 const SALT_BYTES: usize = 16;
 const PREFIX_BYTES: usize = 7;
-const HEADER_BYTES: usize = 8 + 1 + 8 + 4 + 16 + BACKUP_RANDOM_BYTES;
+const HEADER_BYTES: usize = 8 + 1 + 8 + 4 + 16 + SNAPSHOT_RANDOM_BYTES;
 const CHUNK_BYTES: usize = 1 << 20;
 const TAG_BYTES: usize = 16;
 
 /// Number of bytes to read in order to decrypt a snapshot file's first chunk. This covers the header, the chunk, and
 /// one more byte to detect a following chunk. A shorter file must be read in full.
-pub const BACKUP_HEAD_BYTES: usize = HEADER_BYTES + CHUNK_BYTES + TAG_BYTES + 1;
+pub const SNAPSHOT_HEAD_BYTES: usize = HEADER_BYTES + CHUNK_BYTES + TAG_BYTES + 1;
 
 /// Error from decrypting a snapshot file.
 #[derive(Debug, thiserror::Error)]
-pub enum BackupError {
+pub enum SnapshotFormatError {
     /// Reading the file failed.
     #[error("failed to read the snapshot: {0}")]
     Io(#[source] io::Error),
     /// The input is not a snapshot file.
     #[error("not a snapshot of a cluster")]
-    NotABackup,
+    NotASnapshot,
     /// The file has an unknown format version, most likely from a newer release.
     #[error("unsupported snapshot version {0}: this program supports only version {VERSION}")]
     UnknownVersion(u8),
@@ -59,29 +59,29 @@ pub enum BackupError {
 
 /// Unencrypted header of a snapshot file. It is only authenticated when the file is decrypted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BackupHeader {
+pub struct SnapshotHeader {
     /// ID of the root key that encrypts the file.
     pub root_key_id: RootKeyId,
     /// Epoch of the root key.
     pub epoch: Epoch,
     /// ID of the cluster that wrote the file.
     pub cluster_id: ClusterId,
-    random: [u8; BACKUP_RANDOM_BYTES],
+    random: [u8; SNAPSHOT_RANDOM_BYTES],
 }
 
-impl BackupHeader {
+impl SnapshotHeader {
     /// Reads the header and leaves `reader` at the first chunk.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if reading fails or the input is not a snapshot file of a known version.
-    pub fn read<R: Read>(reader: &mut R) -> Result<Self, BackupError> {
+    /// [`SnapshotFormatError`] if reading fails or the input is not a snapshot file of a known version.
+    pub fn read<R: Read>(reader: &mut R) -> Result<Self, SnapshotFormatError> {
         if read_array(reader)? != MAGIC {
-            return Err(BackupError::NotABackup);
+            return Err(SnapshotFormatError::NotASnapshot);
         }
         match read_array(reader)? {
             [VERSION] => {}
-            [version] => return Err(BackupError::UnknownVersion(version)),
+            [version] => return Err(SnapshotFormatError::UnknownVersion(version)),
         }
         Ok(Self {
             root_key_id: RootKeyId(read_array(reader)?),
@@ -103,12 +103,14 @@ impl BackupHeader {
     }
 }
 
-fn read_array<const N: usize>(reader: &mut impl Read) -> Result<[u8; N], BackupError> {
+fn read_array<const N: usize>(reader: &mut impl Read) -> Result<[u8; N], SnapshotFormatError> {
     let mut bytes = [0; N];
     match reader.read_exact(&mut bytes) {
         Ok(()) => Ok(bytes),
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(BackupError::NotABackup),
-        Err(error) => Err(BackupError::Io(error)),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Err(SnapshotFormatError::NotASnapshot)
+        }
+        Err(error) => Err(SnapshotFormatError::Io(error)),
     }
 }
 
@@ -119,19 +121,19 @@ impl Sealer {
     /// # Errors
     ///
     /// Fails if the header can't be written to `output`.
-    pub fn seal_backup<W: Write>(
+    pub fn seal_snapshot<W: Write>(
         &self,
         mut output: W,
-        random: &[u8; BACKUP_RANDOM_BYTES],
-    ) -> io::Result<BackupWriter<W>> {
-        let chunks = self.chunk_cipher(&BackupHeader {
+        random: &[u8; SNAPSHOT_RANDOM_BYTES],
+    ) -> io::Result<SnapshotWriter<W>> {
+        let chunks = self.chunk_cipher(&SnapshotHeader {
             root_key_id: self.root_key_id(),
             epoch: self.epoch(),
             cluster_id: self.cluster_id(),
             random: *random,
         });
         output.write_all(&chunks.header)?;
-        Ok(BackupWriter {
+        Ok(SnapshotWriter {
             output,
             chunks,
             buffer: Vec::with_capacity(CHUNK_BYTES + TAG_BYTES),
@@ -141,21 +143,21 @@ impl Sealer {
     /// Returns a reader that decrypts a snapshot file. `header` must already have been read from `input`.
     ///
     /// If the file was modified or truncated, the reader fails with an [`InvalidData`](io::ErrorKind::InvalidData)
-    /// error that wraps [`BackupError::NotAuthentic`]. The data returned before that error is authentic but incomplete.
+    /// error that wraps [`SnapshotFormatError::NotAuthentic`]. The data returned before that error is authentic but incomplete.
     ///
     /// # Errors
     ///
-    /// [`BackupError::OtherRootKey`] if `header` names a different root key, epoch or cluster.
-    pub fn open_backup<R: Read>(
+    /// [`SnapshotFormatError::OtherRootKey`] if `header` names a different root key, epoch or cluster.
+    pub fn open_snapshot<R: Read>(
         &self,
-        header: &BackupHeader,
+        header: &SnapshotHeader,
         input: R,
-    ) -> Result<BackupReader<R>, BackupError> {
+    ) -> Result<SnapshotReader<R>, SnapshotFormatError> {
         let ours = (self.root_key_id(), self.epoch(), self.cluster_id());
         if (header.root_key_id, header.epoch, header.cluster_id) != ours {
-            return Err(BackupError::OtherRootKey);
+            return Err(SnapshotFormatError::OtherRootKey);
         }
-        Ok(BackupReader {
+        Ok(SnapshotReader {
             input,
             chunks: self.chunk_cipher(header),
             ahead: None,
@@ -165,7 +167,7 @@ impl Sealer {
         })
     }
 
-    fn chunk_cipher(&self, header: &BackupHeader) -> ChunkCipher {
+    fn chunk_cipher(&self, header: &SnapshotHeader) -> ChunkCipher {
         let (salt, prefix) = header.random.split_at(SALT_BYTES);
         ChunkCipher {
             key: self.derive(&[b"kes/bkp/1", salt]),
@@ -222,14 +224,14 @@ impl ChunkCipher {
 }
 
 /// Writer that encrypts a snapshot file. The caller must call [`Self::finish`], or the file can't be decrypted.
-pub struct BackupWriter<W> {
+pub struct SnapshotWriter<W> {
     output: W,
     chunks: ChunkCipher,
     /// Buffered plaintext of the next chunk.
     buffer: Vec<u8>,
 }
 
-impl<W: Write> BackupWriter<W> {
+impl<W: Write> SnapshotWriter<W> {
     /// Writes the last chunk and returns the underlying writer.
     ///
     /// # Errors
@@ -256,7 +258,7 @@ impl<W: Write> BackupWriter<W> {
     }
 }
 
-impl<W: Write> Write for BackupWriter<W> {
+impl<W: Write> Write for SnapshotWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // Keep a full buffer until more data arrives, because it may be the last chunk.
         if self.buffer.len() == CHUNK_BYTES && !bytes.is_empty() {
@@ -280,7 +282,7 @@ enum ReaderState {
 }
 
 /// Reader that decrypts a snapshot file. The file is complete only if the reader reaches EOF without an error.
-pub struct BackupReader<R> {
+pub struct SnapshotReader<R> {
     input: R,
     chunks: ChunkCipher,
     /// First byte of the next chunk, read ahead to detect whether the current chunk is the last.
@@ -292,7 +294,7 @@ pub struct BackupReader<R> {
     state: ReaderState,
 }
 
-impl<R: Read> BackupReader<R> {
+impl<R: Read> SnapshotReader<R> {
     fn open_chunk(&mut self) -> io::Result<()> {
         self.opened.clear();
         self.given = 0;
@@ -313,7 +315,7 @@ impl<R: Read> BackupReader<R> {
     }
 }
 
-impl<R: Read> Read for BackupReader<R> {
+impl<R: Read> Read for SnapshotReader<R> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         while self.given == self.opened.len() {
             match self.state {
@@ -337,7 +339,10 @@ impl<R: Read> Read for BackupReader<R> {
 }
 
 fn not_authentic() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, BackupError::NotAuthentic)
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        SnapshotFormatError::NotAuthentic,
+    )
 }
 
 #[cfg(test)]

@@ -14,10 +14,10 @@ use crate::test_samples::{
     sealed, version,
 };
 use crate::{
-    AssignmentRecord, Command, DeletedKey, DeletedStage, KeyLocation, KeyRecord, KeySettings,
-    LoggedCommand, MergedKey, MergedRecord, Migration, MigrationStep, Op, Outcome,
-    PendingKeyChange, PolicyRecord, Rejection, Reply, Reservation, Schedule, SealedVersion,
-    VersionRecord, VersionStage,
+    AssignmentRecord, Command, DeletedStage, KeyLocation, KeyRecord, KeySettings, LoggedCommand,
+    MergedKey, MergedRecord, Migration, MigrationStep, Op, Outcome, PendingKeyChange, PolicyRecord,
+    Rejection, RemovedKeyRecord, Reply, Reservation, Schedule, SealedVersion, VersionRecord,
+    VersionStage,
 };
 
 fn hex(bytes: &[u8]) -> String {
@@ -391,7 +391,7 @@ fn check_merges(golden: &mut Golden) {
             next: 300,
         }),
     };
-    let deleted = DeletedKey {
+    let deleted = RemovedKeyRecord {
         key: key(1, 3),
         settings,
         deleted_at: key(1, 3).created_at,

@@ -1,7 +1,7 @@
 //! Tests that every state survives a round trip through an image, and that all corruption is detected.
 
 use keswick_base::secret::Key256;
-use keswick_crypto::at_rest::{BACKUP_RANDOM_BYTES, BackupHeader, RootKey, Sealer};
+use keswick_crypto::at_rest::{RootKey, SNAPSHOT_RANDOM_BYTES, Sealer, SnapshotHeader};
 use proptest::prelude::*;
 use serde::Deserialize;
 
@@ -215,13 +215,13 @@ fn an_image_survives_a_round_trip_through_a_backup() {
     let root = RootKey::from_bytes(Key256::new([1; 32]));
     let sealer = Sealer::new(&root, CLUSTER, 1);
     let mut backup = sealer
-        .seal_backup(Vec::new(), &[2; BACKUP_RANDOM_BYTES])
+        .seal_snapshot(Vec::new(), &[2; SNAPSHOT_RANDOM_BYTES])
         .expect("a header");
     write(&sample(), &mut backup).expect("an image");
     let backup = backup.finish().expect("the last chunk");
     let restore = |mut backup: &[u8]| {
-        let header = BackupHeader::read(&mut backup).expect("a header");
-        read(&mut sealer.open_backup(&header, backup).expect("the key"))
+        let header = SnapshotHeader::read(&mut backup).expect("a header");
+        read(&mut sealer.open_snapshot(&header, backup).expect("the key"))
     };
     assert_eq!(restore(&backup).expect("a state"), sample());
     let cut = restore(&backup[..backup.len() - 1]).expect_err("an error");

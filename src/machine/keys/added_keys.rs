@@ -8,7 +8,7 @@ use keswick_crypto::version_mark::FIRST_VERSION;
 use crate::apply::Batch;
 use crate::command::RequestId;
 use crate::keys::deleted_keys::{
-    DeletedKey, DeletedStage, DeletedVersion, deleted_id, deleted_version_id,
+    DeletedStage, DeletedVersion, RemovedKeyRecord, deleted_id, deleted_version_id,
 };
 use crate::level::REMOVED_KEY_RULES_LEVEL;
 use crate::outcome::{Outcome, Rejection};
@@ -86,7 +86,7 @@ impl Batch<'_> {
                 true => DeletedStage::AddedWithHmacOf { to, hmac_of },
                 false => part.stage.as_part_of(to, is_hmac_key),
             };
-            self.put(&deleted_id(name, id), DeletedKey { stage, ..part })?;
+            self.put(&deleted_id(name, id), RemovedKeyRecord { stage, ..part })?;
         }
         // Enable the disabled versions, because the key is added in order to decrypt its ciphertexts.
         let versions = self.state.deleted_versions_of(name, key);

@@ -29,9 +29,9 @@ use crate::state::{Record, State};
 /// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by ID.
 const KEY_DIGITS: usize = 32;
 
-/// A removed key, which can still be restored.
+/// The stored record of a removed key, which can still be restored.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct DeletedKey {
+pub struct RemovedKeyRecord {
     /// The key's record at the time of its removal.
     pub key: KeyRecord,
     /// The key's settings at the time of its removal.
@@ -131,7 +131,7 @@ pub(crate) fn parse_deleted_version_id(id: &str) -> Option<(&str, RequestId, u32
 
 impl State {
     /// Looks up a removed key by its name and the request ID that created it.
-    pub fn deleted_key(&self, name: &str, key: RequestId) -> Option<&DeletedKey> {
+    pub fn deleted_key(&self, name: &str, key: RequestId) -> Option<&RemovedKeyRecord> {
         self.deleted.get(&deleted_id(name, key))
     }
 
@@ -140,7 +140,7 @@ impl State {
     pub fn deleted_keys_from<'a>(
         &'a self,
         start: &'a str,
-    ) -> impl Iterator<Item = (&'a str, RequestId, &'a DeletedKey)> {
+    ) -> impl Iterator<Item = (&'a str, RequestId, &'a RemovedKeyRecord)> {
         let range = (Bound::Included(start), Bound::Unbounded);
         let found = self.deleted.range::<str, _>(range);
         found.filter_map(|(id, deleted)| {
@@ -165,7 +165,7 @@ impl State {
     pub fn deleted_keys_of<'a>(
         &'a self,
         name: &str,
-    ) -> impl Iterator<Item = (RequestId, &'a DeletedKey)> + use<'a> {
+    ) -> impl Iterator<Item = (RequestId, &'a RemovedKeyRecord)> + use<'a> {
         let (first, last) = (deleted_id(name, 0), deleted_id(name, RequestId::MAX));
         let range = (Bound::Included(first), Bound::Included(last));
         let found = self.deleted.range::<String, _>(range);
@@ -177,7 +177,7 @@ impl State {
         &'a self,
         name: &str,
         key: RequestId,
-    ) -> impl Iterator<Item = (RequestId, &'a DeletedKey)> + use<'a> {
+    ) -> impl Iterator<Item = (RequestId, &'a RemovedKeyRecord)> + use<'a> {
         let of_name = self.deleted_keys_of(name);
         of_name.filter(move |(_, deleted)| deleted.is_added_to(key))
     }
@@ -200,7 +200,7 @@ impl State {
     pub fn can_keep_deleted(&self, name: &str) -> bool {
         let keys = self.deleted.size() + CLUSTER_DELETED_RESERVE;
         let versions = self.deleted_versions.size() + CLUSTER_DELETED_RESERVE;
-        keys < DeletedKey::COUNT_MAX
+        keys < RemovedKeyRecord::COUNT_MAX
             && versions + self.version_records_of(name).count() <= DeletedVersion::COUNT_MAX
     }
 
@@ -218,7 +218,7 @@ impl State {
     }
 }
 
-impl DeletedKey {
+impl RemovedKeyRecord {
     /// Returns for how long the key existed. The two times may come from different clocks.
     fn lifetime_nanos(&self) -> i128 {
         let nanos =
@@ -270,7 +270,7 @@ impl Batch<'_> {
         let key = self.state.whole_key(name).ok_or(Rejection::NotFound)?;
         let deleted_at = self.time_of_removal(name, deleted_at);
         self.purge_one_if_full(name)?;
-        check_capacity::<DeletedKey>(self.state, 1)?;
+        check_capacity::<RemovedKeyRecord>(self.state, 1)?;
         check_capacity::<DeletedVersion>(self.state, key.versions.len())?;
         let until = self.state.hour_after(hours);
         let removed = RemovedKey {
@@ -292,7 +292,7 @@ impl Batch<'_> {
             return Err(Rejection::InvalidRecord);
         }
         let versions = self.state.version_records_of(name).count();
-        check_capacity::<DeletedKey>(self.state, 1)?;
+        check_capacity::<RemovedKeyRecord>(self.state, 1)?;
         check_capacity::<DeletedVersion>(self.state, versions)?;
         let removed = self.state.deleted_keys_of(name);
         let kept = removed.filter(|(_, deleted)| deleted.stage.added_to().is_none());
@@ -441,7 +441,7 @@ impl Batch<'_> {
     pub(crate) fn restore_deleted(
         &mut self,
         name: &str,
-        deleted: &DeletedKey,
+        deleted: &RemovedKeyRecord,
     ) -> Result<Outcome, Rejection> {
         self.check_versions(&deleted.key.versions)?;
         let id = deleted_id(name, deleted.key.request_id);
@@ -494,7 +494,7 @@ impl Batch<'_> {
     }
 
     pub(crate) fn remove_deleted(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
-        self.remove::<DeletedKey>(&deleted_id(name, key))?;
+        self.remove::<RemovedKeyRecord>(&deleted_id(name, key))?;
         self.drop_orphaned_attributes(name, key);
         let numbers = self.state.deleted_versions_of(name, key);
         for number in numbers.map(|(number, _)| number).collect::<Vec<_>>() {

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::apply::Batch;
 use crate::command::RequestId;
 use crate::keys::added_keys::KEY_PREDECESSORS_MAX;
-use crate::keys::deleted_keys::{DeletedKey, DeletedStage, DeletedVersion, deleted_version_id};
+use crate::keys::deleted_keys::{
+    DeletedStage, DeletedVersion, RemovedKeyRecord, deleted_version_id,
+};
 use crate::keys::settings::KeySettings;
 use crate::keys::versions::version_id;
 use crate::keys::whole_key::{RemovedKey, WholeKey};
@@ -30,7 +32,7 @@ pub enum MergedRecord {
     /// The key is imported as a current key.
     Current(KeyRecord, KeySettings),
     /// The key is imported as a removed key.
-    Removed(DeletedKey),
+    Removed(RemovedKeyRecord),
 }
 
 impl MergedKey {

@@ -12,7 +12,7 @@ use crate::apply::Batch;
 use crate::command::RequestId;
 use crate::keys::attributes::KeyAttributes;
 use crate::keys::deleted_keys::{
-    DeletedKey, DeletedStage, DeletedVersion, deleted_id, deleted_version_id,
+    DeletedStage, DeletedVersion, RemovedKeyRecord, deleted_id, deleted_version_id,
 };
 use crate::keys::id_stem::split_id;
 use crate::keys::settings::KeySettings;
@@ -47,7 +47,7 @@ pub struct WholeKey {
     pub attributes: Option<KeyAttributes>,
 }
 
-/// A key that was removed.
+/// A removed key with all its parts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemovedKey {
     /// The key at the time of its removal.
@@ -154,7 +154,7 @@ impl State {
 
     /// Looks up a removed key by name and ID.
     pub fn removed_key(&self, name: &str, id: RequestId) -> Option<RemovedKey> {
-        let DeletedKey {
+        let RemovedKeyRecord {
             key,
             settings,
             deleted_at,
@@ -259,7 +259,13 @@ impl Batch<'_> {
 
 impl RemovedKey {
     /// Converts the removed key into the records that store it. The last uses are dropped.
-    pub fn into_records(self) -> (DeletedKey, Vec<(u32, VersionRecord)>, Option<KeyAttributes>) {
+    pub fn into_records(
+        self,
+    ) -> (
+        RemovedKeyRecord,
+        Vec<(u32, VersionRecord)>,
+        Option<KeyAttributes>,
+    ) {
         let Self {
             key:
                 WholeKey {
@@ -272,7 +278,7 @@ impl RemovedKey {
             removed_at,
             stage,
         } = self;
-        let deleted = DeletedKey {
+        let deleted = RemovedKeyRecord {
             key: record,
             settings,
             deleted_at: removed_at,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_cluster::{BackupSchedule, KeyLifecycleSettings};
+use keswick_cluster::{KeyLifecycleSettings, SnapshotSchedule};
 use keswick_keystore::{KeyStore, StoreDescription};
 use keswick_raft::Settings;
 
@@ -29,7 +29,7 @@ pub(in crate::node) struct PreparedCluster {
     /// Whether keys may migrate between the cluster and the external keystore.
     pub(super) can_migrate: bool,
     pub(super) rules: KeyLifecycleSettings,
-    pub(super) snapshots: Option<BackupSchedule>,
+    pub(super) snapshots: Option<SnapshotSchedule>,
 }
 
 /// An open external keystore and its related settings.

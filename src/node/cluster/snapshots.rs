@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
-use keswick_cluster::{BackupSchedule, BackupScheduler, RecordSealer};
+use keswick_cluster::{RecordSealer, SnapshotSchedule, SnapshotScheduler};
 use keswick_raft::RaftHandle;
 use keswick_wire::scheduled_snapshots::ScheduledSnapshots;
 use tokio::task::JoinHandle;
 
 /// The running task. Dropping this value ends the task.
 pub(super) struct SnapshotTask {
-    schedule: Published<Option<BackupSchedule>>,
+    schedule: Published<Option<SnapshotSchedule>>,
     /// Results of the task, or `None` without a schedule.
     pub(super) overview: Published<Option<ScheduledSnapshots>>,
     task: JoinHandle<()>,
@@ -24,11 +24,11 @@ impl SnapshotTask {
         raft: RaftHandle,
         seals: Arc<RecordSealer>,
         data: PathBuf,
-        schedule: Option<BackupSchedule>,
+        schedule: Option<SnapshotSchedule>,
     ) -> Self {
         let (schedule, overview) = (Published::new(schedule), Published::new(None));
         let task = task::spawn(
-            BackupScheduler::new(raft, seals, data, overview.clone()).run(schedule.clone()),
+            SnapshotScheduler::new(raft, seals, data, overview.clone()).run(schedule.clone()),
         );
         Self {
             schedule,
@@ -37,7 +37,7 @@ impl SnapshotTask {
         }
     }
 
-    pub(super) fn set_schedule(&self, schedule: Option<BackupSchedule>) {
+    pub(super) fn set_schedule(&self, schedule: Option<SnapshotSchedule>) {
         self.schedule.publish(schedule);
     }
 }

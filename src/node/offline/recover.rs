@@ -7,7 +7,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::os::os_error;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
 use keswick_base::tasks::task;
-use keswick_cluster::{KeyShareCollector, write_backup};
+use keswick_cluster::{KeyShareCollector, write_snapshot};
 use keswick_crypto::at_rest::Keyring;
 use keswick_machine::State;
 use keswick_raft::{MemberObjection, RecoveryObjection, StoredClusterInfo, recover_as_single_node};
@@ -63,7 +63,7 @@ impl RecoveryPreview {
         let failed = |error: std::io::Error| named(&os_error::reason(&error));
         let file = OutputFile::create(path, PRIVATE, IfExists::Fail).map_err(failed)?;
         let mut output = BufWriter::new(file);
-        write_backup(&self.state, keyring, &mut output).map_err(|error| named(&error))?;
+        write_snapshot(&self.state, keyring, &mut output).map_err(|error| named(&error))?;
         let file = output.into_inner().map_err(|error| error.into_error());
         file.and_then(OutputFile::finish).map_err(failed)
     }

@@ -4,7 +4,7 @@ use std::io::BufReader;
 use std::path::Path;
 
 use keswick_base::os::{input_file, os_error};
-use keswick_cluster::{KeyShareCollector, OpenBackupError, read_backup};
+use keswick_cluster::{KeyShareCollector, OpenSnapshotError, read_snapshot};
 use keswick_crypto::at_rest::Keyring;
 use keswick_machine::State;
 
@@ -36,8 +36,8 @@ pub(crate) async fn configured_root_keys(path: &Path) -> Result<Keyring, NodeErr
 /// A message for the operator if the file cannot be read, decrypted or restored.
 pub(crate) fn open_snapshot_file(path: &Path, keyring: Keyring) -> Result<State, String> {
     let file = input_file::open(path).map_err(|error| os_error::reason(&error))?;
-    read_backup(BufReader::new(file), keyring).map_err(|error| match error {
-        OpenBackupError::UnknownRootKey { key_id, .. } => {
+    read_snapshot(BufReader::new(file), keyring).map_err(|error| match error {
+        OpenSnapshotError::UnknownRootKey { key_id, .. } => {
             format!("it needs root key {key_id}; name a file with that key in '--key'")
         }
         error => error.to_string(),

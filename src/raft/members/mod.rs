@@ -17,7 +17,7 @@ use crate::local_node::LocalNode;
 use crate::members::keystore_probe::ProbeHandler;
 use crate::members::probes::{ReportedPauses, RoundTrips};
 use crate::members::settings::LastReports;
-use crate::members::snapshot_status::BackupStatus;
+use crate::members::snapshot_status::SnapshotStatus;
 use crate::members::withdrawals::Checkpoints;
 use crate::transport::dial::Dialer;
 
@@ -28,7 +28,7 @@ pub struct Members {
     /// Whether this node can take part in a key migration. Reported to other nodes.
     pub(crate) can_migrate: Published<bool>,
     /// This node's part in writing scheduled snapshot files.
-    pub(crate) backup_status: Published<Option<BackupStatus>>,
+    pub(crate) snapshot_status: Published<Option<SnapshotStatus>>,
     last_reports: LastReports,
     pub(crate) round_trips: Published<RoundTrips>,
     reported_pauses: Published<ReportedPauses>,
@@ -47,7 +47,7 @@ impl Members {
             local: Arc::clone(local),
             dialer,
             can_migrate,
-            backup_status: Published::new(None),
+            snapshot_status: Published::new(None),
             last_reports: LastReports::default(),
             round_trips: Published::new(RoundTrips::default()),
             reported_pauses: Published::new(ReportedPauses::default()),

@@ -6,7 +6,7 @@ use crate::members::Members;
 
 /// One node's part in writing scheduled snapshot files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct BackupStatus {
+pub struct SnapshotStatus {
     /// Value of `cluster.snapshots.interval`.
     pub interval_seconds: u64,
     /// Unix time of the latest file in the node's directory, if there is one.
@@ -19,7 +19,7 @@ pub struct BackupStatus {
     pub is_writing: bool,
 }
 
-impl BackupStatus {
+impl SnapshotStatus {
     /// Returns the age of the latest file in seconds, or `None` if there is no file.
     pub fn age(&self) -> Option<u64> {
         Some(u64::try_from(self.checked_at.saturating_sub(self.latest?)).unwrap_or(0))
@@ -28,12 +28,12 @@ impl BackupStatus {
 
 impl Members {
     /// Sets what this node reports to the other members. `None` means that it writes no scheduled snapshots.
-    pub fn set_backup_status(&self, status: Option<BackupStatus>) {
-        self.backup_status.publish(status);
+    pub fn set_snapshot_status(&self, status: Option<SnapshotStatus>) {
+        self.snapshot_status.publish(status);
     }
 
     /// Queries the other members. Omits those that don't respond or write no scheduled snapshots.
-    pub async fn backup_status_of_members(&self) -> Vec<(NodeId, BackupStatus)> {
+    pub async fn snapshot_status_of_members(&self) -> Vec<(NodeId, SnapshotStatus)> {
         let survey = self.survey_members().await;
         survey
             .present()

@@ -8,7 +8,7 @@ use keswick_base::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
 use keswick_base::tasks::task;
 use keswick_base::version::VERSION;
 use keswick_storage::{
-    BlockingJobs, DbError, LeaderHistory, Snapshot, SnapshotFile, StorageHandle, Vote,
+    BlockingJobs, DbError, LeaderHistory, RaftSnapshotFile, Snapshot, StorageHandle, Vote,
 };
 use openraft::Snapshot as RaftSnapshot;
 use sha2::{Digest, Sha256};
@@ -36,7 +36,7 @@ pub(super) fn parts(
     leaders: &LeaderHistory,
 ) -> mpsc::Receiver<InstallSnapshotRequest> {
     let (send, parts) = mpsc::channel(PARTS_AHEAD);
-    let file: SnapshotFile = (*snapshot.snapshot).clone();
+    let file: RaftSnapshotFile = (*snapshot.snapshot).clone();
     let header = convert::snapshot_header_to(vote, &snapshot.meta, file.bytes(), leaders);
     // The task ends early if the receiver is dropped or a read fails. The peer rejects an incomplete snapshot.
     drop(task::spawn(read_parts(jobs, file, header, send)));
@@ -45,7 +45,7 @@ pub(super) fn parts(
 
 async fn read_parts(
     jobs: BlockingJobs,
-    file: SnapshotFile,
+    file: RaftSnapshotFile,
     header: super::proto::SnapshotHeader,
     send: mpsc::Sender<InstallSnapshotRequest>,
 ) -> Option<()> {
@@ -74,7 +74,11 @@ async fn read_parts(
 }
 
 /// Reads the chunk at `offset`, which must be before the end of the file, and adds it to `digest`. Blocks.
-fn read_chunk(file: &SnapshotFile, offset: u64, mut digest: Sha256) -> io::Result<(Bytes, Sha256)> {
+fn read_chunk(
+    file: &RaftSnapshotFile,
+    offset: u64,
+    mut digest: Sha256,
+) -> io::Result<(Bytes, Sha256)> {
     let left = usize::try_from(file.bytes() - offset).unwrap_or(usize::MAX);
     let mut chunk = vec![0; left.min(SNAPSHOT_CHUNK_BYTES)];
     if file.read_at(offset, &mut chunk)? < chunk.len() {
@@ -140,7 +144,7 @@ pub(super) async fn receive(
 /// Verifies a received snapshot before Raft sees it. Raft would treat a damaged snapshot as a disk failure, and stop.
 async fn verify_snapshot(
     header: DecodedSnapshotHeader,
-    file: SnapshotFile,
+    file: RaftSnapshotFile,
     storage: &StorageHandle,
 ) -> Result<ReceivedSnapshot, Status> {
     let (described, own) = (header.meta.clone(), storage.applied().load_full());

@@ -44,7 +44,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// A Raft snapshot on disk, either complete or still being received. Clones share the open file, which stays readable
 /// even after it is replaced.
 #[derive(Clone, Debug)]
-pub struct SnapshotFile(Arc<Inner>);
+pub struct RaftSnapshotFile(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -83,7 +83,7 @@ impl Write for SyncingWriter<'_> {
     }
 }
 
-impl SnapshotFile {
+impl RaftSnapshotFile {
     /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.0.path
@@ -122,10 +122,6 @@ impl SnapshotFile {
     /// # Errors
     ///
     /// If writing fails, or if the snapshot is already complete.
-    #[expect(
-        clippy::needless_pass_by_ref_mut,
-        reason = "two appends must not overlap"
-    )]
     pub fn append(&mut self, content: &[u8]) -> io::Result<()> {
         if !self.0.temporary.load(Ordering::Acquire) {
             return Err(io::Error::other("the snapshot is complete"));
@@ -264,7 +260,7 @@ impl Drop for Inner {
 
 /// Reader with its own offset, so that several can read one file concurrently.
 struct Reader<'a> {
-    file: &'a SnapshotFile,
+    file: &'a RaftSnapshotFile,
     offset: u64,
 }
 

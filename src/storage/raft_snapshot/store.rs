@@ -15,7 +15,7 @@ use crate::dir::{self, DataDir, DirError};
 use crate::error::DbError;
 use crate::hooks::{DiskFile, DiskHooks, Step};
 use crate::log::table::next_index;
-use crate::raft_snapshot::file::SnapshotFile;
+use crate::raft_snapshot::file::RaftSnapshotFile;
 use crate::state::applied::AppliedState;
 use crate::types::{LogId, Snapshot, SnapshotMeta};
 
@@ -38,7 +38,7 @@ pub(crate) struct RaftSnapshotStore {
 #[derive(Clone)]
 struct StoredSnapshot {
     meta: SnapshotMeta,
-    file: SnapshotFile,
+    file: RaftSnapshotFile,
 }
 
 impl RaftSnapshotStore {
@@ -109,7 +109,7 @@ impl RaftSnapshotStore {
     }
 
     /// Creates a temporary file for receiving a Raft snapshot. Blocks.
-    pub(crate) fn receive(&self) -> Result<SnapshotFile, DbError> {
+    pub(crate) fn receive(&self) -> Result<RaftSnapshotFile, DbError> {
         self.before_write()?;
         self.create_temporary()
     }
@@ -117,7 +117,7 @@ impl RaftSnapshotStore {
     /// Stores the verified Raft snapshot `file` under its final name, without making it the current one. Blocks.
     pub(crate) fn adopt(
         &self,
-        file: &SnapshotFile,
+        file: &RaftSnapshotFile,
         meta: &SnapshotMeta,
     ) -> Result<UninstalledSnapshot, DbError> {
         let own = file.path().parent() == Some(&self.path);
@@ -161,13 +161,13 @@ impl RaftSnapshotStore {
         allowed.map_err(DbError::io("write a snapshot"))
     }
 
-    fn create_temporary(&self) -> Result<SnapshotFile, DbError> {
+    fn create_temporary(&self) -> Result<RaftSnapshotFile, DbError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.path.join(format!("{number}.{TEMPORARY_EXTENSION}"));
-        SnapshotFile::create(path).map_err(DbError::io("create a snapshot"))
+        RaftSnapshotFile::create(path).map_err(DbError::io("create a snapshot"))
     }
 
-    fn copy(&self, source: &SnapshotFile) -> Result<SnapshotFile, DbError> {
+    fn copy(&self, source: &RaftSnapshotFile) -> Result<RaftSnapshotFile, DbError> {
         self.before_write()?;
         let target = self.create_temporary()?;
         let copied = target.copy_from(source);
@@ -178,7 +178,7 @@ impl RaftSnapshotStore {
     /// Syncs a complete file and renames it to its final name.
     fn sync_and_rename(
         &self,
-        file: &SnapshotFile,
+        file: &RaftSnapshotFile,
         meta: SnapshotMeta,
     ) -> Result<StoredSnapshot, DbError> {
         let allowed = self.hooks.before_fsync(DiskFile::Snapshot);
@@ -195,7 +195,7 @@ impl RaftSnapshotStore {
             .and_then(|directory| directory.sync_all())
             .map_err(DbError::io("sync the snapshot directory"))?;
         self.hooks.reached(Step::SnapshotStored);
-        let file = SnapshotFile::open(path).map_err(DbError::io("open a snapshot"))?;
+        let file = RaftSnapshotFile::open(path).map_err(DbError::io("open a snapshot"))?;
         Ok(StoredSnapshot { meta, file })
     }
 
@@ -344,7 +344,7 @@ fn remove(file: &Path) -> Result<(), DirError> {
 }
 
 fn check_file(path: &Path) -> Result<StoredSnapshot, DbError> {
-    let file = SnapshotFile::open(path.to_owned()).map_err(DbError::io("open a snapshot"))?;
+    let file = RaftSnapshotFile::open(path.to_owned()).map_err(DbError::io("open a snapshot"))?;
     let meta = file.check_digests()?;
     Ok(StoredSnapshot { meta, file })
 }

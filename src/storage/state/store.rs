@@ -19,7 +19,7 @@ use crate::hooks::Step;
 use crate::log::table::next_index;
 use crate::log::traced::TracedProposals;
 use crate::raft_snapshot::builder::SnapshotBuilder;
-use crate::raft_snapshot::file::SnapshotFile;
+use crate::raft_snapshot::file::RaftSnapshotFile;
 use crate::raft_snapshot::store::RaftSnapshotStore;
 use crate::state::applied::{AppliedState, RecordChanges};
 use crate::state::table::LoadedState;
@@ -226,7 +226,7 @@ impl StateStore {
         }
     }
 
-    async fn install(&self, meta: SnapshotMeta, file: SnapshotFile) -> Result<(), DbError> {
+    async fn install(&self, meta: SnapshotMeta, file: RaftSnapshotFile) -> Result<(), DbError> {
         self.disk.ensure_healthy()?;
         let here = self.publisher.published.load().last_applied;
         if next_index(meta.last_log_id) < next_index(here) {
@@ -295,7 +295,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError> {
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<RaftSnapshotFile>, StorageError> {
         let images = Arc::clone(&self.images);
         let file = self
             .disk
@@ -309,7 +309,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
-        snapshot: Box<SnapshotFile>,
+        snapshot: Box<RaftSnapshotFile>,
     ) -> Result<(), StorageError> {
         let installed = self.install(meta.clone(), *snapshot).await;
         installed.map_err(RaftOperation::WriteSnapshot.error_mapper())

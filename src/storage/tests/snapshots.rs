@@ -16,7 +16,7 @@ async fn leader(path: &Path) -> (Storage, Snapshot) {
 }
 
 /// Copies a Raft snapshot in chunks, as the transport does.
-fn send(snapshot: &Snapshot, to: &StorageHandle) -> SnapshotFile {
+fn send(snapshot: &Snapshot, to: &StorageHandle) -> RaftSnapshotFile {
     let mut received = to.receive_snapshot().expect("file");
     let mut buffer = [0; 1000];
     let mut offset = 0;

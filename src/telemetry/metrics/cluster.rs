@@ -41,7 +41,7 @@ pub struct ClusterStats {
     /// Number of keys that the cluster stores.
     pub keys: u64,
     /// Statistics of the scheduled snapshots, or `None` if this node has no schedule.
-    pub backups: Option<BackupStats>,
+    pub backups: Option<SnapshotStats>,
     /// Whether the cluster stores the keys itself, and uses no external keystore.
     pub stores_keys: bool,
     /// Time until this node stops serving keys. `None` if it has a quorum, or needs none to serve keys.
@@ -54,7 +54,7 @@ pub struct ClusterStats {
 
 /// Statistics of the scheduled snapshot files.
 #[derive(Clone, Copy, Debug)]
-pub struct BackupStats {
+pub struct SnapshotStats {
     /// Seconds since any responding member wrote a file, or since the schedule began if there is no file.
     pub age: u64,
     /// Configured seconds between two files.
@@ -63,7 +63,7 @@ pub struct BackupStats {
     pub is_failing: bool,
 }
 
-impl BackupStats {
+impl SnapshotStats {
     fn add_to(self, families: &mut MetricFamilyBuilder) {
         families.gauge(
             "kes_cluster_snapshot_age_seconds",

@@ -40,7 +40,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
     let times = Histogram::new(&LATENCY);
     times.observe_time(Duration::from_millis(4));
     let cluster = ClusterStats {
-        backups: Some(BackupStats {
+        backups: Some(SnapshotStats {
             age: 60,
             interval: 3600,
             is_failing: false,

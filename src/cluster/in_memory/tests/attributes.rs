@@ -144,7 +144,7 @@ fn an_alias_refers_to_one_key() {
 #[test]
 fn a_merge_keeps_the_aliases_of_the_cluster() {
     let mut harness = ModelHarness::with_attributes();
-    let snapshot = harness.store.raft.with_state(State::for_backup);
+    let snapshot = harness.store.raft.with_state(State::for_snapshot);
     harness
         .alias("a", ALIAS, AliasChange::Delete)
         .expect("deleted");

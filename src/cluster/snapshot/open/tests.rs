@@ -10,7 +10,7 @@ use crate::test_samples::{apply, backup, cluster, founded, root_key, rotate, sea
 fn a_backup_restores_what_was_backed_up() {
     let of_old = seals(&[1]);
     let old = cluster(&of_old, 500, 200);
-    let opened = OpenedBackup::open(backup(&of_old, &old).as_slice(), &of_old).expect("a backup");
+    let opened = OpenedSnapshot::open(backup(&of_old, &old).as_slice(), &of_old).expect("a backup");
     let mut new = founded(&of_old);
     assert_ne!(new.content_digest(), old.content_digest());
     for batch in opened.batches(5) {
@@ -32,8 +32,8 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
     for value in [b"two", b"new"] {
         rotate(&seals, &mut old, "key-1", value);
     }
-    let content = backup(&seals, &old.for_backup());
-    let opened = OpenedBackup::open(content.as_slice(), &seals).expect("a backup");
+    let content = backup(&seals, &old.for_snapshot());
+    let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
     assert_eq!(opened.counts().versions, 2);
     let mut new = founded(&seals);
     let refused = opened
@@ -54,7 +54,7 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
 fn batches_of_large_records_have_fewer_operations() {
     let seals = seals(&[1]);
     let state = cluster(&seals, 12, 14_000);
-    let opened = OpenedBackup::open(backup(&seals, &state).as_slice(), &seals).expect("a backup");
+    let opened = OpenedSnapshot::open(backup(&seals, &state).as_slice(), &seals).expect("a backup");
     let lengths: Vec<usize> = opened.batches(5).map(|batch| batch.len()).collect();
     assert!(lengths.iter().all(|length| *length <= 6), "{lengths:?}");
     assert_eq!(lengths.iter().sum::<usize>(), 12 + 4);
@@ -64,7 +64,7 @@ fn batches_of_large_records_have_fewer_operations() {
 fn an_empty_backup_is_valid() {
     let seals = seals(&[1]);
     let content = backup(&seals, &founded(&seals));
-    let opened = OpenedBackup::open(content.as_slice(), &seals).expect("a backup");
+    let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
     assert_eq!(opened.batches(1).count(), 1);
 }
 
@@ -72,7 +72,11 @@ fn an_empty_backup_is_valid() {
 fn a_truncated_or_modified_backup_is_rejected() {
     let seals = seals(&[1]);
     let content = backup(&seals, &cluster(&seals, 300, 10_000));
-    let open = |content: &[u8]| OpenedBackup::open(content, &seals).err().expect("refused");
+    let open = |content: &[u8]| {
+        OpenedSnapshot::open(content, &seals)
+            .err()
+            .expect("refused")
+    };
     let header = 60;
     let chunk = (1 << 20) + 16;
     for length in [
@@ -86,7 +90,7 @@ fn a_truncated_or_modified_backup_is_rejected() {
     ] {
         let error = open(&content[..length]);
         assert!(
-            matches!(error, OpenBackupError::Sealed(_)),
+            matches!(error, OpenSnapshotError::Sealed(_)),
             "{length}: {error}"
         );
     }
@@ -96,7 +100,7 @@ fn a_truncated_or_modified_backup_is_rejected() {
         let error = open(&flipped);
         let is_named = matches!(
             error,
-            OpenBackupError::Sealed(_) | OpenBackupError::UnknownRootKey { .. }
+            OpenSnapshotError::Sealed(_) | OpenSnapshotError::UnknownRootKey { .. }
         );
         assert!(is_named, "{place}: {error}");
     }
@@ -111,7 +115,7 @@ fn a_truncated_or_modified_backup_is_rejected() {
     let missing = [&content[..first.end], &content[second.end..]].concat();
     for bad in [swapped, missing] {
         let error = open(&bad);
-        assert!(matches!(error, OpenBackupError::Sealed(_)), "{error}");
+        assert!(matches!(error, OpenSnapshotError::Sealed(_)), "{error}");
     }
 }
 
@@ -119,10 +123,10 @@ fn a_truncated_or_modified_backup_is_rejected() {
 fn the_error_for_a_missing_root_key_includes_its_id() {
     let of_old = seals(&[1]);
     let content = backup(&of_old, &cluster(&of_old, 1, 10));
-    let error = OpenedBackup::open(content.as_slice(), &seals(&[2]));
+    let error = OpenedSnapshot::open(content.as_slice(), &seals(&[2]));
     let error = error.err().expect("refused").to_string();
     assert!(error.contains(&root_key(1).id().to_string()), "{error}");
-    assert!(OpenedBackup::open(content.as_slice(), &seals(&[2, 1])).is_ok());
+    assert!(OpenedSnapshot::open(content.as_slice(), &seals(&[2, 1])).is_ok());
 }
 
 /// During a root key rotation, records are encrypted with both the old and the new key.
@@ -135,9 +139,12 @@ fn a_backup_needs_the_root_keys_of_all_its_records() {
         .expect("a proposal");
     apply(&mut state, 4, next);
     let content = backup(&both, &state);
-    let error = OpenedBackup::open(content.as_slice(), &seals(&[2])).err();
-    assert!(matches!(error, Some(OpenBackupError::Seal(_))), "{error:?}");
-    assert!(OpenedBackup::open(content.as_slice(), &both).is_ok());
+    let error = OpenedSnapshot::open(content.as_slice(), &seals(&[2])).err();
+    assert!(
+        matches!(error, Some(OpenSnapshotError::Seal(_))),
+        "{error:?}"
+    );
+    assert!(OpenedSnapshot::open(content.as_slice(), &both).is_ok());
 }
 
 /// A snapshot file can be authentic and still have content that no cluster may restore.
@@ -147,18 +154,18 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
     let state = cluster(&seals, 2, 10);
     let sealer = seals.current_sealer(&state).expect("a sealer");
     let garbage = sealed(&sealer, b"garbage that is sealed");
-    let error = OpenedBackup::open(garbage.as_slice(), &seals).err();
+    let error = OpenedSnapshot::open(garbage.as_slice(), &seals).err();
     assert!(
-        matches!(error, Some(OpenBackupError::Image(_))),
+        matches!(error, Some(OpenSnapshotError::Image(_))),
         "{error:?}"
     );
 
     let mut image = Vec::new();
     image::write(&founded(&seals), &mut image).expect("an image");
     let of_another = sealed(&sealer, &image);
-    let error = OpenedBackup::open(of_another.as_slice(), &seals).err();
+    let error = OpenedSnapshot::open(of_another.as_slice(), &seals).err();
     assert!(
-        matches!(error, Some(OpenBackupError::Contradiction)),
+        matches!(error, Some(OpenSnapshotError::Contradiction)),
         "{error:?}"
     );
 
@@ -171,9 +178,9 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
     };
     apply(&mut unfinished, 9, begin);
     let content = backup(&seals, &unfinished);
-    let error = OpenedBackup::open(content.as_slice(), &seals).err();
+    let error = OpenedSnapshot::open(content.as_slice(), &seals).err();
     assert!(
-        matches!(error, Some(OpenBackupError::Contradiction)),
+        matches!(error, Some(OpenSnapshotError::Contradiction)),
         "{error:?}"
     );
 }

@@ -1,6 +1,6 @@
 //! Decides whether an older snapshot file may hold the only copy of something that the cluster has lost.
 
-use keswick_machine::{DeletedKey, DeletedStage, State};
+use keswick_machine::{DeletedStage, RemovedKeyRecord, State};
 
 use super::merge_plan::plan;
 use crate::root_key::seals::{RecordSealer, SealError};
@@ -23,8 +23,8 @@ pub(crate) fn loss_since(
     current: &State,
     seals: &RecordSealer,
 ) -> Result<Option<Loss>, SealError> {
-    let new = current.for_backup();
-    let is_restorable = |key: &DeletedKey| matches!(key.stage, DeletedStage::Kept { until } if until > current.hours());
+    let new = current.for_snapshot();
+    let is_restorable = |key: &RemovedKeyRecord| matches!(key.stage, DeletedStage::Kept { until } if until > current.hours());
     let (mut has_lost_settings, mut has_unknown_removed_key) = (false, false);
     let names = old.key_names().into_iter();
     for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {

@@ -16,7 +16,7 @@ use super::merge_plan::{MergeConflict, Plan, Step, plan};
 use super::{RestoreCoordinator, RestoreError};
 use crate::keys::keystore::SEAL_ATTEMPTS_MAX;
 use crate::root_key::seals::{RecordSealer, SealError};
-use crate::snapshot::open::OpenBackupError;
+use crate::snapshot::open::OpenSnapshotError;
 
 /// Number of planning rounds needed per key name. The rounds create the key, add its versions, activate them, and
 /// confirm that nothing is left.
@@ -94,7 +94,7 @@ impl RestoreCoordinator {
         let (snapshot, report) = self.open_and_compare(id).await?;
         let (cluster, seals) = (self.raft.local().state(), Arc::clone(&self.seals));
         let loss =
-            move || Ok(loss_since(&snapshot, &cluster, &seals).map_err(OpenBackupError::Seal)?);
+            move || Ok(loss_since(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?);
         Ok(MergeReport {
             may_be_needed: Some(self.blocking(loss).await?.is_some()),
             ..report
@@ -150,7 +150,7 @@ impl RestoreCoordinator {
         let snapshot = self.open(upload).await?.state().clone();
         let (cluster, seals) = (self.raft.local().state(), Arc::clone(&self.seals));
         let compared = self.blocking(move || {
-            let merged = compare(&snapshot, &cluster, &seals).map_err(OpenBackupError::Seal)?;
+            let merged = compare(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?;
             Ok((snapshot, merged))
         });
         compared.await
@@ -187,7 +187,7 @@ impl RestoreCoordinator {
             let plans = planned.iter();
             let plans = plans.map(|name| plan(&snapshot, &cluster, &seals, name));
             let plans: Result<Vec<Plan>, SealError> = plans.collect();
-            Ok(plans.map_err(OpenBackupError::Seal)?)
+            Ok(plans.map_err(OpenSnapshotError::Seal)?)
         });
         let (mut steps, mut unfinished) = (Vec::new(), Vec::new());
         for (name, plan) in names.iter().zip(plans.await?) {

@@ -13,8 +13,8 @@ use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_machine::level::{KEY_MERGES_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_machine::{
-    DeletedKey, DeletedStage, KEY_PREDECESSORS_MAX, KeyRecord, KeySettings, MergedKey,
-    MergedRecord, NamedKeys, Op, RemovedKey, RequestId, Schedule, Sealed, SealedVersion, State,
+    DeletedStage, KEY_PREDECESSORS_MAX, KeyRecord, KeySettings, MergedKey, MergedRecord, NamedKeys,
+    Op, RemovedKey, RemovedKeyRecord, RequestId, Schedule, Sealed, SealedVersion, State,
     VersionRecord, VersionStage, WholeKey,
 };
 
@@ -399,7 +399,7 @@ impl Planner<'_> {
         };
         let record = match entry.removal {
             None => MergedRecord::Current(record, settings),
-            Some((deleted_at, stage)) => MergedRecord::Removed(DeletedKey {
+            Some((deleted_at, stage)) => MergedRecord::Removed(RemovedKeyRecord {
                 key: record,
                 settings,
                 deleted_at,

@@ -1,17 +1,17 @@
 //! Tests of the snapshot stream: truncation is detected, and the writer doesn't run ahead of the reader.
 
 use super::*;
-use crate::snapshot::open::OpenedBackup;
+use crate::snapshot::open::OpenedSnapshot;
 use crate::test_samples::{cluster, seals};
 
-fn begin(state: State, seals: &RecordSealer, permits: &Arc<Semaphore>) -> BackupStream {
+fn begin(state: State, seals: &RecordSealer, permits: &Arc<Semaphore>) -> SnapshotStream {
     let sealer = seals.current_sealer(&state).expect("a sealer");
     let permit = Arc::clone(permits).try_acquire_owned().expect("a permit");
     stream(
         &Handle::current(),
         state,
         sealer,
-        [3; BACKUP_RANDOM_BYTES],
+        [3; SNAPSHOT_RANDOM_BYTES],
         permit,
     )
 }
@@ -31,7 +31,7 @@ async fn the_concatenated_chunks_form_the_backup() {
     }
     assert!(pieces >= 4, "{pieces}");
     assert_eq!(stream.next().await, None);
-    let opened = OpenedBackup::open(content.as_slice(), &seals).expect("a backup");
+    let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
     assert_eq!(opened.counts(), state.counts());
     // The writer has finished once its permit is released.
     let _permit = permits.acquire().await.expect("a permit");
@@ -55,15 +55,15 @@ async fn dropping_the_stream_stops_the_writer() {
 #[tokio::test]
 async fn a_closed_channel_is_reported_as_truncation() {
     let (sender, pieces) = mpsc::channel(2);
-    let mut stream = BackupStream {
+    let mut stream = SnapshotStream {
         completed_at: Published::new(None),
         pieces,
         has_ended: false,
     };
-    let piece = BackupMessage::Bytes(Bytes::from_static(b"part"));
+    let piece = SnapshotMessage::Bytes(Bytes::from_static(b"part"));
     assert!(sender.try_send(piece).is_ok());
     drop(sender);
     assert!(stream.next().await.is_some_and(|piece| piece.is_ok()));
-    assert_eq!(stream.next().await, Some(Err(BackupTruncated)));
+    assert_eq!(stream.next().await, Some(Err(SnapshotTruncated)));
     assert_eq!(stream.next().await, None);
 }

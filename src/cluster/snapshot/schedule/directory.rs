@@ -23,9 +23,9 @@ use keswick_machine::State;
 use keswick_storage::NodeId;
 
 use crate::root_key::seals::RecordSealer;
-use crate::snapshot::open::{OpenBackupError, OpenedBackup};
+use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot};
 use crate::snapshot::restore::loss::{Loss, loss_since};
-use crate::snapshot::save::{BackupError, write_backup};
+use crate::snapshot::save::{SaveSnapshotError, write_snapshot};
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const SUFFIX: &str = ".snapshot";
@@ -44,13 +44,13 @@ pub(super) const CLOCK_TOLERANCE_SECONDS: i64 = 60;
 
 /// Why a scheduled snapshot file can't be written.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BackupFileError {
+pub(super) enum SnapshotFileError {
     #[error("directory '{}': {}", .0.display(), os_error::reason(.1))]
     Io(PathBuf, io::Error),
     #[error("directory '{}': {}", .0.display(), .1)]
-    Write(PathBuf, BackupError),
+    Write(PathBuf, SaveSnapshotError),
     #[error("directory '{}': the file differs from what was written; check the disk: {}", .0.display(), .1)]
-    Verification(PathBuf, OpenBackupError),
+    Verification(PathBuf, OpenSnapshotError),
     #[error("the directory does not respond")]
     TimedOut,
     #[error("failed to run a thread")]
@@ -59,7 +59,7 @@ pub(super) enum BackupFileError {
 
 /// The files of one cluster in a directory. Other files are never touched.
 #[derive(Clone)]
-pub(super) struct BackupDirectory {
+pub(super) struct SnapshotDirectory {
     pub(super) path: PathBuf,
     pub(super) cluster: ClusterId,
     /// Number of verified files to keep.
@@ -68,7 +68,7 @@ pub(super) struct BackupDirectory {
     pub(super) data: PathBuf,
 }
 
-/// What a [`BackupDirectory`] contains.
+/// What a [`SnapshotDirectory`] contains.
 #[derive(Default)]
 pub(super) struct DirectoryContent {
     /// The verified files, newest first. Files from the future come last.
@@ -79,9 +79,9 @@ pub(super) struct DirectoryContent {
     pub(super) with_lost_keys: usize,
 }
 
-impl BackupDirectory {
+impl SnapshotDirectory {
     /// Lists the files. `now` is the Unix time.
-    pub(super) fn read(&self, now: i64) -> Result<DirectoryContent, BackupFileError> {
+    pub(super) fn read(&self, now: i64) -> Result<DirectoryContent, SnapshotFileError> {
         let (mut files, mut with_lost_keys) = (Vec::new(), 0);
         for entry in fs::read_dir(&self.path).map_err(|error| self.io_error(error))? {
             let entry = entry.map_err(|error| self.io_error(error))?;
@@ -115,8 +115,8 @@ impl BackupDirectory {
         seals: &RecordSealer,
         now: i64,
         node: NodeId,
-    ) -> Result<(), BackupFileError> {
-        let (older, saved) = (self.read(now)?.files, state.for_backup());
+    ) -> Result<(), SnapshotFileError> {
+        let (older, saved) = (self.read(now)?.files, state.for_snapshot());
         let time = jiff::Timestamp::from_second(now).unwrap_or_default();
         let path = self.path.join(format!(
             "kes-{}-{}{SUFFIX}",
@@ -156,10 +156,10 @@ impl BackupDirectory {
         path: &Path,
         state: &State,
         seals: &RecordSealer,
-    ) -> Result<(), BackupFileError> {
+    ) -> Result<(), SnapshotFileError> {
         let mut output = self.create(path).map_err(|error| self.io_error(error))?;
-        write_backup(state, Keyring::clone(&seals.keyring()), &mut output)
-            .map_err(|error| BackupFileError::Write(self.path.clone(), error))?;
+        write_snapshot(state, Keyring::clone(&seals.keyring()), &mut output)
+            .map_err(|error| SnapshotFileError::Write(self.path.clone(), error))?;
         output
             .file
             .sync_all()
@@ -168,12 +168,12 @@ impl BackupDirectory {
         #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&output.file, 0, None, rustix::fs::Advice::DontNeed);
         let file = File::open(path).map_err(|error| self.io_error(error))?;
-        let problem = match OpenedBackup::open(BufReader::new(file), seals) {
+        let problem = match OpenedSnapshot::open(BufReader::new(file), seals) {
             Ok(read) if read.state() == state => return Ok(()),
-            Ok(_) => OpenBackupError::Contradiction,
+            Ok(_) => OpenSnapshotError::Contradiction,
             Err(error) => error,
         };
-        Err(BackupFileError::Verification(self.path.clone(), problem))
+        Err(SnapshotFileError::Verification(self.path.clone(), problem))
     }
 
     fn create(&self, path: &Path) -> io::Result<SpaceCheckingFile> {
@@ -201,7 +201,7 @@ impl BackupDirectory {
         state: &State,
         seals: &RecordSealer,
     ) -> io::Result<()> {
-        let opened = OpenedBackup::open(BufReader::new(File::open(path)?), seals);
+        let opened = OpenedSnapshot::open(BufReader::new(File::open(path)?), seals);
         let (suffix, reason) =
             match opened.and_then(|old| reason_to_keep(old.state(), state, seals)) {
                 Ok(None) if is_expired => return fs::remove_file(path),
@@ -212,7 +212,7 @@ impl BackupDirectory {
                 }
                 Ok(Some((suffix, reason))) => (suffix, reason.to_owned()),
                 Err(_) if !is_expired => return Ok(()),
-                Err(OpenBackupError::UnknownRootKey { key_id, .. }) => (
+                Err(OpenSnapshotError::UnknownRootKey { key_id, .. }) => (
                     UNVERIFIED_SUFFIX,
                     format!("it needs the former root key {key_id}"),
                 ),
@@ -241,8 +241,8 @@ impl BackupDirectory {
         Some((time.as_second(), rest))
     }
 
-    fn io_error(&self, error: io::Error) -> BackupFileError {
-        BackupFileError::Io(self.path.clone(), error)
+    fn io_error(&self, error: io::Error) -> SnapshotFileError {
+        SnapshotFileError::Io(self.path.clone(), error)
     }
 }
 
@@ -251,7 +251,7 @@ fn reason_to_keep(
     old: &State,
     current: &State,
     seals: &RecordSealer,
-) -> Result<Option<(&'static str, &'static str)>, OpenBackupError> {
+) -> Result<Option<(&'static str, &'static str)>, OpenSnapshotError> {
     Ok(loss_since(old, current, seals)?.map(|loss| match loss {
         Loss::Keys => (LOST_KEYS_SUFFIX, LOST_KEYS_REASON),
         Loss::Settings => (LOST_KEYS_SUFFIX, LOST_SETTINGS_REASON),

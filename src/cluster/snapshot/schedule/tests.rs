@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::keys::versions::seal_version;
-use crate::snapshot::open::read_backup;
+use crate::snapshot::open::read_snapshot;
 use crate::test_samples;
 
 const INTERVAL: i64 = 6 * 3600;
@@ -27,14 +27,14 @@ struct World {
     /// Seconds by which the clock of each node is ahead.
     clock_errors: [i64; 3],
     state: State,
-    announced: [Option<BackupStatus>; 3],
+    announced: [Option<SnapshotStatus>; 3],
     /// Node that responds to the members, but can't get the latest state.
     cut_off: Option<usize>,
 }
 
 struct TestNode(usize, Rc<RefCell<World>>);
 
-impl BackupNode for TestNode {
+impl SnapshotNode for TestNode {
     fn id(&self) -> NodeId {
         self.0 as u64
     }
@@ -53,11 +53,11 @@ impl BackupNode for TestNode {
         (world.cut_off != Some(self.0)).then(|| world.state.clone())
     }
 
-    fn announce(&self, status: Option<BackupStatus>) {
+    fn announce(&self, status: Option<SnapshotStatus>) {
         self.1.borrow_mut().announced[self.0] = status;
     }
 
-    async fn others(&self) -> Vec<(NodeId, BackupStatus)> {
+    async fn others(&self) -> Vec<(NodeId, SnapshotStatus)> {
         let others = (0..)
             .zip(self.1.borrow().announced)
             .filter(|(id, _)| *id != self.id());
@@ -74,7 +74,7 @@ struct Site {
     world: Rc<RefCell<World>>,
     seals: Arc<RecordSealer>,
     /// The scheduler of each running node.
-    nodes: [Option<BackupScheduler<TestNode>>; 3],
+    nodes: [Option<SnapshotScheduler<TestNode>>; 3],
     /// One directory for each node, or one for all.
     directories: Vec<TempDir>,
     requests: u128,
@@ -143,7 +143,7 @@ impl Site {
                 *scheduler = None;
             } else if scheduler.is_none() {
                 // The data directory is on another file system, so that the free space of this host doesn't matter.
-                *scheduler = Some(BackupScheduler::new(
+                *scheduler = Some(SnapshotScheduler::new(
                     node,
                     Arc::clone(&self.seals),
                     "/dev".into(),
@@ -170,7 +170,7 @@ impl Site {
         self.world.borrow_mut().now += seconds;
         let cluster = self.world.borrow().state.cluster_id().expect("an ID");
         let interval = Duration::from_secs(INTERVAL.unsigned_abs());
-        let schedules = [0, 1, 2].map(|node| BackupSchedule {
+        let schedules = [0, 1, 2].map(|node| SnapshotSchedule {
             directory: self.directory(node).to_owned(),
             interval,
             keep: KEEP,
@@ -198,7 +198,7 @@ impl Site {
 
     /// Restores a file into an empty state machine, and returns its content.
     fn open(&self, file: &Path) -> State {
-        read_backup(
+        read_snapshot(
             File::open(file).expect("a file"),
             (*self.seals.keyring()).clone(),
         )

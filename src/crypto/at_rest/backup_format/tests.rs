@@ -7,7 +7,7 @@ use crate::at_rest::RootKey;
 use crate::test_vectors::{self, Vector as _};
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
-const RANDOM: [u8; BACKUP_RANDOM_BYTES] = [9; BACKUP_RANDOM_BYTES];
+const RANDOM: [u8; SNAPSHOT_RANDOM_BYTES] = [9; SNAPSHOT_RANDOM_BYTES];
 const SEALED_CHUNK: usize = CHUNK_BYTES + TAG_BYTES;
 
 fn sealer(root: u8, cluster_id: ClusterId, epoch: Epoch) -> Sealer {
@@ -24,16 +24,16 @@ fn default_sealer() -> Sealer {
 
 fn seal(plaintext: &[u8]) -> Vec<u8> {
     let mut writer = default_sealer()
-        .seal_backup(Vec::new(), &RANDOM)
+        .seal_snapshot(Vec::new(), &RANDOM)
         .expect("a header");
     writer.write_all(plaintext).expect("chunks");
     writer.flush().expect("memory");
     writer.finish().expect("the last chunk")
 }
 
-fn open_with(sealer: &Sealer, mut backup: &[u8]) -> Result<Vec<u8>, BackupError> {
-    let header = BackupHeader::read(&mut backup)?;
-    let mut reader = sealer.open_backup(&header, backup)?;
+fn open_with(sealer: &Sealer, mut backup: &[u8]) -> Result<Vec<u8>, SnapshotFormatError> {
+    let header = SnapshotHeader::read(&mut backup)?;
+    let mut reader = sealer.open_snapshot(&header, backup)?;
     let mut plaintext = Vec::new();
     match reader.read_to_end(&mut plaintext) {
         Ok(_) => Ok(plaintext),
@@ -41,12 +41,12 @@ fn open_with(sealer: &Sealer, mut backup: &[u8]) -> Result<Vec<u8>, BackupError>
             // The reader keeps failing after an error.
             assert_eq!(error.kind(), io::ErrorKind::InvalidData);
             assert!(reader.read(&mut [0]).is_err());
-            Err(BackupError::NotAuthentic)
+            Err(SnapshotFormatError::NotAuthentic)
         }
     }
 }
 
-fn open(backup: &[u8]) -> Result<Vec<u8>, BackupError> {
+fn open(backup: &[u8]) -> Result<Vec<u8>, SnapshotFormatError> {
     open_with(&default_sealer(), backup)
 }
 
@@ -97,10 +97,10 @@ fn another_root_key_cannot_decrypt_a_backup() {
         sealer(1, CLUSTER, 4),
     ] {
         let opened = open_with(&other, &backup);
-        assert!(matches!(opened, Err(BackupError::OtherRootKey)));
+        assert!(matches!(opened, Err(SnapshotFormatError::OtherRootKey)));
         // Decryption also fails if the header is forged to name the other key.
         let mut forged = other
-            .chunk_cipher(&BackupHeader {
+            .chunk_cipher(&SnapshotHeader {
                 root_key_id: other.root_key_id(),
                 epoch: other.epoch(),
                 cluster_id: other.cluster_id(),
@@ -109,7 +109,7 @@ fn another_root_key_cannot_decrypt_a_backup() {
             .header;
         forged.extend_from_slice(&backup[HEADER_BYTES..]);
         let opened = open_with(&other, &forged);
-        assert!(matches!(opened, Err(BackupError::NotAuthentic)));
+        assert!(matches!(opened, Err(SnapshotFormatError::NotAuthentic)));
     }
 }
 
@@ -136,7 +136,7 @@ fn chunks_cannot_be_cut_changed_or_moved() {
         order
             .iter()
             .for_each(|&chunk| other.extend_from_slice(chunks[chunk]));
-        matches!(open(&other), Err(BackupError::NotAuthentic))
+        matches!(open(&other), Err(SnapshotFormatError::NotAuthentic))
     };
     assert!(!refused(&[0, 1, 2]));
     for order in [
@@ -172,12 +172,15 @@ fn chunks_of_two_backups_do_not_mix() {
     let mut random = RANDOM;
     random[0] ^= 1;
     let mut writer = default_sealer()
-        .seal_backup(Vec::new(), &random)
+        .seal_snapshot(Vec::new(), &random)
         .expect("a header");
     writer.write_all(b"secret").expect("memory");
     let second = writer.finish().expect("the last chunk");
     let mixed = [&first[..HEADER_BYTES], &second[HEADER_BYTES..]].concat();
-    assert!(matches!(open(&mixed), Err(BackupError::NotAuthentic)));
+    assert!(matches!(
+        open(&mixed),
+        Err(SnapshotFormatError::NotAuthentic)
+    ));
 }
 
 /// A writer that accepts a given number of bytes, fails once, and then accepts everything.
@@ -204,11 +207,11 @@ impl Write for FailOnceWriter {
 fn no_chunk_is_written_after_a_write_error() {
     assert!(
         default_sealer()
-            .seal_backup(FailOnceWriter(0), &RANDOM)
+            .seal_snapshot(FailOnceWriter(0), &RANDOM)
             .is_err()
     );
     let mut writer = default_sealer()
-        .seal_backup(FailOnceWriter(HEADER_BYTES), &RANDOM)
+        .seal_snapshot(FailOnceWriter(HEADER_BYTES), &RANDOM)
         .expect("a header");
     assert!(writer.write_all(&plaintext(CHUNK_BYTES + 1)).is_err());
     let later = writer.write_all(&plaintext(CHUNK_BYTES + 1));
@@ -241,15 +244,15 @@ proptest! {
         parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..9),
         step in 1..50_usize,
     ) {
-        let mut writer = default_sealer().seal_backup(Vec::new(), &RANDOM).expect("a header");
+        let mut writer = default_sealer().seal_snapshot(Vec::new(), &RANDOM).expect("a header");
         for part in &parts {
             writer.write_all(part).expect("memory");
         }
         let backup = writer.finish().expect("the last chunk");
         prop_assert_eq!(&backup, &seal(&parts.concat()));
         let mut rest = backup.as_slice();
-        let header = BackupHeader::read(&mut rest).expect("a header");
-        let mut reader = default_sealer().open_backup(&header, rest).expect("the key");
+        let header = SnapshotHeader::read(&mut rest).expect("a header");
+        let mut reader = default_sealer().open_snapshot(&header, rest).expect("the key");
         let mut opened = Vec::new();
         let mut buffer = vec![0; step];
         loop {

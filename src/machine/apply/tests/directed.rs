@@ -326,7 +326,7 @@ fn rejections_neither_displace_deletions_nor_reach_a_snapshot_file() {
     state.apply(&command(&(2..=last).map(delete).collect::<Vec<_>>()));
     assert!(state.has_deleted(1) && state.has_rejected(last) && !state.has_rejected(3));
     assert!(state.answers.size() < CLUSTER_RESPONSES_MAX);
-    let saved = state.for_backup();
+    let saved = state.for_snapshot();
     assert!(saved.has_deleted(1) && !saved.has_rejected(last));
 }
 
@@ -641,7 +641,7 @@ fn key_changes_must_match_the_location_of_the_keys() {
     let holder = state.reservation("n").expect("a claim").holder;
     assert_eq!(run(&mut state, copy(holder + 1)), changed, "not the holder");
     assert_eq!(run(&mut state, copy(holder)), Outcome::Created);
-    assert_eq!(state.for_backup(), state, "they are all here");
+    assert_eq!(state.for_snapshot(), state, "they are all here");
     // The rollback keeps the keys that were created during the migration.
     let end = Op::EndMigration {
         id: 2,
@@ -720,7 +720,7 @@ fn a_backup_omits_the_key_copies_of_an_unfinished_migration() {
     };
     assert_eq!(run(&mut state, copy), Outcome::Created);
     assert_eq!(state.counts().keys, 1);
-    assert_eq!(state.for_backup().counts().keys, 0);
+    assert_eq!(state.for_snapshot().counts().keys, 0);
 }
 
 #[test]

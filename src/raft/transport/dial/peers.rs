@@ -12,7 +12,7 @@ use tracing::Instrument as _;
 
 use super::Dialer;
 use super::link::{CallError, call_over, not_connected, request_with_timeout};
-use crate::BackupStatus;
+use crate::SnapshotStatus;
 use crate::election::pre_vote::PreVoteReply;
 use crate::error::{ClusterError, ProposeError};
 use crate::levels::LevelSupport;
@@ -316,7 +316,7 @@ fn description(
             duplicates,
             expects_cluster: answer.expects_cluster,
             rejects_leader: answer.rejects_leader,
-            backups: answer.backups.map(|status| BackupStatus {
+            backups: answer.backups.map(|status| SnapshotStatus {
                 interval_seconds: status.interval_seconds,
                 latest: status.latest,
                 checked_at: status.checked_at,

@@ -28,8 +28,13 @@ fn open_with_progress(
     let records = RaftKeyStore::new(node.clone(), Arc::clone(seals));
     let store = Arc::new(store.clone());
     let progress = Arc::clone(progress);
-    let fronted =
-        CoordinatedKeyStore::open_migratable(records.clone(), store, None, progress, &Handle::current());
+    let fronted = CoordinatedKeyStore::open_migratable(
+        records.clone(),
+        store,
+        None,
+        progress,
+        &Handle::current(),
+    );
     Arc::new(MigratableKeyStore::new(node.clone(), records, fronted))
 }
 

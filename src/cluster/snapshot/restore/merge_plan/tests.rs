@@ -197,11 +197,11 @@ impl TestCluster {
     }
 
     fn plan(&self, snapshot: &Self, name: &str) -> Plan {
-        plan(&snapshot.state.for_backup(), &self.state, &seals(), name).expect("a plan")
+        plan(&snapshot.state.for_snapshot(), &self.state, &seals(), name).expect("a plan")
     }
 
     fn compare(&self, snapshot: &Self) -> MergeReport {
-        compare(&snapshot.state.for_backup(), &self.state, &seals()).expect("a comparison")
+        compare(&snapshot.state.for_snapshot(), &self.state, &seals()).expect("a comparison")
     }
 
     /// Merges `snapshot`, and calls `check` after each step. Applies each step twice, as after a lost response.
