@@ -1,6 +1,5 @@
 //! Encryption of the cluster's stored data. Key material never reaches a disk, a log or the network unencrypted.
 
-mod backup_format;
 mod join_secret;
 pub mod key_share;
 mod key_text;
@@ -8,13 +7,11 @@ pub mod node_key;
 mod root_key;
 mod sealer;
 mod share_relay;
+mod snapshot_format;
 #[cfg(test)]
 mod tests;
 mod wrapped_root_key;
 
-pub use backup_format::{
-    SNAPSHOT_HEAD_BYTES, SNAPSHOT_RANDOM_BYTES, SnapshotFormatError, SnapshotHeader,
-};
 pub use join_secret::JoinSecret;
 pub use key_share::{KeyShare, KeyShareError, ShareSetMetadata};
 #[cfg(test)]
@@ -22,6 +19,9 @@ pub use key_text::KeyTextError;
 pub use root_key::{Keyring, RootKey, RootKeyError, RootKeyId};
 pub use sealer::{OpenError, SEAL_RANDOM_BYTES, Sealer, TooLarge};
 pub use share_relay::ShareTransportKey;
+pub use snapshot_format::{
+    SNAPSHOT_HEAD_BYTES, SNAPSHOT_RANDOM_BYTES, SnapshotFormatError, SnapshotHeader,
+};
 pub use wrapped_root_key::{WRAPPED_KEY_PREFIX, WrappedRootKey};
 
 use serde::{Deserialize, Serialize};
