@@ -43,7 +43,7 @@ CFLAGS="-ffile-prefix-map=$PWD=/keswick -ffile-prefix-map=$target=/target -ffile
 export CARGO_TARGET_DIR=$target CARGO_PROFILE_RELEASE_STRIP=symbols
 
 work=$(mktemp -d)
-isolate=$PWD/scripts/isolate.sh
+isolate=$PWD/scripts/testing/isolate.sh
 trap '"$isolate" rm -rf "$work"' EXIT
 
 step "tools"

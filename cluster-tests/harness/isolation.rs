@@ -1,4 +1,4 @@
-//! Checks that `scripts/isolate.sh` protects the machine, and that tests do not disturb each other. Cargo runs every test
+//! Checks that `scripts/testing/isolate.sh` protects the machine, and that tests do not disturb each other. Cargo runs every test
 //! program through that script.
 
 use std::fs::Permissions;
@@ -23,10 +23,10 @@ fn tests_cannot_change_the_system_or_the_checkout() {
     }
 }
 
-/// Runs a copy of `scripts/isolate.sh`, placed in the directory `checkout` of `run`.
+/// Runs a copy of `scripts/testing/isolate.sh`, placed in the directory `checkout` of `run`.
 fn isolate(run: &TestDirectory, arguments: &[&str]) -> Output {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/isolate.sh");
-    let copy = "checkout/scripts/isolate.sh";
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/testing/isolate.sh");
+    let copy = "checkout/scripts/testing/isolate.sh";
     run.write(copy, std::fs::read(script).expect("the script"));
     let mut command = run.program("bash", &[copy]);
     output_within(command.args(arguments), WAIT_TIMEOUT)

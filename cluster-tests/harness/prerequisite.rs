@@ -11,13 +11,13 @@ pub(crate) fn required_path(variable: &str) -> String {
     }
 }
 
-/// Fails the test unless this program runs in the mount namespace of `scripts/isolate.sh`.
+/// Fails the test unless this program runs in the mount namespace of `scripts/testing/isolate.sh`.
 #[track_caller]
 pub(crate) fn assert_isolated() {
     let root = statvfs("/").expect("a file system");
     assert!(
         std::env::var_os("KES_ISOLATED").is_some()
             && root.f_flag.contains(StatVfsMountFlags::RDONLY),
-        "this test runs only in the mount namespace of scripts/isolate.sh, which needs root or user namespaces"
+        "this test runs only in the mount namespace of scripts/testing/isolate.sh, which needs root or user namespaces"
     );
 }

@@ -1,4 +1,4 @@
-//! Polling with timeouts. This is the only test module that may sleep, which `scripts/tidy.rs` enforces.
+//! Polling with timeouts. This is the only test module that may sleep, which `scripts/tidy/main.rs` enforces.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
 //! Tests the dashboard and the alert rules with a real Prometheus. As in the example configuration, it scrapes over
 //! mTLS: a cluster, and an edge server that uses one of the nodes.
 //!
-//! Skipped unless `KES_TEST_PROMETHEUS` is set. `scripts/prometheus.sh` downloads Prometheus and runs the test.
+//! Skipped unless `KES_TEST_PROMETHEUS` is set. `scripts/prometheus/check.sh` downloads Prometheus and runs the test.
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;
@@ -641,7 +641,7 @@ async fn overload(stage: &mut MonitoredSetup) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "needs Prometheus and a small disk (scripts/prometheus.sh)"]
+#[ignore = "needs Prometheus and a small disk (scripts/prometheus/check.sh)"]
 async fn every_query_has_data_and_every_alert_fires() {
     let began = Instant::now();
     let mut stage = MonitoredSetup::set_up().await;

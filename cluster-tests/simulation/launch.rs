@@ -40,7 +40,7 @@ impl Run {
 
     /// Returns the command with which a person repeats this run.
     pub(crate) fn command_line(&self) -> String {
-        format!("scripts/simulate.sh {}", self.arguments().join(" "))
+        format!("scripts/simulation/run.sh {}", self.arguments().join(" "))
     }
 
     /// Plays the run in a new process, and returns its report.

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Lists the functions of this crate that a debug build calls for one request.
 
-    scripts/isolate.sh --loopback scripts/bench/functions.py PROGRAM [generate | create]
+    scripts/testing/isolate.sh --loopback scripts/bench/functions.py PROGRAM [generate | create]
 
 `generate` (the default) generates a data key with a cached key. `create` creates a key at the leader of three nodes.
 Closures and instances of generic functions count as the function that contains them. Needs valgrind.

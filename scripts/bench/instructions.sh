@@ -6,7 +6,7 @@
 # On a busy machine, CPU time varies by 20 % and this count by 0.2 %. The count ignores lock and memory costs.
 # Needs valgrind and curl.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" bash "$0" "$@"
 
 port=${KES_BENCH_PORT:-23400}
 url=https://127.0.0.1:$port

@@ -2,7 +2,7 @@
 //!
 //! The program starts both servers, puts the same load on them alternately, and compares the medians. It measures CPU
 //! time rather than throughput, because the load comes from the same machine, so throughput would mostly reflect the
-//! machine's speed. `bench-load cluster` measures a three-node cluster. Run both with `scripts/bench.sh`.
+//! machine's speed. `bench-load cluster` measures a three-node cluster. Run both with `scripts/bench/run.sh`.
 
 #![allow(
     clippy::print_stdout,

@@ -5,7 +5,7 @@
 # key with 1,000. Prints the time to restore, start and list keys, and the memory and disk usage. Set KEYS to use a
 # number other than 100,000.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" bash "$0" "$@"
 kes=$(realpath "$1") bench=$(realpath "$2")
 work=$(mktemp -d)
 server=''

@@ -106,7 +106,7 @@ def main() -> int:
     if not archives:
         parser.error(f"{arguments.released} has no released programs")
     if not os.environ.get("KES_ISOLATED"):
-        isolate = Path(__file__).resolve().parents[1] / "isolate.sh"
+        isolate = Path(__file__).resolve().parents[1] / "testing/isolate.sh"
         os.execv(isolate, [str(isolate), "--loopback", sys.executable, *sys.argv])
     with tempfile.TemporaryDirectory() as directory:
         return 0 if check(Program("new", arguments.kes.resolve()), archives, Path(directory), arguments.verbose) else 1

@@ -1,6 +1,6 @@
 # Functions for the checks of Compose and Kubernetes. Source it in the root of the project.
-# shellcheck source=scripts/manual-blocks.sh
-. scripts/manual-blocks.sh
+# shellcheck source=scripts/testing/manual-blocks.sh
+. scripts/testing/manual-blocks.sh
 
 set -E
 # Report only failures of the script itself. A failure in a subshell matters only if it makes the script fail.

@@ -17,7 +17,7 @@ root=$(realpath "$(dirname "$0")/../..")
 export DOCKER_CONFIG=${DOCKER_CONFIG:-$HOME/.docker}
 if [ -z "${KES_ISOLATED:-}" ]; then
     [[ " $* " != *" --own-engine "* ]] || writable=(--write "$DOCKER_CONFIG")
-    exec "$root/scripts/isolate.sh" --caches "${writable[@]}" bash "$0" "$@"
+    exec "$root/scripts/testing/isolate.sh" --caches "${writable[@]}" bash "$0" "$@"
 fi
 
 store=containerd engine=sandbox scope=all programs=()

@@ -8,7 +8,7 @@
 # it, and volumes are directories. Also needs micromamba, which installs Kubernetes and Helm from conda-forge.
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../..")
-[ -n "${KES_ISOLATED:-}" ] || exec "$root/scripts/isolate.sh" --caches bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$root/scripts/testing/isolate.sh" --caches bash "$0" "$@"
 [ $# -gt 0 ] || { sed -n '2,8s/^# \{0,1\}//p' "$0" >&2 && exit 2; }
 kes=$(realpath -e "$1")
 shift

@@ -1,5 +1,5 @@
 # Runs a script in a sandbox in which a real container engine can start. Source it in the root of the project, from a
-# script that runs under scripts/isolate.sh. Needs root, cgroup v1, apt and debootstrap.
+# script that runs under scripts/testing/isolate.sh. Needs root, cgroup v1, apt and debootstrap.
 #
 # The sandbox is a minimal Debian 13 with its own mount, network, PID, IPC, UTS and cgroup namespaces. It has no route to
 # other networks, sees only a child of the caller's cgroups, and can change no kernel setting but those of its network.

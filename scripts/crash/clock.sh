@@ -4,10 +4,10 @@
 #
 #     scripts/crash/clock.sh
 #
-# `scripts/tidy.rs` already enforces that consensus, storage and caches don't depend on the wall clock. This script
+# `scripts/tidy/main.rs` already enforces that consensus, storage and caches don't depend on the wall clock. This script
 # covers the rest: certificates and libraries.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 library=$(find /usr/lib -maxdepth 3 -name libfaketimeMT.so.1 -print -quit)
 [ -n "$library" ] || { echo "libfaketime is missing (Debian: faketime)" >&2; exit 1; }

@@ -8,7 +8,7 @@
 # working, and the node catches up when it has space again.
 # `cluster-tests/durability/disk.rs` tests that a failed write makes a node exit with code 75.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 if [ -z "${IN_NAMESPACE:-}" ]; then
     exec env IN_NAMESPACE=1 unshare --mount --map-root-user "$0" "$@"

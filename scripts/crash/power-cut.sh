@@ -16,7 +16,7 @@
 # lost. Each recording is cut CUTS times (default 500). The self-test adds more cuts, until the first loss. Takes about
 # a minute.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 cuts=${1:-500}
 seed=${2:-1}

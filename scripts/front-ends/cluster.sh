@@ -1,6 +1,6 @@
 # Source this file to run three nodes of $kes until the calling script exits. Exports the variables that point the `kes`
 # client at the second node. DEV_CLUSTER_CONFIG is appended to the configuration of each node.
-: "${KES_ISOLATED:?the caller must run in scripts/isolate.sh}"
+: "${KES_ISOLATED:?the caller must run in scripts/testing/isolate.sh}"
 checkout=$PWD work=$(mktemp -d)
 pids=()
 stop() { # PID...

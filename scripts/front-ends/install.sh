@@ -5,7 +5,7 @@
 # Needs micromamba and Go, and for Ceph root and debootstrap.
 set -euo pipefail
 clients=$(realpath -m "${1:?name a folder for the clients}")
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches --write "$clients" bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --caches --write "$clients" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 . scripts/front-ends/versions.sh
 

@@ -4,7 +4,7 @@
 # Usage: scripts/front-ends/libraries.sh KES
 # Needs Python with both libraries. PYTHON selects the interpreter.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 kes=$(realpath "$1") python=${PYTHON:-python3}
 

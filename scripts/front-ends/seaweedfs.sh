@@ -4,7 +4,7 @@
 # Usage: scripts/front-ends/seaweedfs.sh KES FOLDER
 # FOLDER contains check.py and the SeaweedFS binary (weed.xz). Needs Python with boto3 (PYTHON selects it).
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 kes=$(realpath "$1") suite=$(realpath "$2") python=${PYTHON:-python3}
 

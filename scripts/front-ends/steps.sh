@@ -2,10 +2,10 @@
 # Moves the script into its own mount and network namespace, starts three nodes, and enters a temporary directory.
 here=$(realpath "$(dirname "$0")")
 [ $# -ge 2 ] || { sed -n 's/^# Usage/Usage/p' "$0" >&2 && exit 2; }
-[ -n "${KES_ISOLATED:-}" ] || exec "$here/../isolate.sh" --loopback bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$here/../testing/isolate.sh" --loopback bash "$0" "$@"
 # A client that ignores its endpoint would connect to Amazon, so never run one with a route to another machine.
 routes=$(PATH=$PATH:/usr/sbin:/sbin && ip -4 route && ip -6 route show default)
-[ -z "$routes" ] || { echo "$0 must run in scripts/isolate.sh --loopback" >&2 && exit 1; }
+[ -z "$routes" ] || { echo "$0 must run in scripts/testing/isolate.sh --loopback" >&2 && exit 1; }
 kes=$(realpath "$1") clients=$(realpath "$2")
 cd "$here/../.." || exit
 

@@ -7,7 +7,7 @@ cd "$(dirname "$0")"
 
 step() { printf '\n== %s\n' "$*"; }
 work=$(mktemp -d)
-isolate=$(realpath ../isolate.sh)
+isolate=$(realpath ../testing/isolate.sh)
 trap '"$isolate" rm -rf "$work"' EXIT
 # Keep Helm from reading the user's configuration or contacting the user's Kubernetes clusters.
 export HELM_CONFIG_HOME=$work HELM_CACHE_HOME=$work HELM_DATA_HOME=$work KUBECONFIG=$work/none

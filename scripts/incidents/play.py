@@ -1,5 +1,5 @@
 # mypy: ignore-errors
-"""Plays incidents, each in its own cluster, and prints what was reported. See scripts/incidents.sh."""
+"""Plays incidents, each in its own cluster, and prints what was reported. See scripts/incidents/run.sh."""
 
 import json
 import os
@@ -88,7 +88,7 @@ def run(name: str) -> bool:
 
 if __name__ == "__main__":
     if len(sys.argv) < 3 or set(sys.argv[3:]) - {"idle", *INCIDENTS}:
-        sys.exit(f"usage: scripts/incidents.sh KES OLD_KES [INCIDENT]...\nincidents: idle {' '.join(INCIDENTS)}")
+        sys.exit(f"usage: scripts/incidents/run.sh KES OLD_KES [INCIDENT]...\nincidents: idle {' '.join(INCIDENTS)}")
     with ThreadPoolExecutor(CONCURRENT_CLUSTERS) as pool:
         results = list(pool.map(run, sys.argv[3:] or INCIDENTS))
     sys.exit(0 if all(results) else 1)

@@ -33,7 +33,7 @@ class Stage(contextlib.ExitStack):
 
     def __init__(self, program: str, old_program: str) -> None:
         super().__init__()
-        assert os.environ.get("KES_ISOLATED"), "run scripts/incidents.sh"
+        assert os.environ.get("KES_ISOLATED"), "run scripts/incidents/run.sh"
         self.program, self.old_program = program, old_program
         self.home = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.ports = {name: next(PORTS) for name in (*NODES, "prometheus")}

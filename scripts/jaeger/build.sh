@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds Jaeger for scripts/jaeger.sh from its Go module, and prints the path of the binary: scripts/jaeger/build.sh
+# Builds Jaeger for scripts/jaeger/check.sh from its Go module, and prints the path of the binary: scripts/jaeger/build.sh
 # The Jaeger version is taken from docker-compose.yml.
 #
 # Omits the Elasticsearch client and the components that the default configuration doesn't use. This cuts the build from
 # more than 20 minutes of CPU time to 6.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --caches bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 here=$PWD/scripts/jaeger
 

@@ -2,7 +2,7 @@
 # Tests an object store against a three-node cluster while its keys are rotated, disabled, deleted and restored.
 # Usage: scripts/object-store/keys.sh KES MINIO MC
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 . scripts/object-store/setup.sh
 

@@ -2,9 +2,9 @@
 # Follows "Without Docker" in object-storage.md word for word: scripts/object-store/manual.sh KES MINIO MC
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../..")
-[ -n "${KES_ISOLATED:-}" ] || exec "$root/scripts/isolate.sh" --loopback bash "$0" "$@"
-# shellcheck source=scripts/manual-blocks.sh
-. "$root/scripts/manual-blocks.sh"
+[ -n "${KES_ISOLATED:-}" ] || exec "$root/scripts/testing/isolate.sh" --loopback bash "$0" "$@"
+# shellcheck source=scripts/testing/manual-blocks.sh
+. "$root/scripts/testing/manual-blocks.sh"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -2,7 +2,7 @@
 # Migrates the keys of a three-node cluster to OpenBao and back, while an object store reads and writes objects with them.
 # Usage: scripts/object-store/migration.sh KES MINIO MC BAO [KEYS]
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../isolate.sh" --loopback bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --loopback bash "$0" "$@"
 cd "$(dirname "$0")/../.."
 . scripts/object-store/setup.sh
 bao=$(realpath "$4") keys=${5:-10000}

@@ -2,7 +2,7 @@
 # the object store. Source it from the repository root, with the arguments KES MINIO MC.
 kes=$(realpath "$1") minio=$(realpath "$2") mc=$(realpath "$3")
 
-: "${KES_ISOLATED:?the caller must run in scripts/isolate.sh}"
+: "${KES_ISOLATED:?the caller must run in scripts/testing/isolate.sh}"
 work=$(mktemp -d)
 store='' cluster='' load='' nodes=()
 stop() { # PID...

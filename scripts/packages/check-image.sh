@@ -7,7 +7,7 @@
 set -euo pipefail
 kes=$(realpath "$1")
 image=$(realpath "$2")
-isolate=$(realpath "$(dirname "$0")/../isolate.sh")
+isolate=$(realpath "$(dirname "$0")/../testing/isolate.sh")
 
 work=$(mktemp -d)
 # Keep podman's data in the temporary folder. Use runc, because the default, crun, doesn't run on every machine.

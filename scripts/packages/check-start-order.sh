@@ -6,11 +6,11 @@ set -euo pipefail
 kes=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 . scripts/packages/debian.sh
-. scripts/store-servers.sh
+. scripts/testing/store-servers.sh
 
 work=$(mktemp -d)
 # Use --one-file-system, because debootstrap may leave this machine's devices mounted below $work.
-trap 'scripts/isolate.sh rm -rf --one-file-system "$work"' EXIT
+trap 'scripts/testing/isolate.sh rm -rf --one-file-system "$work"' EXIT
 root=$work/debian
 create_debian "$root" curl,softhsm2,opensc
 install "$kes" "$root/usr/bin/kes"

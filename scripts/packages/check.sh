@@ -13,7 +13,7 @@ fail() { echo "$*" >&2; exit 1; }
 
 work=$(mktemp -d)
 # Use --one-file-system, because debootstrap may leave this machine's devices mounted below $work.
-trap 'scripts/isolate.sh rm -rf --one-file-system "$work"' EXIT
+trap 'scripts/testing/isolate.sh rm -rf --one-file-system "$work"' EXIT
 
 step "checksums"
 (cd "$dist" && sha256sum --check --quiet SHA256SUMS)

@@ -14,5 +14,5 @@ exec "$@"
 END
 chmod +x /usr/local/bin/sudo
 
-# shellcheck source=scripts/manual-blocks.sh
+# shellcheck source=scripts/testing/manual-blocks.sh
 . /release/manual-blocks.sh

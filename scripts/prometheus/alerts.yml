@@ -1,5 +1,5 @@
 # Alert rules for a cluster of kes. Each has its runbook in src/docs/alerts.md, under its name.
-# scripts/prometheus.sh makes every one of them fire.
+# scripts/prometheus/check.sh makes every one of them fire.
 groups:
   - name: kes
     rules:

@@ -85,7 +85,7 @@ def write_copy(copy: Path, openraft: Path, files: dict[str, str]) -> None:
 def simulate(copy: Path, fault: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Runs the copy's simulation with `fault` switched on."""
     environment = {**os.environ, "KES_PLANTED": fault, "CARGO_TARGET_DIR": str(copy.parent / "build")}
-    command = [copy / "scripts/simulate.sh", *arguments]
+    command = [copy / "scripts/simulation/run.sh", *arguments]
     return subprocess.run(command, env=environment, check=False, capture_output=True, text=True)
 
 

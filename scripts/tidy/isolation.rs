@@ -1,4 +1,4 @@
-//! Checks that shell scripts remove and mount files only through `scripts/isolate.sh`.
+//! Checks that shell scripts remove and mount files only through `scripts/testing/isolate.sh`.
 
 use std::path::Path;
 
@@ -23,7 +23,7 @@ fn scripts_remove_and_mount_files_only_in_a_namespace() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = vec![root.join(".ci/run"), root.join(".ci/lint")];
     super::files_with(&["sh"], &root.join("scripts"), &mut files);
-    files.retain(|file| !file.ends_with("scripts/isolate.sh"));
+    files.retain(|file| !file.ends_with("scripts/testing/isolate.sh"));
     let mut violations = Vec::new();
     for file in files {
         let script = std::fs::read_to_string(&file).expect("a script");
@@ -32,7 +32,7 @@ fn scripts_remove_and_mount_files_only_in_a_namespace() {
     }
     assert!(
         violations.is_empty(),
-        "run these commands through scripts/isolate.sh: {violations:#?}"
+        "run these commands through scripts/testing/isolate.sh: {violations:#?}"
     );
 }
 
@@ -42,7 +42,7 @@ fn unprotected_lines_are_found() {
         ("cd \"$work\"\nrm -rf data", &[2]),
         ("trap 'stop; umount \"$disk\"' EXIT", &[1]),
         ("find . -delete", &[1]),
-        ("scripts/isolate.sh find . -delete", &[]),
+        ("scripts/testing/isolate.sh find . -delete", &[]),
         ("kes key rm my-key\n# rm -rf data", &[]),
         (": \"${KES_ISOLATED:?}\"\nrm -rf data", &[]),
         ("rm -rf data\n: \"${KES_ISOLATED:?}\"", &[1]),

@@ -1,5 +1,5 @@
 //! Tests of the keystore against a real OpenBao. `KES_TEST_OPENBAO` is the path of its executable.
-//! `scripts/stores.sh` fetches OpenBao and runs them.
+//! `scripts/suites/stores.sh` fetches OpenBao and runs them.
 
 mod bao;
 mod changed;
@@ -12,6 +12,7 @@ use http::Method;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_crypto::key_version::KeyVersion;
+use keswick_keystore::KeyStore;
 use keswick_keystore::remote::{Roots, TlsOptions};
 use keswick_keystore::testing::contract::{self, AcceptedValues};
 use keswick_keystore::testing::pki::TempCertificateDirectory;
@@ -19,7 +20,7 @@ use keswick_test_services::server::{FakeResponse, FakeServer};
 use serde_json::{Value, json};
 
 use super::config::{KubernetesTokenSource, VaultAuthMethod, VaultTransit};
-use super::{KeyStore, StoreError, VaultStore};
+use super::{StoreError, VaultStore};
 use crate::test_port::free_port;
 use bao::{Bao, POLICY, WAIT_TIMEOUT};
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Runs the tests of external keystores against the real servers, which it installs below the target folder.
-# Usage: scripts/stores.sh [FILTER]     FILTER: run only the tests whose names contain it
+# Usage: scripts/suites/stores.sh [FILTER]     FILTER: run only the tests whose names contain it
 # KES_TEST_TOKEN_SECONDS and KES_TEST_SEALED_SECONDS extend the tests of token renewal and of a sealed keystore.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 filter=${1:-}
-. scripts/store-servers.sh
+. scripts/testing/store-servers.sh
 
 step() { printf '\n== %s\n' "$*"; }
 
@@ -13,7 +13,7 @@ step() { printf '\n== %s\n' "$*"; }
 unmatched=0
 run() { # TARGET FILTER [ARGUMENT...]
     local code=0
-    scripts/test-filter.sh "$@" || code=$?
+    scripts/testing/test-filter.sh "$@" || code=$?
     if [ "$code" = 3 ] && [ -n "$filter" ] && [ $((unmatched += 1)) = 1 ]; then return; fi
     return "$code"
 }

@@ -2,7 +2,7 @@
 # Runs a command in its own mount namespace, in which everything is read-only except temporary directories and cargo's
 # target directory. A wrong path then can't destroy anything, and mounts disappear when the command exits.
 #
-#     scripts/isolate.sh [--tests-only] [--loopback] [--caches] [--write DIRECTORY]... COMMAND [ARGUMENT]...
+#     scripts/testing/isolate.sh [--tests-only] [--loopback] [--caches] [--write DIRECTORY]... COMMAND [ARGUMENT]...
 #
 #     --tests-only  Isolates COMMAND only if it is a test program. For cargo, which has one runner for `run` and `test`.
 #                   If no namespace can be created, the test program runs without one, and without KES_ISOLATED.

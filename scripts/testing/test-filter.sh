@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Runs the tests whose names contain FILTER, including ignored tests: scripts/test-filter.sh TARGET FILTER [ARGUMENT...]
+# Runs the tests whose names contain FILTER, including ignored tests: scripts/testing/test-filter.sh TARGET FILTER [ARGUMENT...]
 #
 # Fails if no test matches, for example after a rename. Plain `cargo test` would succeed in that case.
 # TARGET is "lib" (the unit tests of all crates) or "cluster". The remaining arguments are passed to the test program.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 target=(--test "$1")
 [ "$1" != lib ] || target=(--lib)

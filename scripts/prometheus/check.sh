@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Tests the dashboard and the alert rules with Debian's Prometheus, which scrapes a cluster over mTLS.
 # Every dashboard query must return data, and every alert must fire.
-# Usage: scripts/prometheus.sh [PICTURE]    PICTURE: output file for an SVG of the dashboard's panels
+# Usage: scripts/prometheus/check.sh [PICTURE]    PICTURE: output file for an SVG of the dashboard's panels
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 step() { printf '\n== %s\n' "$*"; }
 need() { command -v "$1" >/dev/null 2>&1; }
@@ -27,7 +27,7 @@ if [ -z "${KES_ISOLATED:-}" ]; then
     python3 scripts/grafana/dashboard.py
     [ "$before" = "$(cat scripts/grafana/keswick.json)" ] || { echo "keswick.json is not what dashboard.py writes" >&2; exit 1; }
     cargo fetch --locked
-    exec scripts/isolate.sh --loopback --caches --write "$(dirname "${1:-/tmp/none}")" bash scripts/prometheus.sh "$@"
+    exec scripts/testing/isolate.sh --loopback --caches --write "$(dirname "${1:-/tmp/none}")" bash scripts/prometheus/check.sh "$@"
 fi
 
 # Mount a small disk that the test can fill.
@@ -40,4 +40,4 @@ step "a cluster under a real Prometheus"
 KES_TEST_PROMETHEUS=$(command -v prometheus)
 KES_TEST_FAKETIME=$(find /usr/lib -maxdepth 3 -name libfaketimeMT.so.1 -print -quit)
 export KES_TEST_PROMETHEUS KES_TEST_FAKETIME KES_TEST_SMALL_DISK=$disk KES_TEST_PICTURE=${1:+$(realpath "$1")}
-scripts/test-filter.sh cluster prometheus:: --nocapture --test-threads=1
+scripts/testing/test-filter.sh cluster prometheus:: --nocapture --test-threads=1

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Tests the object store from src/docs/object-storage.md against a three-node cluster.
-# Usage: scripts/object-store.sh KES MINIO MC
+# Usage: scripts/object-store/failures.sh KES MINIO MC
 #
 # Runs the commands of that page (create an encrypted bucket, put, stat, get) without containers. Reads the object while
 # a node is down, and again after a restart of all servers. Then 16 clients put and get objects while nodes are
 # restarted and the cluster loses its quorum.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/isolate.sh" bash "$0" "$@"
-cd "$(dirname "$0")/.."
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" bash "$0" "$@"
+cd "$(dirname "$0")/../.."
 . scripts/object-store/setup.sh
 start_store
 mc mb kes/bucket

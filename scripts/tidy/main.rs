@@ -3,9 +3,8 @@
 
 #![expect(clippy::expect_used, reason = "all of this is test code")]
 
-#[path = "tidy/isolation.rs"]
 mod isolation;
-#[path = "proto/digest.rs"]
+#[path = "../proto/digest.rs"]
 mod proto_digest;
 
 use std::collections::{BTreeMap, BTreeSet};

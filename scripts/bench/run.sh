@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Measures the CPU time per request of the server against a bare actix-web handler.
 #
-#     scripts/bench.sh [--all] [--rounds N] [--seconds S] [--shapes LIST] [--audit] [--traces]
+#     scripts/bench/run.sh [--all] [--rounds N] [--seconds S] [--shapes LIST] [--audit] [--traces]
 #                      [--plain | --against PROGRAM] [--check]
-#     scripts/bench.sh cluster [--rounds N] [--seconds S] [--failovers N] [--keys N]
-#     scripts/bench.sh openbao [--rounds N] [--seconds S] [--failovers N]
-#     scripts/bench.sh soak [--minutes N]
+#     scripts/bench/run.sh cluster [--rounds N] [--seconds S] [--failovers N] [--keys N]
+#     scripts/bench/run.sh openbao [--rounds N] [--seconds S] [--failovers N]
+#     scripts/bench/run.sh soak [--minutes N]
 #
 # The first form takes about six minutes after the build; `--seconds 1 --rounds 3` gives a rough result in 90 s.
 # `--against PROGRAM` compares with another build of the server instead, to show the cost of a change.
@@ -14,11 +14,11 @@
 # `soak` puts a cluster under load for 15 minutes. It fails if a node's resource usage grows, a request fails, the
 # leader changes or an error is logged.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 target=${CARGO_TARGET_DIR:-target}
 if [ "${1-}" = openbao ]; then
-    . scripts/store-servers.sh
+    . scripts/testing/store-servers.sh
 fi
 
 cargo build --release --locked --bin kes

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a test suite that uses the official Go SDK against Keswick servers.
-# Usage: scripts/interop.sh FOLDER [KES [STORE]]
+# Usage: scripts/suites/interop.sh FOLDER [KES [STORE]]
 #   FOLDER  the suite, a Go program
 #   KES     the server binary (default: target/debug/kes)
 #   STORE   fs (default): one server that stores keys in files
@@ -8,9 +8,9 @@
 #           outages: three nodes; every five seconds, one is killed and restarted
 # INTEROP_ARGS holds additional arguments for the suite.
 set -euo pipefail
-[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/isolate.sh" --caches bash "$0" "$@"
+[ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --caches bash "$0" "$@"
 suite=$(cd "$1" && pwd)
-target=${CARGO_TARGET_DIR:-$(dirname "$0")/../target}
+target=${CARGO_TARGET_DIR:-$(dirname "$0")/../../target}
 kes=$(realpath "${2:-$target/debug/kes}")
 store=${3:-fs}
 case $store in

@@ -9,7 +9,7 @@ pypi() {
         if ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
             apt-get update && apt-get install -y --no-install-recommends python3-venv
         fi
-        scripts/isolate.sh --write "$tools" python3 -m venv --clear "$tools/$1"
+        scripts/testing/isolate.sh --write "$tools" python3 -m venv --clear "$tools/$1"
         "$tools/$1/bin/pip" install --quiet "$3"
         echo "$3" >"$tools/$1/installed"
     fi

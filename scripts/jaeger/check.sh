@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Checks that a cluster exports complete traces to a real Jaeger: scripts/jaeger.sh [KES] [JAEGER] [SVG]
+# Checks that a cluster exports complete traces to a real Jaeger: scripts/jaeger/check.sh [KES] [JAEGER] [SVG]
 #
 # Starts Jaeger and a three-node cluster, and creates a key through each node with a known `traceparent`. Then fetches
 # each trace from Jaeger's API, and checks that it is a single tree with spans from all nodes.
 # Without JAEGER, scripts/jaeger/build.sh builds the binary. With SVG, a trace is drawn into that file.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] ||
-    exec "$(dirname "$0")/isolate.sh" --caches --write "$(cd "$(dirname "$0")/.." && dirname "$(realpath -m "${3:-/tmp/none}")")" bash "$0" "$@"
-cd "$(dirname "$0")/.."
+    exec "$(dirname "$0")/../testing/isolate.sh" --caches --write "$(cd "$(dirname "$0")/../.." && dirname "$(realpath -m "${3:-/tmp/none}")")" bash "$0" "$@"
+cd "$(dirname "$0")/../.."
 top=$PWD
 kes=$(realpath "${1:-${CARGO_TARGET_DIR:-target}/debug/kes}")
 jaeger=${2:-}
@@ -61,7 +61,7 @@ for node in 0 1 2; do
 done
 
 # Check the three traces. One request went to the leader, and the two followers must have forwarded theirs.
-python3 - "$trace" "$svg" "$top/scripts/trace-svg.py" <<'EOF'
+python3 - "$trace" "$svg" "$top/scripts/jaeger/trace-svg.py" <<'EOF'
 import json, subprocess, sys, time, urllib.request
 
 trace, svg, draw = sys.argv[1:]
