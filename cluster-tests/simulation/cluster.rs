@@ -125,7 +125,8 @@ impl Cluster {
             Status::Serving(server) => {
                 self.nodes[index].id = Some(server.storage.node_id());
                 self.observer.check_step(&self.nodes[index], &server);
-                if !self.nodes[index].has_had_contact && server.raft.contact_age().is_some() {
+                if !self.nodes[index].has_had_contact && server.raft.local().contact_age().is_some()
+                {
                     // The node now serves keys from its own state, which a power cut may have set back.
                     self.nodes[index].has_had_contact = true;
                     self.clients.probe(&self.nodes[index]);
@@ -278,7 +279,7 @@ impl Cluster {
         let views = self
             .nodes
             .iter()
-            .filter_map(|node| Some((node.server()?.raft.view(), node.index)));
+            .filter_map(|node| Some((node.server()?.raft.local().view(), node.index)));
         let leaders = views.filter(|(view, _)| view.is_leader());
         leaders
             .max_by_key(|(view, _)| view.term)

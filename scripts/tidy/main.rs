@@ -266,6 +266,7 @@ impl Source {
             .find(|(folder, _)| self.lies_in(&[folder]));
         if let (Some((folder, allowed)), [first, target, ..]) = (layer, segments)
             && first == "crate"
+            && target != "limits"
             && !allowed.contains(&target.as_str())
         {
             self.violation(

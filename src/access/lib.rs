@@ -12,6 +12,7 @@ mod caller;
 mod change;
 mod client_problems;
 mod guard;
+mod limits;
 mod request;
 #[cfg(test)]
 mod tests;

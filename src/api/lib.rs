@@ -16,6 +16,7 @@ mod implied;
 mod ineffective_rules;
 pub mod ingress;
 mod kes;
+mod limits;
 mod message;
 mod phase;
 mod request;

@@ -4,15 +4,19 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use keswick_access::Access;
-use keswick_base::limits::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
 use keswick_crypto::at_rest::SNAPSHOT_HEAD_BYTES;
 use keswick_telemetry::metrics::MeasuredRoute;
 use keswick_wire::aws_secrets::AWS_SECRETS_PATH;
 use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
 use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
 
+use crate::limits::BODY_BYTES_MAX;
 use crate::message::path;
 use crate::settings::{AwsSettings, TransitSettings};
+
+/// Maximum body size of a request that writes a policy. The cluster's limit for storing a policy is lower:
+/// `RECORD_BYTES_MAX`.
+const POLICY_BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum body size of a policy assignment.
 const ASSIGN_BODY_BYTES_MAX: usize = 1 << 10;

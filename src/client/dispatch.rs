@@ -3,14 +3,14 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use keswick_base::limits::SLOW_RESPONSE_NOTICE_DELAY;
 use tokio::time::timeout;
 
 use crate::balance::{Balancer, ServerPermit};
-use crate::endpoint::Endpoint;
+use crate::endpoint::{self, Endpoint};
 use crate::error::ClientError;
+use crate::limits::SLOW_RESPONSE_NOTICE_DELAY;
 use crate::transport::{Call, ServerResponse};
-use crate::{Client, endpoint, retry};
+use crate::{Client, retry};
 
 /// The failures of the servers that one request has tried so far.
 #[derive(Default)]

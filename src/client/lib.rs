@@ -8,6 +8,7 @@
 
 pub mod diagnosis;
 pub mod kubernetes_kms;
+mod limits;
 mod survey;
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_server;
@@ -199,7 +200,7 @@ impl Client {
     }
 
     /// Registers a callback for slow servers. It receives the address of any server that doesn't respond within
-    /// [`SLOW_RESPONSE_NOTICE_DELAY`](keswick_base::limits::SLOW_RESPONSE_NOTICE_DELAY).
+    /// [`SLOW_RESPONSE_NOTICE_DELAY`](crate::limits::SLOW_RESPONSE_NOTICE_DELAY).
     pub fn on_slow_response(mut self, tell: impl Fn(&str) + Send + Sync + 'static) -> Self {
         self.waiting = Some(Box::new(tell));
         self

@@ -9,6 +9,7 @@ mod external;
 mod facts;
 mod in_memory;
 mod keys;
+mod limits;
 mod migration;
 mod phase;
 mod policies;

@@ -3,13 +3,19 @@
 
 use std::time::Duration;
 
-use keswick_base::limits::{WIPE_POLL_INTERVAL, WIPE_TIMEOUT};
 use keswick_machine::level::level_of_name;
 use keswick_machine::{Op, Outcome, Proposal, Rejection, RequestId, State};
 use keswick_raft::{ClusterError, MemberObjection, ProposeError, RaftHandle, Withdrawal};
 use tokio::time::Instant;
 
 use crate::admin::members_with_old_records;
+
+/// How long a purge request waits until the key is wiped from the disks of all nodes. This plus `PROPAGATION_TIMEOUT` and
+/// `DESCRIBE_TIMEOUT` must stay below `REMOTE_REQUEST_TIMEOUT`, the timeout of an edge server.
+const WIPE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Interval between checks of whether a purged key is wiped from all disks.
+const WIPE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One node's copy of the replicated state. Implemented by [`RaftHandle`] and by in-memory substitutes.
 pub trait Replica: Send + Sync + 'static {

@@ -28,6 +28,7 @@ mod error;
 mod existence;
 pub mod gateway;
 mod handle;
+mod limits;
 mod listing;
 mod operation;
 mod permission;

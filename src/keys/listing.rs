@@ -1,7 +1,6 @@
 //! Lists keys, and removed keys that can still be restored.
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::LIST_RESPONSE_BYTES_MAX;
 use keswick_base::name::{KeyName, ListPattern};
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::RemovedKeySummary;
@@ -10,6 +9,7 @@ use keswick_machine::{AliasTarget, KeyAttributes};
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
+use crate::limits::LIST_RESPONSE_BYTES_MAX;
 use crate::operation::{
     Deleted, KeyRequest as _, List, ListDeleted, Listing, Operation, RemovedKeyPage, Restore,
     RestoreHow,

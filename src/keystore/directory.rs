@@ -40,12 +40,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use keswick_base::limits::{KEY_FILES_TRIED_MAX, STORED_VALUE_BYTES_MAX};
 use keswick_base::name::{dotted_name_of_entry, entry_name, is_valid_name};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::cipher::OVERHEAD;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fstat, linkat, openat, statat, unlinkat};
 use rustix::io::Errno;
+
+use crate::limits::{KEY_FILES_TRIED_MAX, STORED_VALUE_BYTES_MAX};
 
 pub(crate) use self::error::FileError;
 pub use self::error::OpenError;

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::FILE_OPERATIONS_WAITING_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
@@ -19,6 +18,10 @@ use crate::directory::Directory;
 pub use crate::directory::OpenError;
 use crate::remote::CircuitView;
 use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
+
+/// Maximum number of queued operations per kind in a file keystore. It equals `KEY_LOADS_MAX`, so that a burst of
+/// cache misses after startup hits the cache's limit first.
+const FILE_OPERATIONS_WAITING_MAX: usize = 4096;
 
 /// Maximum number of concurrent file operations of each kind: reads, changes, listings and probes. The total stays well
 /// below the 512 threads of the blocking pool.

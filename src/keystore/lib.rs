@@ -15,6 +15,7 @@ pub mod encrypted_fs;
 mod extension;
 pub mod fs;
 pub mod kes;
+mod limits;
 pub mod listing;
 pub mod migration;
 pub mod proof_entry;

@@ -2,7 +2,6 @@
 //! unwrap the secrets.
 
 use http::HeaderName;
-use keswick_base::limits::REQUIRED_ROOT_KEYS_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
@@ -10,6 +9,9 @@ use keswick_wire::cluster::REQUIRED_ROOT_KEYS_HEADER;
 
 use crate::StoreFuture;
 use crate::remote::{RemoteError, RemoteResponse, Request};
+
+/// Maximum number of root key IDs that are taken from an unseal service's list of the root keys that it needs.
+const REQUIRED_ROOT_KEYS_MAX: usize = 32;
 
 /// A wrapping key that never leaves its service.
 ///
@@ -37,12 +39,13 @@ pub trait WrappingKey: Send + Sync {
 /// The root keys that a service has last reported in [`REQUIRED_ROOT_KEYS_HEADER`].
 pub struct RequiredRootKeys(Published<Vec<RootKeyId>>);
 
-impl RequiredRootKeys {
-    /// Creates an empty list.
-    pub fn new() -> Self {
+impl Default for RequiredRootKeys {
+    fn default() -> Self {
         Self(Published::new(Vec::new()))
     }
+}
 
+impl RequiredRootKeys {
     /// Adds the header that requests the root keys to `request`. Other services than Keswick ignore it.
     pub fn ask(request: Request) -> Result<Request, RemoteError> {
         request.header(HeaderName::from_static(REQUIRED_ROOT_KEYS_HEADER), "?")

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::RECORD_BYTES_MAX;
 use keswick_crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
 
 use crate::codec;
@@ -17,6 +16,7 @@ use crate::keys::deleted_keys::{DeletedVersion, RemovedKeyRecord};
 use crate::keys::settings::{KeySettings, SettingChange};
 use crate::keys::uses::LastUse;
 use crate::level::Level;
+use crate::limits::RECORD_BYTES_MAX;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{
     AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,

@@ -15,14 +15,15 @@
 
 use std::io::{self, Read, Write};
 
-use keswick_base::limits::{
-    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX, CLUSTER_POLICIES_MAX,
-    CLUSTER_RESERVATIONS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
-};
+use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX};
 use sha2::{Digest, Sha256};
 
 use crate::codec::CodecError;
 use crate::keys::attributes::KeyAttributes;
+use crate::limits::{
+    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX,
+    CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
+};
 use crate::record::{Digest32, RecordId, RecordKind};
 use crate::state::{Record as _, RecordCounts, State};
 

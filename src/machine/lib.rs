@@ -13,6 +13,7 @@ mod command;
 pub mod image;
 mod keys;
 pub mod level;
+mod limits;
 mod logged;
 mod migration;
 mod op_properties;

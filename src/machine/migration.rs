@@ -5,13 +5,13 @@
 //! While the migration waits for that, new claims are rejected.
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::CLUSTER_DELETED_MAX;
 
 use crate::apply::Batch;
 use crate::command::{Op, RequestId};
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::level::KEPT_AFTER_MIGRATION_LEVEL;
+use crate::limits::CLUSTER_DELETED_MAX;
 use crate::op_properties::KeyEffect;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{Header, KeyLocation, KeyRecord, Migration, MigrationStep};

@@ -6,10 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::{
-    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_KEYS_MAX, CLUSTER_POLICIES_MAX,
-    CLUSTER_RESERVATIONS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
-};
+use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX};
 use keswick_crypto::at_rest::ClusterId;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::Serialize;
@@ -24,6 +21,10 @@ use crate::keys::deleted_keys::{DeletedVersion, RemovedKeyRecord};
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
+use crate::limits::{
+    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX,
+    CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
+};
 use crate::record::{
     AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
     Reservation, RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,

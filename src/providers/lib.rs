@@ -13,6 +13,7 @@ pub mod fortanix;
 #[cfg(feature = "gcp")]
 pub mod gcp;
 pub mod keysecure;
+mod limits;
 #[cfg(feature = "pkcs11")]
 pub mod pkcs11;
 pub mod rejected_credentials;

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keswick_base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use keswick_machine::level::{Level, supported};
 use keswick_machine::{MinimumRelease, Op};
 use tokio::time::Instant;
 
 use crate::election::Elections;
 use crate::error::{ClusterError, ProposeError};
+use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::LocalNode;
 use crate::members::Members;
 use crate::membership::changes::MembershipError;

@@ -9,6 +9,7 @@ mod election;
 mod error;
 mod handle;
 mod levels;
+mod limits;
 mod local_node;
 mod log_purge;
 mod members;

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::{SNAPSHOT_LOG_ENTRIES, SNAPSHOT_SEND_TIMEOUT};
+use keswick_base::limits::SNAPSHOT_LOG_ENTRIES;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_storage::Member;
 use openraft::SnapshotPolicy;
 
 use crate::election::campaign::Timing;
+use crate::limits::SNAPSHOT_SEND_TIMEOUT;
 use crate::members::settings::MemberSettings;
 
 /// Maximum number of log entries per message. A follower catches up by at most this many entries per round trip.

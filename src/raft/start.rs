@@ -2,9 +2,9 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keswick_base::clock::{BootClock, Clock};
-use keswick_base::limits::{PROPOSE_TIMEOUT, RAFT_STOP_TIMEOUT, VIEW_INTERVAL};
 use keswick_base::secret::Key256;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
@@ -22,6 +22,7 @@ use crate::election::leadership_transfer::transfer_leadership;
 use crate::election::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
 use crate::handle::{Components, RaftHandle};
 use crate::levels::{FeatureLevels, manage_feature_level};
+use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::{LocalNode, Raft};
 use crate::members::Members;
 use crate::membership::Membership;
@@ -52,6 +53,9 @@ use crate::transport::serve::NodeServer;
 use crate::transport::tls::{Authority, ClusterTls, TlsError};
 use crate::view::{ClusterView, QuorumContactTracker};
 use crate::view_updates::follow_metrics;
+
+/// Timeout for each step of shutting down a node's Raft instance.
+const RAFT_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reason why a node's Raft instance can't start.
 #[derive(Debug, thiserror::Error)]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::VIEW_INTERVAL;
 use keswick_base::tasks::task;
 use keswick_storage::{LogId, Member, NodeId};
 use openraft::RaftMetrics;
@@ -11,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::election::campaign::CampaignController;
+use crate::limits::VIEW_INTERVAL;
 use crate::local_node::Raft;
 use crate::log_purge::LogPurger;
 use crate::requests::query_batcher::QueryBatcher;

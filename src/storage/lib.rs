@@ -14,6 +14,7 @@ mod dir;
 mod error;
 mod executor;
 mod hooks;
+mod limits;
 mod log;
 mod raft_runtime;
 mod raft_snapshot;

@@ -7,6 +7,7 @@ pub mod console;
 pub mod error_log;
 pub mod keystore;
 pub mod levels;
+mod limits;
 pub mod memory_limit;
 pub mod metrics;
 pub mod otlp;

@@ -19,8 +19,14 @@ impl Operator {
         let token = Rc::clone(&self.command_token);
         cluster.request(at, async move |server| {
             let removed = match at == member {
-                true => server.raft.leave(false).await,
-                false => server.raft.remove(&name_of(member), false).await,
+                true => server.raft.membership().leave(false).await,
+                false => {
+                    server
+                        .raft
+                        .membership()
+                        .remove(&name_of(member), false)
+                        .await
+                }
             };
             log_result("remove a member", &removed);
             drop(token);
@@ -47,6 +53,7 @@ impl Operator {
                     "add a member",
                     &server
                         .raft
+                        .membership()
                         .admit(&name_of(node), &address_of(node), as_voter)
                         .await,
                 );
@@ -79,11 +86,16 @@ impl Operator {
         // The cluster may have raised its feature level since the last node with the old release was removed.
         releases::upgrade_outdated_nodes(cluster);
         let at = cluster.leader().ok_or("there is no leader")?;
-        let view = cluster.nodes[at].server().expect("a leader").raft.view();
+        let view = cluster.nodes[at]
+            .server()
+            .expect("a leader")
+            .raft
+            .local()
+            .view();
         let server = cluster.nodes[node]
             .server()
             .ok_or(format!("node{node} is not running"))?;
-        let (id, own_view) = (server.storage.node_id(), server.raft.view());
+        let (id, own_view) = (server.storage.node_id(), server.raft.local().view());
         drop(server);
         match view.member(&name_of(node)) {
             Some(member) if member.id != id => self.remove_member(cluster, node)?,
@@ -96,6 +108,7 @@ impl Operator {
         let admitted = cluster.call(at, PROCEDURE_LIMIT, async move |server| {
             server
                 .raft
+                .membership()
                 .admit(&name_of(node), &address_of(node), as_voter)
                 .await
         });
@@ -105,7 +118,7 @@ impl Operator {
     pub(crate) fn remove_member(&self, cluster: &mut Cluster, node: usize) -> Result<(), String> {
         let at = cluster.leader().ok_or("there is no leader")?;
         let removed = cluster.call(at, PROCEDURE_LIMIT, async move |server| {
-            server.raft.remove(&name_of(node), false).await
+            server.raft.membership().remove(&name_of(node), false).await
         });
         outcome(format_args!("remove node{node}"), removed)
     }

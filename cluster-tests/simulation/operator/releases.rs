@@ -53,7 +53,7 @@ fn install(cluster: &mut Cluster, node: usize, release: u32) {
 pub(super) fn upgrade_outdated_nodes(cluster: &mut Cluster) {
     let has_halted = |node: &crate::node::Node| {
         node.server()
-            .is_some_and(|server| server.raft.is_outdated())
+            .is_some_and(|server| server.raft.local().is_outdated())
     };
     if cluster.observer.state().level() == NEW_RELEASE || cluster.nodes.iter().any(has_halted) {
         for node in 0..cluster.nodes.len() {

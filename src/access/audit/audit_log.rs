@@ -7,9 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use keswick_base::limits::{
-    AUDIT_BUFFER_BYTES_MAX, AUDIT_UNAWAITED_BYTES_MAX, AUDIT_WRITE_TIMEOUT,
-};
 use keswick_base::recent_events::RecentEvents;
 use keswick_base::tasks::published::Published;
 use keswick_telemetry::audit::AuditMetrics;
@@ -22,6 +19,7 @@ use super::rate_limit::RecordRateLimiter;
 use super::record::{RequestOutcome, RequestRecord};
 use super::settings::Mode;
 use super::slot::Slot;
+use crate::limits::{AUDIT_BUFFER_BYTES_MAX, AUDIT_UNAWAITED_BYTES_MAX, AUDIT_WRITE_TIMEOUT};
 
 /// Tells the writer thread how to stop.
 pub(super) enum StopRequest {

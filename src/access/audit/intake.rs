@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::Thread;
 use std::time::Duration;
 
-use keswick_base::limits::{AUDIT_BUFFER_BYTES_MAX, AUDIT_UNAWAITED_BYTES_MAX};
 use tokio::sync::oneshot;
 
 use super::format::line::{self, TimestampFormatter};
 use super::record::{RequestRecord, ResponseDelivery};
 use super::slot::{Slot, SlotGuard};
+use crate::limits::{AUDIT_BUFFER_BYTES_MAX, AUDIT_UNAWAITED_BYTES_MAX};
 
 /// Number of buffers. It should be at least the number of threads that serve requests.
 const BUFFERS: usize = 16;

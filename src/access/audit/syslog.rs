@@ -16,7 +16,6 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::time::{Duration, Instant};
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::AUDIT_SYSLOG_BYTES;
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::os::os_error;
 use keswick_telemetry::audit::AuditMetrics;
@@ -25,6 +24,7 @@ use rustix::io::Errno;
 use self::connection::{Connection, split_line};
 use super::error::AuditLogError;
 use super::settings::{SyslogSettings, SyslogTarget};
+use crate::limits::AUDIT_SYSLOG_BYTES;
 
 /// Timeout for connecting and for writing to the syslog server.
 const AUDIT_SYSLOG_TIMEOUT: Duration = Duration::from_secs(5);

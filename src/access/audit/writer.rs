@@ -480,7 +480,7 @@ fn append_lost_line(
 mod tests {
     use std::fs::File;
 
-    use keswick_base::limits::AUDIT_WRITE_TIMEOUT;
+    use crate::limits::AUDIT_WRITE_TIMEOUT;
     use tempfile::TempDir;
 
     use super::*;

@@ -6,12 +6,15 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use keswick_base::identity::Identity;
-use keswick_base::limits::POLICY_BARRIERS_MAX;
 use keswick_base::tasks::published::Published;
 use tokio::sync::Semaphore;
 
 use super::pattern::Pattern;
 use super::policy_set::{AssignedPolicy, PolicySet};
+
+/// Maximum number of requests that wait for a read barrier during authorization. This plus `KEY_LOADS_MAX` must stay
+/// below `ROUND_WAITERS_MAX`.
+const POLICY_BARRIERS_MAX: usize = 4096;
 
 /// Proof that a request was authorized. Only [`Authorizer::authorize`] creates one.
 #[derive(Clone, Copy, Debug)]

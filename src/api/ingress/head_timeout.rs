@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use keswick_base::limits::REQUEST_HEAD_TIMEOUT;
 use tokio::time::{Sleep, sleep};
 
 use super::request_handler::Connection;
+use crate::limits::REQUEST_HEAD_TIMEOUT;
 
 /// Enforces the timeout for an incomplete HTTP/1.1 request head (request line and headers).
 ///

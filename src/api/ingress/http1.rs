@@ -17,7 +17,7 @@ use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use actix_web::{App, HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use keswick_base::limits::{IDLE_GRACE, KEEP_ALIVE, REQUEST_HEAD_TIMEOUT, SHUTDOWN_GRACE};
+use keswick_base::limits::{IDLE_GRACE, KEEP_ALIVE, SHUTDOWN_GRACE};
 use keswick_base::trace::TRACEPARENT;
 use tokio::time::Sleep;
 
@@ -26,6 +26,7 @@ use super::listener::LocalFuture;
 use super::memory::header_bytes;
 use super::request_handler::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
+use crate::limits::REQUEST_HEAD_TIMEOUT;
 use crate::{Draining, Headers, ReplyBody, RequestHead};
 
 /// Size of the parts in which a large response is passed to actix-web. It copies each part into a buffer that keeps its

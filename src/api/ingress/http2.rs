@@ -16,9 +16,6 @@ use h2::{Reason, RecvStream, SendStream};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use keswick_base::limits::{
-    BODY_BYTES_MAX, H2_STREAMS_MAX, REQUEST_BODY_TIMEOUT, REQUEST_HEAD_TIMEOUT, WRITE_STALL_TIMEOUT,
-};
 use keswick_base::trace::TRACEPARENT;
 use tokio::time::{sleep_until, timeout};
 
@@ -26,6 +23,9 @@ use super::body::{BodyAborted, BodySource};
 use super::memory::header_bytes;
 use super::request_handler::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
+use crate::limits::{
+    BODY_BYTES_MAX, H2_STREAMS_MAX, REQUEST_BODY_TIMEOUT, REQUEST_HEAD_TIMEOUT, WRITE_STALL_TIMEOUT,
+};
 use crate::request::deadline::with_lazy_timeout;
 use crate::{Headers, ReplyBody, RequestHead, StreamAborted, StreamBody};
 

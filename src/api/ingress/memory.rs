@@ -146,7 +146,7 @@ impl AsRef<[u8]> for ReservedBytes {
 
 #[cfg(test)]
 mod tests {
-    use keswick_base::limits::TRANSIT_BODY_BYTES_MAX;
+    use crate::limits::TRANSIT_BODY_BYTES_MAX;
 
     use super::*;
 

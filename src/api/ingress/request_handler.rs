@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use keswick_access::Peer;
 use keswick_base::identity::Identity;
-use keswick_base::limits::{KEEP_ALIVE, REQUEST_BODY_TIMEOUT};
+use keswick_base::limits::KEEP_ALIVE;
 use keswick_base::tasks::published::Published;
 use tokio::sync::Notify;
 
@@ -15,6 +15,7 @@ use super::connection::ClientChain;
 use super::memory::{MemoryBudget, Reservation, TINY_BODY_BYTES_MAX};
 use super::proxy::forwarded_peer;
 use super::tls::TlsState;
+use crate::limits::REQUEST_BODY_TIMEOUT;
 use crate::{
     Api, ApiError, BodyReceiver as _, Client, PortApis, Reply, ReplyBody, RequestHead,
     TokenIdentityCache,

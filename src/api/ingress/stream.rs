@@ -9,7 +9,6 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use keswick_base::limits::WRITE_STALL_TIMEOUT;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
@@ -17,6 +16,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::head_timeout::RequestHeadTimer;
 use super::request_handler::Connection;
+use crate::limits::WRITE_STALL_TIMEOUT;
 
 /// A TLS stream together with the peer's identity from the handshake.
 pub(super) struct IdentifiedStream {

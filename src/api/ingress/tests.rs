@@ -9,7 +9,6 @@ use keswick_access::audit::actor::{AuditActor, AuditConsoleSettings};
 use keswick_access::authz::actor::AuthzActor;
 use keswick_access::authz::policy_set::PolicySet;
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::H2_STREAMS_MAX;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
@@ -31,6 +30,7 @@ use tokio_rustls::TlsConnector;
 
 use super::listener::{bind, server};
 use super::tls::{ClientAuth, ProxySettings, TlsFiles, TlsState};
+use crate::limits::H2_STREAMS_MAX;
 use crate::{
     Api, AwsSettings, Context, DrainSignal, RouteSettingsTable, drain_signal, measured_routes,
 };
@@ -78,7 +78,7 @@ impl RunningServer {
             policies: None,
             audit: AuditActor::start_with(
                 console.clone(),
-                AuditConsoleSettings::new(),
+                AuditConsoleSettings::default(),
                 Arc::clone(&metrics),
                 watch("audit"),
             ),

@@ -7,13 +7,13 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use keswick_access::{Failure, Refusal, Request};
-use keswick_base::limits::REQUEST_BODY_TIMEOUT;
 use keswick_telemetry::metrics::Metrics;
 use keswick_telemetry::request::for_request;
 use tracing::Instrument as _;
 
 use crate::cluster_id;
 use crate::context::Api;
+use crate::limits::REQUEST_BODY_TIMEOUT;
 use crate::message::error::ApiError;
 use crate::message::incoming::{Body, BodyReceiver};
 use crate::message::reply::{Reply, ReplyBody};

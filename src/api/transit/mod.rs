@@ -15,10 +15,11 @@ mod system;
 use std::borrow::Cow;
 
 use keswick_access::{Access, Peer};
-use keswick_base::limits::TRANSIT_BODY_BYTES_MAX;
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::transit::{data_response, parse_settings, weak};
 use serde::de::DeserializeOwned;
+
+use crate::limits::TRANSIT_BODY_BYTES_MAX;
 
 pub(crate) use self::route::listed_routes;
 use self::route::{TransitOperation, TransitRoute};

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use crate::limits::BACKGROUND_NICENESS;
+/// The `nice` value of background threads.
+const BACKGROUND_NICENESS: i32 = 10;
 
 /// Runs `work` on a new thread with low CPU priority.
 ///

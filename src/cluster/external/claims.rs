@@ -9,13 +9,13 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use keswick_base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use keswick_keystore::StoreError;
 use keswick_machine::{KeyLocation, Op, Outcome, Rejection, RequestId, Reservation, State};
 use keswick_raft::{ClusterError, ProposeError, request_id};
 use tokio::time::Instant;
 
 use crate::error::{cluster_unavailable, propose_error};
+use crate::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use crate::replica::{Replica, check_name_level};
 
 /// Exclusive lock on a key name in the external keystore. Only its holder may change the key.

@@ -21,9 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::{
-    CLAIM_WAIT_MAX, DELETION_POLL_INTERVAL, KEY_COPY_CONCURRENCY, LIVE_COPY_TIMEOUT,
-};
+use keswick_base::limits::{DELETION_POLL_INTERVAL, KEY_COPY_CONCURRENCY, LIVE_COPY_TIMEOUT};
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
@@ -56,6 +54,10 @@ use crate::migration::keystore_selector::{ActiveKeyStores, KeyStoreSelector};
 use crate::migration::pair::{KeyCreationOutcome, MigrationPair, MigrationSide};
 use crate::replica::Replica;
 use crate::root_key::seals::RecordSealer;
+
+/// How long a request waits for the claim (lock) on a key name. This leaves time to take over another node's claim and
+/// finish its operation. This plus `CLAIM_LEASE` must fit into `STORE_CALL_TIMEOUT`.
+const CLAIM_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Timeout for releasing a key name lock after a completed change. After a timeout, another node releases the lock.
 const CLAIM_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);

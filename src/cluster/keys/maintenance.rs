@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use crate::limits::RESEAL_BATCH;
 use futures_util::future::join_all;
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
-use keswick_base::limits::RESEAL_BATCH;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::StoreError;
 use keswick_keystore::recent_uses::UnreportedKeyUses;

@@ -6,7 +6,6 @@
 
 use std::fmt;
 
-use keswick_base::limits::RESEAL_BATCH;
 use keswick_crypto::at_rest::{Epoch, RootKeyId};
 use keswick_machine::{
     Op, Outcome, Rejection, Sealed, State, deleted_id, deleted_version_id, version_id,
@@ -16,6 +15,7 @@ use keswick_raft::{MemberObjection, MemberRootKeys, ProposeError, RaftHandle};
 use crate::external::coordinated_keystore::CLAIM_KIND;
 use crate::keys::keystore::KEY_KIND;
 use crate::keys::versions::{open_version, seal_version};
+use crate::limits::RESEAL_BATCH;
 use crate::root_key::seals::{RecordSealer, SealError};
 
 /// Maximum number of passes over all records. Each pass picks up the records created during the previous one.

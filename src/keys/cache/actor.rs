@@ -6,7 +6,7 @@
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture,
 };
-use keswick_base::limits::{MAILBOX_CAPACITY, STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
+use keswick_base::limits::MAILBOX_CAPACITY;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::task;
 use tokio::sync::watch;
@@ -17,6 +17,7 @@ use super::handle::KeyCache;
 use super::messages::{Clear, ReplaceExpiry, Stop};
 use super::sweep::{EvictionScope, Timer, decide};
 use crate::gateway::StoreStatus;
+use crate::limits::{STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
 
 /// Runs the expiry timers of a [`KeyCache`].
 pub struct KeyCacheActor {

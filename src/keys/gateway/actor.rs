@@ -7,7 +7,7 @@ use std::time::Duration;
 use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, WrapFuture,
 };
-use keswick_base::limits::{MAILBOX_CAPACITY, STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
+use keswick_base::limits::MAILBOX_CAPACITY;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_keystore::StoreError;
 use keswick_keystore::unavailable::{is_cluster_outage, is_node_starting};
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::handle::{KeystoreHandle, StoreStatus};
 use super::messages::{ReplaceStore, Stop};
+use crate::limits::{STORE_PROBE_INTERVAL, STORE_REPROBE_INTERVAL_MIN};
 
 /// How often a key directory is checked for changes by other processes.
 const KEY_FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);

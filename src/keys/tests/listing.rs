@@ -1,12 +1,12 @@
 //! Tests of listings.
 
-use keswick_base::limits::LIST_RESPONSE_BYTES_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::KeyStore;
 use keswick_keystore::testing::fault_store::Operation;
 
 use super::{TestFrontEnd, name, refused};
 use crate::Listing;
+use crate::limits::LIST_RESPONSE_BYTES_MAX;
 
 async fn store_all(store: &dyn KeyStore, names: &[String]) {
     for key in names {

@@ -1,12 +1,12 @@
 //! Detects whether file names in a directory are case-insensitive. This depends on the file system. On ext4 and f2fs,
 //! it is a per-directory setting.
 
-use keswick_base::limits::KEY_FILES_TRIED_MAX;
 use rustix::fd::BorrowedFd;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, openat, statat, unlinkat};
 use rustix::io::Errno;
 
 use super::stale::temporary_name;
+use crate::limits::KEY_FILES_TRIED_MAX;
 
 /// Returns whether file names in `directory` are case-insensitive.
 ///

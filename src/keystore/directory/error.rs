@@ -3,9 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 
-use keswick_base::limits::STORED_VALUE_BYTES_MAX;
 use keswick_crypto::random;
 use rustix::io::Errno;
+
+use crate::limits::STORED_VALUE_BYTES_MAX;
 
 /// Error from opening a file keystore.
 #[derive(Debug, thiserror::Error)]

@@ -7,7 +7,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use keswick_base::identity::Identity;
-use keswick_base::limits::REMOTE_REQUESTS_MAX;
 use keswick_base::os::os_error;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
@@ -18,6 +17,7 @@ use zeroize::Zeroizing;
 use super::endpoints::{FAIL_BACK_INTERVAL, is_ready};
 use super::{KesAuthMethod, KesConfig, KesStore, KesStoreInner, STORE, error_mapping};
 use crate::StoreError;
+use crate::limits::REMOTE_REQUESTS_MAX;
 use crate::remote::{ClientSettings, HttpClient, Roots, SetUpError, TlsOptions};
 use crate::rest::{self, RestOpenError};
 

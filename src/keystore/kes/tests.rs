@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keswick_base::limits::CIRCUIT_FAILURES;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::api_key::ApiKey;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
@@ -13,6 +12,7 @@ use serde_json::json;
 
 use super::{KesAuthMethod, KesConfig, KesStore, KesWrappingKey};
 use crate::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
+use crate::limits::CIRCUIT_FAILURES;
 use crate::testing::fault_checks::name;
 use crate::testing::pki::TempCertificateDirectory;
 use crate::wrapping::WrappingKey as _;

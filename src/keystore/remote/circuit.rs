@@ -7,11 +7,15 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::limits::{CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, CIRCUIT_PAUSE_MIN};
 use keswick_base::tasks::backoff::with_jitter;
 use tokio::time::Instant;
 
 use super::error::RemoteError;
+use crate::limits::{CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX};
+
+/// Initial time for which an external keystore's circuit breaker stays open, with ±25% jitter. The time doubles up to
+/// `CIRCUIT_PAUSE_MAX`.
+const CIRCUIT_PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// State of a circuit breaker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

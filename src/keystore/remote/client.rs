@@ -4,10 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keswick_base::limits::{
-    REMOTE_ATTEMPT_TIMEOUT, REMOTE_ATTEMPTS_MAX, REMOTE_CONNECT_TIMEOUT, REMOTE_REQUEST_TIMEOUT,
-    REMOTE_REQUESTS_MAX, REMOTE_REQUESTS_WAITING_MAX,
-};
+use keswick_base::limits::{REMOTE_ATTEMPT_TIMEOUT, REMOTE_CONNECT_TIMEOUT};
 use keswick_client::Credentials;
 use keswick_crypto::api_key::ApiKey;
 use reqwest::Url;
@@ -22,6 +19,15 @@ use super::request::Request;
 use super::response::RemoteResponse;
 use super::retry::{self, FailureScope};
 use super::tls::{SetUpError, TlsOptions};
+use crate::limits::{REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX};
+
+/// Timeout for a request to an external keystore, including all retries. It is below `STORE_CALL_TIMEOUT`, so that
+/// the keystore client can report the cause and check whether a create took effect.
+const REMOTE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum number of requests that can queue for an external keystore once `REMOTE_REQUESTS_MAX` is reached. Equal to
+/// `KEY_LOADS_MAX`.
+const REMOTE_REQUESTS_WAITING_MAX: usize = 4096;
 
 /// Maximum number of concurrent health checks per external keystore. They don't count toward the limit for normal
 /// requests.

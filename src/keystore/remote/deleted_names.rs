@@ -5,9 +5,16 @@
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use keswick_base::limits::{DELETED_NAMES_MAX, REPLICA_LAG_MAX};
 use tokio::time::Instant;
+
+/// Maximum time for which a keystore replica may still return a deleted key. During this time, that key is read from
+/// the primary server.
+const REPLICA_LAG_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// Maximum number of deleted key names that are remembered for [`REPLICA_LAG_MAX`].
+const DELETED_NAMES_MAX: usize = 10_000;
 
 /// Names of keys that were deleted within [`REPLICA_LAG_MAX`].
 #[derive(Default)]

@@ -11,10 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use keswick_base::limits::LOGOUT_TIMEOUT;
 use keswick_base::secret::SecretString;
-use keswick_base::tasks::backoff::exponential_backoff;
-use keswick_base::tasks::backoff::with_jitter;
+use keswick_base::tasks::backoff::{exponential_backoff, with_jitter};
 use keswick_base::tasks::task;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::AbortHandle;
@@ -22,6 +20,9 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::error::{RemoteError, is_unavailable};
 use super::response::RemoteResponse;
+
+/// Timeout for logging out of an external keystore. A token that is not revoked in time is left to expire.
+const LOGOUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Initial backoff after a failed keystore login, with ±50% jitter. Doubles with each failure.
 const LOGIN_PAUSE_MIN: Duration = Duration::from_millis(250);

@@ -11,7 +11,7 @@
 use std::ops::Bound;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::{CLUSTER_DELETED_RESERVE, KEY_DELETED_MAX};
+use keswick_base::limits::KEY_DELETED_MAX;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +25,10 @@ use crate::level::{KEY_VERSIONS_LEVEL, Level, REMOVED_KEY_RULES_LEVEL};
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{Digest32, KeyRecord, Sealed, SealedVersion, StoredTimestamp, VersionRecord};
 use crate::state::{Record, State};
+
+/// Headroom below `CLUSTER_DELETED_MAX` that is required to accept a restorable deletion. It leaves space for
+/// concurrent deletions that commit first.
+const CLUSTER_DELETED_RESERVE: usize = 1000;
 
 /// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by ID.
 const KEY_DIGITS: usize = 32;

@@ -5,9 +5,9 @@ use std::future::pending;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use keswick_base::limits::{KEY_SHARE_RETENTION, STALENESS_INTERVAL};
+use keswick_base::limits::STALENESS_INTERVAL;
 use keswick_base::tasks::task;
 use keswick_cluster::KeyShareCollector;
 use keswick_crypto::at_rest::{Keyring, ShareTransportKey};
@@ -19,6 +19,10 @@ use crate::node::listen::start_listening;
 use crate::node::secrets::join_secrets::JoinSecrets;
 use crate::node::secrets::node_key;
 use crate::node::secrets::root_keys::ConfiguredRootKeys;
+
+/// How long a node keeps the key shares that unsealed it after the cluster has gained a quorum. The quorum could be
+/// lost again before all members are unsealed.
+const KEY_SHARE_RETENTION: Duration = Duration::from_secs(30);
 
 impl RunningCluster {
     /// Offers the key shares entered on this node to sealed members. Drops the shares once the cluster has had a quorum

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use keswick_base::limits::{UNSEAL_PAUSE_MAX, UNSEAL_PAUSE_MIN};
+use keswick_base::limits::UNSEAL_PAUSE_MIN;
 use keswick_base::os::watched_files::WatchedFiles;
 use keswick_base::tasks::backoff::with_jitter;
 use keswick_base::tasks::published::Published;
@@ -17,6 +18,9 @@ use crate::config::keystore::WrappingKeyConfig;
 use crate::node::error::NodeError;
 use crate::node::keystore::open::wrapping_key;
 use crate::node::startup::waiting::{NODE_WAITS, WaitLog};
+
+/// Maximum pause before a node retries unwrapping its root key. The first pause is `UNSEAL_PAUSE_MIN`.
+const UNSEAL_PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// The configuration file of a starting node.
 #[derive(Clone)]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::AWS_DELETION_TIME_MAX;
 use keswick_keystore::remote::{
     ClientSettings, HttpClient, RemoteError, Roots, Session, TlsOptions,
 };
@@ -14,6 +13,12 @@ use super::api::{Api, Operation, SECRETS, STORE, Service, error_from_response, r
 use super::credentials::AwsAuthenticator;
 use super::wire::{AwsErrorCode, ListSecrets, SecretList, code, explain, status_of};
 use super::{AwsSettings, AwsStore};
+
+/// How long key creation waits for AWS to finish deleting an earlier key with the same name.
+///
+/// The deletion can take two minutes. The wait must still be shorter than `CLAIM_LEASE`, or the lock on the key name
+/// would expire and another node would take over.
+const AWS_DELETION_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Pause before a missing key is requested again, because another node may have just created it.
 const AWS_REREAD_DELAY: Duration = Duration::from_millis(500);

@@ -3,9 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use keswick_base::limits::{AZURE_CREATE_SETTLE_TIME, AZURE_DELETION_TIME_MAX, AZURE_PURGE_PAUSE};
 use keswick_base::secret::SecretString;
 use keswick_keystore::remote::TlsOptions;
+
+use crate::limits::AZURE_CREATE_SETTLE_TIME;
+
+/// How long to wait for Azure to finish a deletion when a key is deleted or its name is reused. The whole operation
+/// must fit into `STORE_CALL_TIMEOUT`.
+const AZURE_DELETION_TIME_MAX: Duration = Duration::from_secs(6);
+
+/// Interval between background attempts to purge an Azure key whose deletion is slow.
+const AZURE_PURGE_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long startup waits for a managed identity token. During an update, Azure's metadata service responds with HTTP
 /// 410 for up to 70 seconds.

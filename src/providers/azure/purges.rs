@@ -6,7 +6,6 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::limits::AZURE_PURGE_TIME_MAX;
 use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;
 use tokio::task::JoinSet;
@@ -14,6 +13,9 @@ use tokio::time::{Instant, sleep};
 
 use super::api::{Api, STORE};
 use super::remove::PurgeOutcome;
+
+/// How long to keep trying to purge an Azure key in the background. Attempts are `AZURE_PURGE_PAUSE` apart.
+const AZURE_PURGE_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Maximum number of concurrent background purges.
 const AZURE_PURGES_MAX: usize = 1000;

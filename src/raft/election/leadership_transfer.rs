@@ -5,11 +5,11 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use keswick_base::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
 use keswick_storage::NodeId;
 use tokio::time::Instant;
 
 use crate::election::Elections;
+use crate::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
 use crate::peers::PeerClient;
 use crate::requests::retry::until_view_changes;
 use crate::settings::LEASE_MARGIN;

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::limits::VIEW_INTERVAL;
 use keswick_storage::NodeId;
 use tokio::sync::Notify;
 
 use crate::election::Elections;
 use crate::election::leadership_transfer::{choose_transferee, transfer_leadership_to};
+use crate::limits::VIEW_INTERVAL;
 use crate::view::{ClusterView, MemberView};
 
 /// Pause between leadership transfers that are triggered by a member's lost log entries.

@@ -5,8 +5,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use keswick_base::limits::KEYSTORE_PROBE_TIMEOUT;
-
+use crate::limits::KEYSTORE_PROBE_TIMEOUT;
 use crate::members::Members;
 
 /// A challenge that a node can only pass if it uses the same external keystore as the sender.

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::{CLOCK_DIFFERENCE_MAX, DESCRIBE_TIMEOUT};
+use keswick_base::limits::CLOCK_DIFFERENCE_MAX;
 use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::ReportScope;
 use tokio::time::{Instant, sleep};
 
+use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
 use crate::peers::PeerClient;
 use crate::view::MemberView;

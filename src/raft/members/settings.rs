@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keswick_base::limits::DESCRIBE_TIMEOUT;
 use keswick_crypto::at_rest::Epoch;
 use keswick_storage::NodeId;
 
+use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
 use crate::peers::{NodeDescription, PeerClient};
 

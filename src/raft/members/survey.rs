@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keswick_base::limits::DESCRIBE_TIMEOUT;
 use keswick_storage::NodeId;
 
 use crate::error::ClusterError;
+use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
 use crate::peers::{NodeDescription, PeerClient};
 use crate::view::{MemberView, ReportedMemberStatus};

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use keswick_base::limits::{DESCRIBE_TIMEOUT, PROPAGATION_TIMEOUT};
-
+use crate::limits::{DESCRIBE_TIMEOUT, PROPAGATION_TIMEOUT};
 use crate::members::Members;
 use crate::peers::PeerClient;
 use crate::view::MemberView;

@@ -16,7 +16,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Member, NodeId};
@@ -24,6 +23,7 @@ use openraft::error::{InitializeError, RaftError};
 
 use crate::error::ClusterError;
 use crate::levels::LevelSupport;
+use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::Raft;
 use crate::membership::changes::MembershipError;
 use crate::membership::founding::Founding;

@@ -6,9 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use keswick_base::limits::{
-    DESCRIBE_TIMEOUT, FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
-};
+use keswick_base::limits::{FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT};
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::{KeyLocation, MinimumRelease};
@@ -20,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::election::leadership_loss::until_leadership_lost;
 use crate::error::ClusterError;
+use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::members::survey::MemberObjection;
 use crate::membership::Membership;
 use crate::membership::majority::VoterChange;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use keswick_base::limits::VIEW_INTERVAL;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::random::RandomError;
 use keswick_machine::{Op, Rejection};
@@ -11,6 +10,7 @@ use keswick_storage::{Member, NodeId};
 use crate::election::Elections;
 use crate::error::ProposeError;
 use crate::levels::FeatureLevels;
+use crate::limits::VIEW_INTERVAL;
 use crate::local_node::LocalNode;
 use crate::membership::bootstrap::{BootstrapWaitReason, until_member};
 use crate::peers::PeerClient;

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use keswick_base::limits::{FORWARD_RETRY_PAUSE, PROPOSE_TIMEOUT};
+use keswick_base::limits::FORWARD_RETRY_PAUSE;
 use keswick_storage::NodeId;
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
+use crate::limits::PROPOSE_TIMEOUT;
 use crate::membership::Membership;
 use crate::membership::changes::MembershipError;
 use crate::peers::NodeDescription;

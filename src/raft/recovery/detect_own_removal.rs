@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use keswick_base::limits::{DESCRIBE_TIMEOUT, READ_INDEX_TIMEOUT};
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
+use crate::limits::{DESCRIBE_TIMEOUT, READ_INDEX_TIMEOUT};
 use crate::peers::PeerClient;
 use crate::recovery::Recovery;
 use crate::view::MemberView;

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keswick_base::limits::{CLUSTER_NODES_MAX, DESCRIBE_TIMEOUT};
 use keswick_machine::Proposal;
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
+use crate::limits::{CLUSTER_NODES_MAX, DESCRIBE_TIMEOUT};
 use crate::recovery::Recovery;
 
 /// How often a recovered cluster looks for a second cluster with the same ID.

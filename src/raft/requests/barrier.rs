@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keswick_base::limits::{BARRIER_TIMEOUT, READ_INDEX_TIMEOUT};
+use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_base::tasks::task;
 use keswick_storage::{DbError, LogId, StorageHandle, WriteDelay};
 use openraft::error::{CheckIsLeaderError, RaftError};
@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
+use crate::limits::READ_INDEX_TIMEOUT;
 use crate::local_node::Raft;
 use crate::peers::PeerClient;
 use crate::recovery::log_divergence::LeaderRejectionTracker;

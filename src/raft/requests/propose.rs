@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::{BATCH_PROPOSALS_MAX, PROPOSE_TIMEOUT};
+use keswick_base::limits::BATCH_PROPOSALS_MAX;
 use keswick_crypto::random;
 use keswick_machine::{Op, Outcome, Proposal, RequestId};
 use keswick_storage::{Member, NodeId};
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::error::{ClusterError, ProposeError};
+use crate::limits::PROPOSE_TIMEOUT;
 use crate::local_node::LocalNode;
 use crate::recovery::Recovery;
 use crate::requests::actor::Proposer;

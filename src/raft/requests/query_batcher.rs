@@ -2,12 +2,14 @@
 
 use std::future::Future;
 
-use keswick_base::limits::ROUND_WAITERS_MAX;
 use keswick_base::tasks::task;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::ClusterError;
+
+/// Maximum number of callers that can wait for the result of one shared cluster query, such as a read barrier.
+const ROUND_WAITERS_MAX: usize = 16 << 10;
 
 /// Result of one shared query.
 type RoundResult<T> = Result<T, ClusterError>;

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::{BARRIER_TIMEOUT, PROPAGATION_TIMEOUT};
+use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_base::text::duration::display_seconds;
 use keswick_machine::{KeyLocation, State};
 use keswick_storage::LogId;
 use tokio::sync::watch;
 
 use crate::error::ClusterError;
+use crate::limits::PROPAGATION_TIMEOUT;
 use crate::local_node::LocalNode;
 use crate::recovery::Recovery;
 use crate::requests::barrier::CacheCatchUpTracker;

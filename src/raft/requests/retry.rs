@@ -3,12 +3,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::limits::{FORWARD_RETRY_PAUSE, MEMBER_SILENCE_MAX, PROPOSE_TIMEOUT};
+use keswick_base::limits::FORWARD_RETRY_PAUSE;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::election::campaign::CampaignController;
 use crate::error::ClusterError;
+use crate::limits::{MEMBER_SILENCE_MAX, PROPOSE_TIMEOUT};
 use crate::view::ClusterView;
 
 /// Retry policy for requests to the leader. Clones share their state.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keswick_base::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use keswick_base::tasks::backoff::random_up_to;
 use keswick_crypto::at_rest::Epoch;
 use keswick_machine::State;
@@ -19,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::election::Elections;
 use crate::election::leadership_transfer::transfer_leadership;
+use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::LocalNode;
 use crate::members::Members;
 use crate::peers::NodeDescription;
@@ -209,7 +209,7 @@ async fn try_remove_old_records(
         let storage = old_records.local.storage.clone();
         // Ignore the error: the next start or the next attempt cleans up.
         clean_up(old_records, move || {
-            drop(storage.remove_unfinished_renewal())
+            drop(storage.remove_unfinished_renewal());
         })
         .await;
     }

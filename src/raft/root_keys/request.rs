@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::ready;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
-use keswick_base::limits::DESCRIBE_TIMEOUT;
 use keswick_base::secret::Key256;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Member, NodeId, StorageHandle};
@@ -17,6 +16,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
 use crate::error::ClusterError;
+use crate::limits::DESCRIBE_TIMEOUT;
 use crate::root_keys::RootKeys;
 use crate::settings::Settings;
 use crate::start::{authorities, moved_members};

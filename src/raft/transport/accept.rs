@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_core::Stream;
-use keswick_base::limits::{CLUSTER_HANDSHAKES_MAX, TLS_HANDSHAKE_TIMEOUT};
+use keswick_base::limits::TLS_HANDSHAKE_TIMEOUT;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -20,6 +20,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::stream::NodeStream;
 use super::tls::{AuthorityId, ClusterTls, PeerCertificateError, handshake_failure, speaks_h2};
+use crate::limits::CLUSTER_HANDSHAKES_MAX;
 
 /// Maximum number of connections from other nodes to the cluster port.
 const CLUSTER_CONNECTIONS_MAX: usize = 256;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
-use keswick_base::limits::{CLUSTER_CONNECT_TIMEOUT, CLUSTER_CONNECTION_AGE_MAX};
 use keswick_storage::NodeId;
 use tokio::time::Instant;
 use tonic::Status;
@@ -19,6 +18,7 @@ use tower::util::BoxCloneSyncService;
 use super::tls::{
     ClusterTls, Peer, PeerCertificateError, PresentedCertificate, TlsError, handshake_failure,
 };
+use crate::limits::{CLUSTER_CONNECT_TIMEOUT, CLUSTER_CONNECTION_AGE_MAX};
 
 /// Sends gRPC requests over one connection.
 pub type Channel = BoxCloneSyncService<Request<Body>, Response<Body>, Status>;

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keswick_base::limits::CLUSTER_NODES_MAX;
 use keswick_machine::LoggedCommand;
 use keswick_machine::codec::{CodecError, DecodeErrorCause};
 use keswick_storage::{
@@ -17,6 +16,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, V
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 
 use super::proto;
+use crate::limits::CLUSTER_NODES_MAX;
 
 /// Maximum length of a node's name or address, in bytes.
 const MEMBER_TEXT_BYTES_MAX: usize = 256;

@@ -25,7 +25,6 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::limits::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX};
 use keswick_storage::{LogId, Member, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -37,6 +36,7 @@ use super::refusal::membership_error;
 use super::tls::ClusterTls;
 use super::{convert, proto};
 use crate::error::ClusterError;
+use crate::limits::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX};
 use crate::membership::changes::{MembershipError, RemovalRequest};
 use destination::Route;
 use link::{CallError, Link, request_with_timeout};

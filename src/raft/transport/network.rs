@@ -12,10 +12,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::limits::{
-    APPEND_BYTES_MAX, CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
-    CLUSTER_REDIAL_PAUSE_MIN, LEADER_QUORUM_TIMEOUT, RAFT_CALL_TIMEOUT, SNAPSHOT_SEND_TIMEOUT,
-};
+use keswick_base::limits::{APPEND_BYTES_MAX, RAFT_CALL_TIMEOUT};
 use keswick_base::tasks::published::Published;
 use keswick_storage::{
     AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
@@ -32,15 +29,19 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::channel::Channel;
-use super::convert::ConvertError;
+use super::convert::{self, ConvertError};
 use super::dial::link::{CallError, request_with_timeout};
 use super::dial::{Dialer, NodeLinks};
 use super::proto::raft_service_client::RaftServiceClient;
 use super::refusal::{divergence_reason, is_refusal};
+use super::snapshot;
 use super::startup_vote::VoteResponseTracker;
 use super::traced::ReplicationSpans;
-use super::{convert, snapshot};
 use crate::election::log_loss::LogLossTracker;
+use crate::limits::{
+    CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX, CLUSTER_REDIAL_PAUSE_MAX,
+    CLUSTER_REDIAL_PAUSE_MIN, LEADER_QUORUM_TIMEOUT, SNAPSHOT_SEND_TIMEOUT,
+};
 use crate::view::QuorumContactTracker;
 use committed_entries::without_committed_entries;
 use responses::{is_higher_vote_too_early, validate_append_response};

@@ -9,9 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::{
-    CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL_PAUSE, MEMBERSHIP_TIMEOUT,
-};
+use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::Command;
 use keswick_machine::level::ROOT_KEY_PROOFS_LEVEL;
@@ -33,6 +31,7 @@ use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::election::campaign::CampaignController;
 use crate::error::{ClusterError, ProposeError};
+use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL_PAUSE};
 use crate::local_node::Raft;
 use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
 use crate::membership::changes::{MembershipError, RemovalRequest};

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keswick_base::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
+use keswick_base::limits::SNAPSHOT_BYTES_MAX;
 use keswick_base::tasks::task;
 use keswick_base::version::VERSION;
 use keswick_storage::{
@@ -20,6 +20,7 @@ use super::proto::install_snapshot_request::Part;
 use super::proto::{InstallSnapshotRequest, SnapshotTrailer};
 use super::refusal::damaged_snapshot_status;
 use crate::error::ClusterError;
+use crate::limits::SNAPSHOT_CHUNK_BYTES;
 
 /// Timeout for receiving the next part of a Raft snapshot.
 const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,13 +3,16 @@
 //! A call made for one request carries the standard `traceparent` header. A message with log entries serves many
 //! requests, so it carries one [`PROPOSAL_HEADER`] header for each traced proposal.
 
-use keswick_base::limits::TRACED_PROPOSALS_PER_MESSAGE;
 use keswick_base::trace::{TRACEPARENT, TraceContext};
 use keswick_machine::RequestId;
 use keswick_telemetry::traces::{child_span, context_of, entry_span, resume};
 use tonic::Request;
 use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};
 use tracing::Span;
+
+/// Maximum number of trace contexts in one message to a follower, one per proposal. Each takes about 100 bytes of
+/// headers, and all must fit into `CLUSTER_HEADER_LIST_BYTES_MAX`.
+const TRACED_PROPOSALS_PER_MESSAGE: usize = 32;
 
 /// Name of the header that carries the trace context of a proposal. Its value is `<request id> <traceparent>`, with the
 /// ID in hexadecimal.

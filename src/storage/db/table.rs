@@ -13,10 +13,11 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-use keswick_base::limits::{DB_BATCH_BYTES, DB_VALUE_BYTES_MAX, ENCODED_BYTES_MAX};
+use keswick_base::limits::ENCODED_BYTES_MAX;
 
 use crate::db::engine::{KeyValuePair, Tree, TreeChange, TreeRange};
 use crate::error::DbError;
+use crate::limits::{DB_BATCH_BYTES, DB_VALUE_BYTES_MAX};
 
 /// Size of the header before the content of each part.
 const PART_HEADER_BYTES: usize = 2;

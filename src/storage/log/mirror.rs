@@ -24,11 +24,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use keswick_base::limits::DB_BATCH_BYTES;
-
 use crate::db::engine::KeyValuePair;
 use crate::dir::sync_directory;
 use crate::error::DbError;
+use crate::limits::DB_BATCH_BYTES;
 use crate::log::table::parse_index;
 use crate::types::Vote;
 pub(crate) use content::MirrorContent;

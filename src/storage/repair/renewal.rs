@@ -14,7 +14,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use keswick_base::limits::{DB_BATCH_BYTES, DISK_FREE_BYTES_MIN};
+use keswick_base::limits::DISK_FREE_BYTES_MIN;
 use keswick_machine::RootKeyInfo;
 use tokio::time::Instant;
 
@@ -25,6 +25,7 @@ use crate::dir::{DataDir, QUARANTINE, sync_directory};
 use crate::error::{DbError, catch_panic};
 use crate::executor::JobKind;
 use crate::hooks::Step;
+use crate::limits::DB_BATCH_BYTES;
 use crate::log::store::oldest_epoch;
 use crate::log::table::{PURGED, VOTE, entries_after, get, next_index, parse_entry};
 use crate::repair::clean_mark::{LastCleanupRecord, write as write_mark};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use keswick_base::limits::DB_BATCH_BYTES;
 use keswick_machine::{
     Change, LoggedCommand, PolicyChanges, RecordId, Reply, State, VersionChanges,
 };
 use openraft::EntryPayload;
 
 use crate::error::DbError;
+use crate::limits::DB_BATCH_BYTES;
 use crate::log::table::next_index;
 use crate::types::{Entry, LogId, StoredMembership};
 

@@ -1,7 +1,6 @@
 //! Storage format of the applied state, and the checks made when it is read. `storage::state::writer` decides which
 //! table is written, and when.
 
-use keswick_base::limits::DB_BATCH_BYTES;
 use keswick_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
@@ -9,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::db::Tables;
 use crate::db::table::{Batch, Table, required_part_count};
 use crate::error::DbError;
+use crate::limits::DB_BATCH_BYTES;
 use crate::log::table::{encode, entries_after, get, next_index, parse_entry};
 use crate::state::applied::AppliedState;
 use crate::state::checksum::StateChecksum;

@@ -12,8 +12,8 @@
 //! the old or the new state, never a mixture.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use keswick_base::limits::STATE_WRITE_PAUSE;
 use keswick_base::tasks::task;
 
 use crate::db::Tables;
@@ -23,6 +23,10 @@ use crate::hooks::Step;
 use crate::log::table::{encode, next_index, put};
 use crate::state::applied::{AppliedState, RecordChanges};
 use crate::state::table::{GENERATION, LoadedState, store_all, store_changes};
+
+/// Maximum delay between applying a Raft log entry and writing the state machine to disk. After a crash, the unwritten
+/// entries are applied again.
+const STATE_WRITE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Writes the applied state to the database. Clones share the writer.
 #[derive(Clone)]

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::EXPORT_FLUSH_TIMEOUT;
 use keswick_base::tasks::task;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -13,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{Metrics, MetricsSnapshot, otlp};
+use crate::limits::EXPORT_FLUSH_TIMEOUT;
 use crate::otlp::{ExportFailureLog, ExportSettings, ExportSettingsError, MetricsClient};
 
 /// Destination and interval of the metrics export.

@@ -5,7 +5,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keswick_base::limits::EXPORT_FLUSH_TIMEOUT;
 use keswick_base::tasks::task;
 use opentelemetry::Context;
 use opentelemetry_sdk::error::OTelSdkResult;
@@ -15,6 +14,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::exporter::Exporter;
+use crate::limits::EXPORT_FLUSH_TIMEOUT;
 use crate::metrics::{Counter, MetricFamilyBuilder};
 use crate::otlp::ExportFailureLog;
 

@@ -169,7 +169,7 @@ impl TracingState {
 
     /// Exports the finished spans and stops exporting, waiting at most [`EXPORT_FLUSH_TIMEOUT`].
     ///
-    /// [`EXPORT_FLUSH_TIMEOUT`]: keswick_base::limits::EXPORT_FLUSH_TIMEOUT
+    /// [`EXPORT_FLUSH_TIMEOUT`]: crate::limits::EXPORT_FLUSH_TIMEOUT
     pub async fn stop(&self) {
         if let Some(running) = self.0.running.get() {
             running.worker.stop().await;

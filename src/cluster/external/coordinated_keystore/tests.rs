@@ -8,7 +8,6 @@ mod spellings;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
-use keswick_base::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use keswick_base::tasks::task;
 use keswick_keystore::testing::contract;
 use keswick_machine::{Op, Outcome};
@@ -18,6 +17,7 @@ use tokio::task::JoinHandle;
 use self::model::{Cluster, Node, Random, Store, StoreBehavior};
 use self::register::{Action, Call, ClientResponse, is_linearizable};
 use super::*;
+use crate::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use crate::root_key::rotation::claims_batch;
 use crate::test_samples;
 

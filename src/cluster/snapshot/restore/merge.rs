@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
-use keswick_base::limits::RESEAL_BATCH;
 use keswick_machine::{Outcome, Proposal, Rejection, RestoreId, State};
 use keswick_raft::{ClusterError, ProposeError, request_id};
 
@@ -15,6 +14,7 @@ use super::loss::loss_since;
 use super::merge_plan::{MergeConflict, Plan, Step, plan};
 use super::{RestoreCoordinator, RestoreError};
 use crate::keys::keystore::SEAL_ATTEMPTS_MAX;
+use crate::limits::RESEAL_BATCH;
 use crate::root_key::seals::{RecordSealer, SealError};
 use crate::snapshot::open::OpenSnapshotError;
 

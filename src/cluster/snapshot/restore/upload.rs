@@ -4,11 +4,15 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileExt;
 
-use keswick_base::limits::DATA_DISK_RESERVE_BYTES;
-use keswick_base::limits::RESTORE_BYTES_MAX;
+use keswick_base::limits::SNAPSHOT_BYTES_MAX;
 use keswick_base::os::free_space::free_bytes;
 use keswick_machine::RestoreId;
 use tokio::time::Instant;
+
+use crate::limits::DATA_DISK_RESERVE_BYTES;
+
+/// Maximum size of a snapshot file that can be restored.
+const RESTORE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX;
 
 /// A chunk was rejected. The upload is unchanged.
 #[derive(Debug, thiserror::Error)]

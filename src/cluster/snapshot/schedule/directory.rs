@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-use keswick_base::limits::DATA_DISK_RESERVE_BYTES;
 use keswick_base::os::atomic_file::sync_directory;
 use keswick_base::os::free_space::free_bytes;
 use keswick_base::os::os_error;
@@ -22,6 +21,7 @@ use keswick_crypto::at_rest::{ClusterId, Keyring};
 use keswick_machine::State;
 use keswick_storage::NodeId;
 
+use crate::limits::DATA_DISK_RESERVE_BYTES;
 use crate::root_key::seals::RecordSealer;
 use crate::snapshot::open::{OpenSnapshotError, OpenedSnapshot};
 use crate::snapshot::restore::loss::{Loss, loss_since};

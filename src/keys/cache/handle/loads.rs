@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use keswick_base::limits::KEY_LOADS_MAX;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_base::tasks::task;
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -16,6 +15,7 @@ use super::{KeyCache, LoadError, SHORT_NAME};
 use crate::cache::entry::CachedKey;
 use crate::cache::in_flight::{LoadResult, LoadResultReceiver};
 use crate::gateway::CurrentStore;
+use crate::limits::KEY_LOADS_MAX;
 
 /// A key load ended without a result.
 #[derive(Clone, Copy, Debug, thiserror::Error)]

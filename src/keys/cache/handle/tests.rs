@@ -3,7 +3,6 @@
 use std::sync::atomic::AtomicBool;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::KEY_LOADS_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
 use keswick_crypto::cipher::Cipher;
@@ -17,6 +16,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::cache::in_flight::LoadResult;
+use crate::limits::KEY_LOADS_MAX;
 
 fn cache(store: &Arc<FaultStore>) -> KeyCache {
     KeyCache::new(KeystoreHandle::new(store.clone(), Handle::current()))

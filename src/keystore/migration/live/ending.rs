@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use keswick_base::limits::{LIVE_COPY_TIMEOUT, LIVE_CUT_OVER_TIMEOUT};
+use keswick_base::limits::LIVE_COPY_TIMEOUT;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use tokio::time::timeout;
@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::LiveMigration;
 use super::fallback::FallbackKeyStore;
 use crate::comparison::{KeyComparison, all_names, find_keys};
+use crate::limits::LIVE_CUT_OVER_TIMEOUT;
 use crate::migration::markers::{self, SuccessorStatus};
 use crate::{KeyStore, StoreError};
 

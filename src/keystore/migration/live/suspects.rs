@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::limits::LIVE_UNCONFIRMED_KEYS_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
+
+use crate::limits::LIVE_UNCONFIRMED_KEYS_MAX;
 
 /// How long to wait after an abandoned keystore call before its key is compared again.
 const RECHECK_DELAY: Duration = Duration::from_secs(8);

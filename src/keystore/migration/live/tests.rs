@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::{LIVE_CUT_OVER_TIMEOUT, STORE_CALL_TIMEOUT};
+use keswick_base::limits::STORE_CALL_TIMEOUT;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::encoded_test_key;
@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 
 use super::{CutOverError, LiveMigration, MigrationStartError, ensure_distinct, ensure_pair};
 use crate::fs::FsStore;
+use crate::limits::LIVE_CUT_OVER_TIMEOUT;
 use crate::migration::markers::{KeystoreUnusable, check_in_use, ensure_in_use};
 use crate::testing::fault_store::{FaultStore, Operation};
 use crate::{KeyStore, StoreError};

@@ -8,10 +8,11 @@ use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use keswick_base::limits::{CLUSTER_KEYS_MAX, LIVE_UNCONFIRMED_KEYS_MAX};
+use keswick_base::limits::CLUSTER_KEYS_MAX;
 use keswick_base::name::KeyName;
 
 use crate::KeyStore;
+use crate::limits::LIVE_UNCONFIRMED_KEYS_MAX;
 
 /// Tracks which key names were used, compared or deleted, to find keys that listings omit.
 pub(super) struct KeyUseTracker {

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
-use keswick_base::limits::{
-    CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX,
-};
 use keswick_base::testing::polling;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
 use tokio::time::Instant;
 
 use super::{client, get, respond_ok, settings};
+use crate::limits::{
+    CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX, REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX,
+};
 use crate::remote::circuit::CircuitPhase;
 use crate::remote::{ClientSettings, HttpClient, RemoteError, Request, RetryPolicy};
 

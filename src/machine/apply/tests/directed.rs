@@ -2,20 +2,20 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use keswick_base::limits::{CLUSTER_POLICIES_MAX, CLUSTER_RESPONSES_MAX, RECORD_BYTES_MAX};
+use keswick_base::limits::CLUSTER_RESPONSES_MAX;
 use keswick_crypto::at_rest::ClusterId;
 
 use super::apply_one;
 use crate::apply::CLUSTER_ROOTS_MAX;
-use crate::codec;
 use crate::level::FINAL_REJECTIONS_LEVEL;
+use crate::limits::{CLUSTER_POLICIES_MAX, RECORD_BYTES_MAX};
 use crate::test_samples::{
     CLUSTER, assignment, claim, command, founding_proposal, founding_proposal_with, key, policy,
     proposal, put_claim, reservation, root, sealed,
 };
 use crate::{
     KeyLocation, MigrationStep, Op, Outcome, PendingKeyChange, Proposal, Rejection, RootKeyInfo,
-    Sealed, State,
+    Sealed, State, codec,
 };
 
 fn bootstrapped_state() -> State {

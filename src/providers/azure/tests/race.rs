@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::AZURE_CREATE_SETTLE_TIME;
 use keswick_base::testing::polling;
 use keswick_keystore::StoreError;
 use keswick_test_services::server::Fault;
@@ -14,6 +13,7 @@ use tokio::task::JoinSet;
 use super::{create, get};
 use crate::azure::AzureStore;
 use crate::azure::test_service::FakeVault;
+use crate::limits::AZURE_CREATE_SETTLE_TIME;
 
 async fn open_with_real_create_delay(vault: &FakeVault) -> Arc<AzureStore> {
     let mut circumstances = vault.internal_settings();

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::clock::{SystemClock, Timestamp};
-use keswick_base::limits::{LEADER_QUORUM_TIMEOUT, PAUSE_MIN};
+use keswick_base::limits::PAUSE_MIN;
 use keswick_base::recent_events::RecentEvents;
 use keswick_base::tasks::backoff::random_up_to;
 use keswick_storage::{LogId, Member, NodeId, Vote, WriteDelay};
@@ -28,6 +28,7 @@ use tokio::time::Instant;
 
 use crate::election::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
 use crate::error::{ClusterError, RespondingVoterCount};
+use crate::limits::LEADER_QUORUM_TIMEOUT;
 use crate::local_node::Raft;
 use crate::peers::PeerClient;
 use crate::view::QuorumContactTracker;

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use keswick_base::limits::PROPOSE_TIMEOUT;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_machine::{Command, Op, Outcome, Proposal};
 use keswick_storage::test_voter::FakeVoter;
@@ -14,6 +13,7 @@ use keswick_storage::{DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storag
 
 use super::{ForwardFn, Proposer, RaftStoreActor};
 use crate::error::{ClusterError, ProposeError};
+use crate::limits::PROPOSE_TIMEOUT;
 use crate::local_node::Raft;
 use crate::requests::actor::GATHER_AFTER;
 use crate::requests::messages::CommittedBatch;

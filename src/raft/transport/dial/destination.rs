@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use keswick_base::limits::CLUSTER_CONNECT_TIMEOUT;
 use keswick_storage::NodeId;
 
 use super::DialAddressMapper;
+use crate::limits::CLUSTER_CONNECT_TIMEOUT;
 use crate::transport::channel::{Connection, Connector, DialError};
 use crate::transport::tls::ClusterTls;
 

@@ -1,7 +1,8 @@
 //! Decides when to log why a node can't be reached.
 
-use keswick_base::limits::MEMBER_SILENCE_MAX;
 use tokio::time::Instant;
+
+use crate::limits::MEMBER_SILENCE_MAX;
 
 /// Maximum number of reasons that are logged during one outage.
 const REASONS_MAX: usize = 8;

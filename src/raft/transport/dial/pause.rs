@@ -1,9 +1,10 @@
 //! Backoff for dialing a node. The first attempt is immediate, and then the pause doubles until a connection has lasted
 //! for a while. This avoids a busy loop if a node accepts connections and closes them immediately.
 
-use keswick_base::limits::{CLUSTER_REDIAL_PAUSE_MAX, CLUSTER_REDIAL_PAUSE_MIN};
 use keswick_base::tasks::backoff::exponential_backoff;
 use tokio::time::Instant;
+
+use crate::limits::{CLUSTER_REDIAL_PAUSE_MAX, CLUSTER_REDIAL_PAUSE_MIN};
 
 /// Backoff state for dialing one node.
 #[derive(Default)]

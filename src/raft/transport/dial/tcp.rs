@@ -8,10 +8,6 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use keswick_base::limits::{
-    CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_PING_INTERVAL,
-    CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES,
-};
 use keswick_storage::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -22,6 +18,10 @@ use tonic::transport::{self, Endpoint};
 use tower::ServiceExt as _;
 
 use super::addresses::connect_to_any;
+use crate::limits::{
+    CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX, CLUSTER_PING_INTERVAL,
+    CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES,
+};
 use crate::transport::channel::{Channel, Connection, Connector, DialError};
 use crate::transport::tls::{ClusterTls, placeholder_server_name, speaks_h2};
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use keswick_base::limits::MEMBER_SILENCE_MAX;
 use keswick_storage::Vote;
 use tokio::time::Instant;
+
+use crate::limits::MEMBER_SILENCE_MAX;
 
 /// Tracks how long a member has not responded to this node during one term as leader.
 #[derive(Default)]

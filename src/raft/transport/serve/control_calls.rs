@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use keswick_base::limits::{
-    CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, MEMBERSHIP_TIMEOUT, PROPOSE_TIMEOUT,
-};
+use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_base::name::is_valid_name;
 use keswick_machine::{LoggedCommand, Reply, codec};
 use keswick_wire::diagnosis::ReportScope;
@@ -13,6 +11,7 @@ use tracing::Instrument as _;
 
 use super::{NodeServer, with_time_limit};
 use crate::error::ClusterError;
+use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::membership::changes::RemovalRequest;
 use crate::transport::proto::control_service_server::ControlService;
 use crate::transport::proto::report_request::Scope;

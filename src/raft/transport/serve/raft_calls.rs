@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_base::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::version::VERSION;
 use keswick_machine::LoggedCommand;
@@ -16,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{NodeServer, stopped, with_time_limit};
 use crate::error::ClusterError;
+use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use crate::transport::proto::raft_service_server::RaftService;
 use crate::transport::traced::received_proposal_spans;
 use crate::transport::{convert, proto, snapshot};

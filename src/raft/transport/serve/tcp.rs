@@ -3,14 +3,15 @@
 use std::convert::Infallible;
 
 use futures_util::future::BoxFuture;
-use keswick_base::limits::{
-    CLUSTER_CONNECTION_AGE_MAX, CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX,
-    CLUSTER_PING_INTERVAL, CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES, SHUTDOWN_GRACE,
-};
+use keswick_base::limits::SHUTDOWN_GRACE;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tonic::transport::Server;
 
+use crate::limits::{
+    CLUSTER_CONNECTION_AGE_MAX, CLUSTER_CONNECTION_WINDOW_BYTES, CLUSTER_HEADER_LIST_BYTES_MAX,
+    CLUSTER_PING_INTERVAL, CLUSTER_PING_TIMEOUT, CLUSTER_STREAM_WINDOW_BYTES,
+};
 use crate::transport::accept::Acceptor;
 use crate::transport::channel::{Listener, Services};
 use crate::transport::tls::ClusterTls;

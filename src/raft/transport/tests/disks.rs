@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use keswick_base::limits::PROPOSE_TIMEOUT;
 use keswick_base::testing::polling;
 use keswick_storage::{DiskFile, DiskHooks};
 
 use super::harness::{Node, config, form_cluster, within_test_timeout};
+use crate::limits::PROPOSE_TIMEOUT;
 use crate::settings::Settings;
 
 /// A disk that can be slow, or full.

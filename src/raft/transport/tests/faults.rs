@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use keswick_base::limits::{CLUSTER_HANDSHAKES_MAX, SHUTDOWN_GRACE};
+use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::tasks::task;
 use keswick_machine::Command;
 use keswick_storage::{TypeConfig, Vote};
@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use super::harness::{Node, option, within_test_timeout};
 use crate::error::{ClusterError, ProposeError};
+use crate::limits::CLUSTER_HANDSHAKES_MAX;
 use crate::peers::PeerClient as _;
 
 const LONG: Duration = Duration::from_secs(30);

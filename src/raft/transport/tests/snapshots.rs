@@ -2,7 +2,6 @@
 //! calls.
 
 use bytes::Bytes;
-use keswick_base::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOTS_RECEIVED_MAX};
 use keswick_storage::{LeaderHistory, LogId, SnapshotMeta, StoredMembership, Vote};
 use openraft::network::RaftNetwork as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -13,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::elections::{start_three_voters, would_vote};
 use super::harness::{Node, option, within_test_timeout};
+use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOTS_RECEIVED_MAX};
 use crate::transport::dial::link::CallError;
 use crate::transport::proto::install_snapshot_request::Part;
 use crate::transport::proto::raft_service_client::RaftServiceClient;
