@@ -1,9 +1,8 @@
-//! The command-line interface, with one file per command and a folder for `kes cluster`. No other module depends on
-//! this one.
+//! The command-line interface, with one folder for each command. No other module depends on this one.
 //!
-//! * `args` defines the commands and flags, and `usage` parses them by the rules of MinIO KES.
+//! * `args` lists the commands, and parses them by the rules of MinIO KES.
 //! * `connect` builds a client from the environment.
-//! * `output` writes to terminals and pipes, and `failure` defines the ways a command can end early.
+//! * `terminal` writes to terminals and pipes, and `failure` defines the ways a command can end early.
 //!
 //! Output that scripts parse must stay compatible. Help texts and notices may change.
 

@@ -236,7 +236,7 @@ impl KeystoreGuarantees {
     };
 }
 
-/// Common interface of all keystores. The suite in `contract.rs` tests its contract. Keystores on a remote service
+/// Common interface of all keystores. The suite in `testing/contract.rs` tests its contract. Keystores on a remote service
 /// implement [`remote::RemoteStore`] instead.
 ///
 /// Every operation is cancel-safe: after a dropped `create`, the entry exists either completely or not at all.

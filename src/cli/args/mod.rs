@@ -1,4 +1,4 @@
-//! Definitions of all commands, flags and arguments, with their help texts.
+//! The list of all commands. The flags and help texts of each are in the `args.rs` of its folder.
 //!
 //! [`self::usage`] parses the command line by the rules of spf13/pflag, on which scripts rely. Each command checks its
 //! own positional arguments, because it has its own message for a missing one.
