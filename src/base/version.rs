@@ -4,7 +4,7 @@
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Git commit of this build, from the `KES_COMMIT` environment variable. If that is unset, optimized builds use the
-/// checked-out commit and append `-dirty` for local changes (`proto/build.rs`).
+/// checked-out commit and append `-dirty` for local changes (`build.rs`).
 pub const COMMIT: &str = match option_env!("KES_COMMIT") {
     Some(commit) => commit,
     None => "<unknown>",

@@ -7,7 +7,7 @@
 //! [`Storage::open`] returns the log store and the state store, which Raft owns, and a [`StorageHandle`] for the rest
 //! of the server.
 //!
-//! Start with `disk.rs`, which decides when a write is acknowledged.
+//! Start with `db/disk.rs`, which decides when a write is acknowledged.
 
 mod db;
 mod dir;
