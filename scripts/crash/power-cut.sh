@@ -14,7 +14,7 @@
 #
 # SEED and the recording determine when the power is cut and which data survives. The recording is kept if a write is
 # lost. Each recording is cut CUTS times (default 500). The self-test adds more cuts, until the first loss. Takes about
-# a minute.
+# a minute. Set KES to the absolute path of a program, such as a release build, to use it for the second recording.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --caches bash "$0" "$@"
 cd "$(dirname "$0")/../.."
@@ -24,7 +24,7 @@ command -v strace >/dev/null || { echo "strace is missing" >&2; exit 1; }
 unset RUST_BACKTRACE
 cargo build --locked --profile test --bin kes --example power-cut
 target=$(realpath "${CARGO_TARGET_DIR:-target}")/debug
-kes=$target/kes
+kes=${KES:-$target/kes}
 replay=$target/examples/power-cut
 
 # Work in memory if possible: only the recorded system calls matter, not what reaches a real disk.
