@@ -64,7 +64,7 @@ impl Connection {
     }
 
     /// Sends and reads concurrently, because the server may respond before it has read the body.
-    async fn send_and_read(
+    pub(super) async fn send_and_read(
         &mut self,
         bytes: &[u8],
         head_only: bool,

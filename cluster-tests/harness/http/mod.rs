@@ -17,7 +17,7 @@ use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
 use rustls::{AlertDescription, ClientConfig, SupportedCipherSuite, SupportedProtocolVersion};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::certs::{Credentials, RESPONSE_TIMEOUT};
@@ -175,7 +175,14 @@ impl ClientSettings {
 
     /// Sends one HTTP/1.1 request on a new connection.
     pub(crate) async fn request(&self, request: &Request) -> Result<Response, ConnectionEnd> {
-        self.connect().await?.exchange(request).await
+        if request.expect_continue {
+            return self.connect().await?.exchange(request).await;
+        }
+        // Encode first: on a busy machine, copying a large body takes longer than the server waits for the head.
+        let bytes = request.encode();
+        let mut connection = self.connect().await?;
+        let (head_only, deadline) = (request.method == "HEAD", Instant::now() + request.timeout);
+        connection.send_and_read(&bytes, head_only, deadline).await
     }
 
     /// Sends `GET path` on a new connection.
