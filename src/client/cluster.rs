@@ -106,15 +106,13 @@ impl Client {
     ///
     /// Returns one result per server, in the configured order.
     pub async fn unseal(&self, share: &SecretString) -> Vec<Result<KeyShareStatus, ClientError>> {
-        let asked = self.endpoints.iter().map(|endpoint| async move {
-            let call = Call::new(Method::POST, "/v1/cluster/unseal");
-            let call = call.with_body(share.expose().as_bytes().to_vec());
-            let call = call.with_timeout(UNSEAL_TIMEOUT);
-            let answer = self.transport.send(endpoint, &call).await?;
-            let answer = answer.into_success().await?;
-            read(answer, RESPONSE_BYTES_MAX, cluster::parse_key_share_status).await
-        });
-        futures_util::future::join_all(asked).await
+        let call = Call::new(Method::POST, "/v1/cluster/unseal");
+        let call = call.with_body(share.expose().as_bytes().to_vec());
+        let call = call.with_timeout(UNSEAL_TIMEOUT);
+        let results = self
+            .send_to_all(&call, cluster::parse_key_share_status)
+            .await;
+        results.into_iter().map(|result| Ok(result?.0)).collect()
     }
 
     /// `POST /v1/cluster/migrate/`: starts or ends a keystore migration.

@@ -2,29 +2,39 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
+use reqwest::Method;
 use tokio::time::timeout;
 
 use crate::balance::{Balancer, ServerPermit};
 use crate::endpoint::{self, Endpoint};
 use crate::error::ClientError;
 use crate::limits::SLOW_RESPONSE_NOTICE_DELAY;
+use crate::transport::Transport;
 use crate::transport::{Call, ServerResponse};
 use crate::{Client, retry};
+use crate::{RESPONSE_BYTES_MAX, read};
 
 /// The failures of the servers that one request has tried so far.
 #[derive(Default)]
 struct Failures {
     most_informative: Option<Result<ServerResponse, ClientError>>,
-    /// Indices of the servers that have refused the connection, and have not been retried since.
+    /// Indices of the servers that have accepted no connection, and have not been retried since.
     refused: Vec<usize>,
+    /// Indices of the servers to which connecting has timed out.
+    slow: Vec<usize>,
 }
 
 impl Failures {
     /// Records a failure. A later connection error doesn't replace an error response, which is more informative.
     fn record(&mut self, server: usize, result: Result<ServerResponse, ClientError>) {
-        if retry::is_refused(&result) {
-            self.refused.push(server);
+        match &result {
+            Err(error) if error.is_connect_timeout() => self.slow.push(server),
+            Err(error) if error.is_unsent() => self.refused.push(server),
+            _ => {}
         }
         if result.is_ok() || !matches!(self.most_informative, Some(Ok(_))) {
             self.most_informative = Some(result);
@@ -32,7 +42,7 @@ impl Failures {
     }
 }
 
-/// What to do if a server refuses the connection.
+/// What to do if a server accepts no connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnRefusal {
     Retry,
@@ -74,8 +84,83 @@ impl Client {
                 .first_response(refused.map(force), call, &mut failures)
                 .await;
         }
+        let has_response = response.is_some() || matches!(failures.most_informative, Some(Ok(_)));
+        if !has_response && !failures.slow.is_empty() && self.allow_slow_connections() {
+            let slow = std::mem::take(&mut failures.slow).into_iter();
+            response = self
+                .first_response(slow.map(force), call, &mut failures)
+                .await;
+        }
         let result = response.map(Ok).or(failures.most_informative);
         result.unwrap_or_else(|| Err(ClientError::Setup("no server to ask".to_owned())))
+    }
+
+    /// Sends a change that must not take effect twice. Retries only while no connection can be established. If the result is
+    /// unknown, the error says so, followed by `check`.
+    pub(crate) async fn send_once<T>(
+        &self,
+        call: &Call,
+        parse: impl Fn(&[u8]) -> serde_json::Result<T>,
+        check: &str,
+    ) -> Result<T, ClientError> {
+        let endpoint = match self.endpoints.as_slice() {
+            [endpoint] => endpoint.clone(),
+            // Skip the servers that are not ready, with a request that can be repeated. A denial also selects a server.
+            _ => {
+                self.send(&Call::new(Method::GET, "/v1/ready"))
+                    .await?
+                    .endpoint
+            }
+        };
+        let mut result = self.current_transport().send(&endpoint, call).await;
+        for _ in 1..retry::ATTEMPTS_MAX {
+            if retry::may_have_arrived(&result) {
+                break;
+            }
+            (self.pause)(retry::delay()).await;
+            result = self.transport.send(&endpoint, call).await;
+        }
+        let parsed = async { read(result?, RESPONSE_BYTES_MAX, parse).await };
+        parsed
+            .await
+            .map_err(|error| error.with_unknown_result(check))
+    }
+
+    /// Sends `call` to all servers concurrently, at most once. Returns each result with its duration, in the configured order.
+    pub(crate) async fn send_to_all<T>(
+        &self,
+        call: &Call,
+        parse: fn(&[u8]) -> serde_json::Result<T>,
+    ) -> Vec<Result<(T, Duration), ClientError>> {
+        loop {
+            let requests = self.endpoints.iter().map(|endpoint| async move {
+                let start = Instant::now();
+                let response = self.current_transport().send(endpoint, call).await?;
+                Ok((
+                    read(response, RESPONSE_BYTES_MAX, parse).await?,
+                    start.elapsed(),
+                ))
+            });
+            let results = join_all(requests).await;
+            let none_arrived = results
+                .iter()
+                .all(|result| result.as_ref().is_err_and(ClientError::is_unsent));
+            if !none_arrived || !self.allow_slow_connections() {
+                return results;
+            }
+        }
+    }
+
+    fn current_transport(&self) -> &Transport {
+        match self.fails_over_quickly.load(Ordering::Relaxed) {
+            true => &self.failover_transport,
+            false => &self.transport,
+        }
+    }
+
+    /// Gives all later connections the full timeout. Returns false if they already had it.
+    fn allow_slow_connections(&self) -> bool {
+        self.fails_over_quickly.swap(false, Ordering::Relaxed)
     }
 
     /// Tries `servers` in turn. Returns the first response that needs no failover, or `None` if all servers fail.
@@ -143,11 +228,11 @@ impl Client {
     ) -> Result<ServerResponse, ClientError> {
         let mut tries = 1;
         loop {
-            let mut result = self.transport.send(endpoint, call).await;
+            let mut result = self.current_transport().send(endpoint, call).await;
             if let Ok(answer) = &mut result {
                 answer.is_one_of_several = self.endpoints.len() > 1;
             }
-            let fails_over = on_refusal == OnRefusal::Return && retry::is_refused(&result);
+            let fails_over = on_refusal == OnRefusal::Return && !retry::may_have_arrived(&result);
             if fails_over || tries == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
                 return result;
             }

@@ -35,6 +35,8 @@ pub enum ClientError {
         cause: String,
         /// Whether the failure was a timeout.
         is_timeout: bool,
+        /// Whether no connection was established, so that the server hasn't received the request.
+        is_unsent: bool,
     },
     /// The server's certificate is not trusted, or the server doesn't speak TLS correctly.
     #[error("{method} \"{url}\": tls: {cause}")]
@@ -154,9 +156,44 @@ impl ClientError {
         matches!(self, Self::Connection { .. })
     }
 
-    /// Returns whether the connection was refused, so that the server hasn't received the request.
-    pub(crate) fn is_connection_refused(&self) -> bool {
-        matches!(self, Self::Connection { cause, .. } if cause.ends_with(CONNECTION_REFUSED))
+    /// Returns whether no connection was established, so that the server hasn't received the request.
+    pub(crate) fn is_unsent(&self) -> bool {
+        matches!(
+            self,
+            Self::Connection {
+                is_unsent: true,
+                ..
+            }
+        )
+    }
+
+    /// Returns whether the time for establishing a connection has run out.
+    pub(crate) fn is_connect_timeout(&self) -> bool {
+        matches!(
+            self,
+            Self::Connection {
+                is_unsent: true,
+                is_timeout: true,
+                ..
+            }
+        )
+    }
+
+    /// Adds to the message that a change may have taken effect, if this error leaves that open. `check` says how to find out.
+    pub(crate) fn with_unknown_result(mut self, check: &str) -> Self {
+        if let Self::Api {
+            status: 500 | 502..,
+            message: text,
+        }
+        | Self::Connection {
+            is_unsent: false,
+            cause: text,
+            ..
+        } = &mut self
+        {
+            text.push_str(&format!("; the result is unknown: {check}"));
+        }
+        self
     }
 
     /// Returns whether this is an error response with exactly this status and message.

@@ -28,6 +28,7 @@ pub(crate) async fn to_client_error(
         url: url.clone(),
         cause: format!("{proxy}{cause}"),
         is_timeout: error.is_timeout(),
+        is_unsent: error.is_connect(),
     };
     if let Some(tls) = tls_error(error) {
         return match tls {

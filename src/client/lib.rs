@@ -13,8 +13,11 @@ mod survey;
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_server;
 
+use crate::transport::{CONNECT_TIMEOUT, FAILOVER_CONNECT_TIMEOUT};
+
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -131,11 +134,15 @@ pub enum TrustedServerCertificates {
 ///
 /// Every call can be cancelled at any time, and can fail with any [`ClientError`] that is not a configuration error.
 /// After a network failure or a 503, a request is tried up to three times on the same server, and then on the other
-/// servers. A server that refuses the connection is retried only after the other servers have failed too.
+/// servers. A server that accepts no connection is retried only after the other servers have failed too.
 pub struct Client {
     endpoints: Vec<Endpoint>,
     texts: Vec<String>,
     transport: Transport,
+    /// Connections that time out sooner, so that the next server is tried.
+    failover_transport: Transport,
+    /// Whether to use `failover_transport`. False with a single server, or once no server was that fast.
+    fails_over_quickly: AtomicBool,
     balancer: OnceCell<Balancer>,
     clock: Arc<dyn Clock>,
     pause: RetrySleep,
@@ -174,8 +181,10 @@ impl Client {
                 .iter()
                 .map(|endpoint| endpoint.text.clone())
                 .collect(),
+            fails_over_quickly: AtomicBool::new(endpoints.len() > 1),
             endpoints,
-            transport: Transport::new(tls)?,
+            transport: Transport::new(&tls, CONNECT_TIMEOUT)?,
+            failover_transport: Transport::new(&tls, FAILOVER_CONNECT_TIMEOUT)?,
             balancer: OnceCell::new(),
             clock: Arc::new(SystemClock::start()),
             pause,
@@ -190,6 +199,8 @@ impl Client {
             texts: vec![endpoint.text.clone()],
             endpoints: vec![endpoint],
             transport: self.transport.clone(),
+            failover_transport: self.transport.clone(),
+            fails_over_quickly: AtomicBool::new(false),
             balancer: OnceCell::new(),
             clock: Arc::clone(&self.clock),
             pause: Arc::clone(&self.pause),
@@ -254,14 +265,8 @@ impl Client {
         &self,
         limit: Duration,
     ) -> Vec<Result<(StatusResponse, Duration), ClientError>> {
-        let asked = self.endpoints.iter().map(|endpoint| async move {
-            let start = Instant::now();
-            let call = Call::new(Method::GET, "/v1/status").with_timeout(limit);
-            let answer = self.transport.send(endpoint, &call).await?;
-            let status = read(answer, RESPONSE_BYTES_MAX, status::parse_status).await?;
-            Ok((status, start.elapsed()))
-        });
-        futures_util::future::join_all(asked).await
+        let call = Call::new(Method::GET, "/v1/status").with_timeout(limit);
+        self.send_to_all(&call, status::parse_status).await
     }
 
     /// `GET /v1/api`: returns the routes of the server, in no particular order.
@@ -309,9 +314,12 @@ impl Client {
     }
 
     /// Rotates a key and returns the new version number. New data is then encrypted with that version.
+    ///
+    /// A request that may have arrived is not repeated, because that could add another version.
     pub async fn rotate_key(&self, name: &str) -> Result<u32, ClientError> {
         let call = Call::new(Method::PUT, path("/v1/key/rotate/", NameKind::Key, name)?);
-        let rotated = self.send_and_parse(&call, RESPONSE_BYTES_MAX, key::parse_key_rotation);
+        let check = "'kes key info' shows whether the key has a new version";
+        let rotated = self.send_once(&call, key::parse_key_rotation, check);
         Ok(rotated.await?.version)
     }
 
@@ -487,8 +495,12 @@ impl Client {
         let call = Call::new(Method::POST, format!("{AWS_SECRETS_PATH}{query}"))
             .with_body(to_go_json(change));
         let call = call.with_timeout(Duration::from_secs(60));
-        self.send_and_parse(&call, RESPONSE_BYTES_MAX, parse_aws_secrets)
-            .await
+        self.send_once(
+            &call,
+            parse_aws_secrets,
+            "the secrets may have been changed",
+        )
+        .await
     }
 
     /// `PUT /v1/log/level`: changes the error log levels and returns the resulting levels. An empty `change` only reads

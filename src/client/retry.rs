@@ -30,11 +30,9 @@ pub(crate) fn is_retryable(result: &Result<ServerResponse, ClientError>) -> bool
     }
 }
 
-/// Returns whether the server has refused the connection.
-pub(crate) fn is_refused(result: &Result<ServerResponse, ClientError>) -> bool {
-    result
-        .as_ref()
-        .is_err_and(ClientError::is_connection_refused)
+/// Returns whether the server may have received the request.
+pub(crate) fn may_have_arrived(result: &Result<ServerResponse, ClientError>) -> bool {
+    !result.as_ref().is_err_and(ClientError::is_unsent)
 }
 
 /// Returns whether to try another server: this one was unreachable or responded with a 5xx status.

@@ -212,6 +212,7 @@ impl Client {
                 url: format!("{first}{path}"),
                 cause: format!("no response for {} seconds", PREPARE_TIMEOUT.as_secs()),
                 is_timeout: true,
+                is_unsent: false,
             });
         };
         let answer = answer?.into_success().await?;

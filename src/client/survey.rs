@@ -64,5 +64,6 @@ fn late_response(endpoint: &Endpoint) -> ClientError {
         url: format!("{}{DIAGNOSE_PATH}", endpoint.text),
         cause: format!("no response within {SHORT_TIMEOUT:?}"),
         is_timeout: true,
+        is_unsent: false,
     }
 }

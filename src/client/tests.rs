@@ -364,6 +364,64 @@ async fn a_refused_connection_is_retried_only_if_all_servers_fail() {
 }
 
 #[tokio::test]
+async fn a_rotation_skips_servers_that_are_not_ready_and_is_sent_once() {
+    for response in [refusal(503, "timed out"), Vec::new()] {
+        let sealed = Server::start(|_, _| refusal(503, "sealed")).await;
+        let server = Server::start(move |count, _| {
+            if count == 0 {
+                json(200, "")
+            } else {
+                response.clone()
+            }
+        })
+        .await;
+        let error = client(&[&sealed, &server])
+            .0
+            .rotate_key("k")
+            .await
+            .expect_err("no result");
+        assert!(
+            error.to_string().contains("the result is unknown"),
+            "{error}"
+        );
+        assert_eq!(
+            server.request_lines(),
+            ["GET /v1/ready", "PUT /v1/key/rotate/k"]
+        );
+        assert!(
+            sealed
+                .request_lines()
+                .iter()
+                .all(|line| line == "GET /v1/ready")
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_frozen_server_is_skipped_while_connecting() {
+    // The kernel accepts connections for this socket, but no handshake follows. `localhost` makes it the preferred server.
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let server = Server::start(|_, _| json(200, "{\"version\":2}")).await;
+    let endpoints = vec![
+        format!(
+            "localhost:{}",
+            frozen.local_addr().expect("an address").port()
+        ),
+        server.address.to_string(),
+    ];
+    let client = client_with(
+        endpoints,
+        Credentials::None,
+        TrustedServerCertificates::Insecure,
+        counting_sleep().0,
+    );
+    let rotated = tokio::time::timeout(CONNECT_TIMEOUT, client.rotate_key("k")).await;
+    assert_eq!(rotated.expect("a failover").expect("a version"), 2);
+    frozen.set_nonblocking(true).expect("a socket");
+    assert_eq!(frozen.incoming().map_while(Result::ok).count(), 1);
+}
+
+#[tokio::test]
 async fn a_server_without_key_versions_is_named_as_too_old() {
     let server = Server::start(|_, _| refusal(404, error::ROUTE_NOT_FOUND)).await;
     let error = client(&[&server]).0.rotate_key("k").await.expect_err("404");
@@ -590,7 +648,7 @@ async fn pinned_certificates_apply_only_to_loopback_servers() {
         loopback: tls.remote.clone(),
         remote: tls.remote,
     };
-    client.transport = Transport::new(elsewhere).expect("a transport");
+    client.transport = Transport::new(&elsewhere, CONNECT_TIMEOUT).expect("a transport");
     let refused = client.version().await.expect_err("pins do not count there");
     assert!(
         refused

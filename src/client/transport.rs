@@ -18,8 +18,12 @@ use crate::error::ClientError;
 use crate::explain::{go_method, to_client_error};
 use crate::tls::TlsConfigs;
 
-/// Timeout for establishing a connection, including the TLS handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for establishing a connection, including the TLS handshake. It is below [`ATTEMPT_TIMEOUT`], so that the error shows
+/// that nothing was sent.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(29);
+
+/// Timeout for establishing a connection while there are other servers to try.
+pub(crate) const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Default timeout for one attempt of a request.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Idle time before TCP keep-alive probes are sent.
@@ -99,13 +103,13 @@ pub(crate) struct Transport {
 impl Transport {
     /// Creates the connection pools. Proxies from the environment apply to all servers except those at a loopback
     /// address.
-    pub(crate) fn new(tls: TlsConfigs) -> Result<Self, ClientError> {
+    pub(crate) fn new(tls: &TlsConfigs, connect_timeout: Duration) -> Result<Self, ClientError> {
         let build = |tls: rustls::ClientConfig, may_use_proxy: bool| {
             let builder = reqwest::Client::builder()
                 .tls_backend_preconfigured(tls)
                 .https_only(true)
                 .redirect(Policy::none())
-                .connect_timeout(CONNECT_TIMEOUT)
+                .connect_timeout(connect_timeout)
                 .tcp_keepalive(TCP_KEEP_ALIVE)
                 .pool_idle_timeout(IDLE_TIMEOUT)
                 .user_agent(concat!("keswick/", env!("CARGO_PKG_VERSION")));
@@ -118,8 +122,8 @@ impl Transport {
                 .map_err(|error| ClientError::Setup(error.to_string()))
         };
         Ok(Self {
-            loopback: build(tls.loopback, false)?,
-            remote: build(tls.remote, true)?,
+            loopback: build(tls.loopback.clone(), false)?,
+            remote: build(tls.remote.clone(), true)?,
         })
     }
 
@@ -295,6 +299,7 @@ impl ServerResponse {
                 url: format!("{}{}", self.endpoint.text, self.path),
                 cause: format!("no data for {} seconds", limit.as_secs()),
                 is_timeout: true,
+                is_unsent: false,
             }),
         }
     }
