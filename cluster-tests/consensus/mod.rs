@@ -4,4 +4,5 @@ pub(crate) mod cluster;
 pub(crate) mod membership;
 pub(crate) mod new_cluster;
 pub(crate) mod single_node;
+pub(crate) mod unreachable_members;
 pub(crate) mod upgrades;

@@ -5,6 +5,7 @@ pub(crate) mod crash;
 pub(crate) mod crash_loop;
 pub(crate) mod deleted_directory;
 pub(crate) mod disk;
+pub(crate) mod former_members;
 pub(crate) mod old_disks;
 pub(crate) mod recovery;
 pub(crate) mod scheduled_snapshots;

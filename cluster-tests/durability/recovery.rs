@@ -14,12 +14,12 @@ use crate::keys::rotation::{assert_decrypts, decrypt, encrypt, rotate};
 
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 
-fn recover(node: &Node, flags: &[&str]) -> Output {
+pub(crate) fn recover(node: &Node, flags: &[&str]) -> Output {
     let command = ["cluster", "recover", "--config", "server.yml"];
     node.kes(&[&command, flags].concat())
 }
 
-fn report(output: &Output) -> Value {
+pub(crate) fn report(output: &Output) -> Value {
     assert!(output.status.success(), "{output:?}");
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
@@ -47,7 +47,7 @@ fn rejoin_with_empty_disk(cluster: &mut Cluster, index: usize, at: usize) {
     assert!(joined.status.success(), "{joined:?}");
 }
 
-async fn until_excluded(node: &mut Node) {
+pub(crate) async fn until_excluded(node: &mut Node) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while !node
         .server()

@@ -17,9 +17,10 @@ use super::rng::Rng;
 use super::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use super::single_node::generate_root_key;
 use super::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::wait_for;
 
 /// The feature level of this program.
-pub(crate) const FEATURE_LEVEL: u32 = 3;
+pub(crate) const FEATURE_LEVEL: u32 = 4;
 
 /// A node's files and configuration, and its process while it runs.
 pub(crate) struct Node {
@@ -215,6 +216,17 @@ impl Node {
         let output = self.kes(&Vec::from_iter(line.split(' ').chain(["-k"])));
         assert!(!output.status.success(), "{line}: {output:?}");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    }
+
+    /// Repeats `kes` with the words of `line` as the admin until its standard output contains `text`.
+    #[track_caller]
+    pub(crate) fn until_printed(&self, line: &str, text: &str) {
+        let args = Vec::from_iter(line.split(' ').chain(["-k"]));
+        wait_for(text, WAIT_TIMEOUT, || {
+            String::from_utf8_lossy(&self.kes(&args).stdout)
+                .contains(text)
+                .then_some(())
+        });
     }
 
     /// Waits until the key `name` exists. Nodes create predefined keys after they have become ready, and respond with 503
@@ -446,6 +458,23 @@ impl Cluster {
             cluster_port,
             server: None,
         });
+    }
+
+    /// Starts another node with the line `setting` in its section `cluster`, and adds it as a learner through the first node.
+    pub(crate) async fn add_learner(&mut self, setting: &str) {
+        let name = format!("node{}", self.nodes.len() + 1);
+        self.add(&name, free_port(), "");
+        let [first, .., new] = &mut self.nodes[..] else {
+            panic!("a cluster")
+        };
+        new.config.push_str(&format!("  {setting}\n"));
+        new.start();
+        first.kes_ok("cluster upgrade");
+        first.kes_ok(&format!(
+            "cluster join --learner {name} {}",
+            new.cluster_address()
+        ));
+        new.until_ready().await;
     }
 
     /// Starts a cluster of three nodes whose traffic passes through proxies, and waits until all nodes are ready.

@@ -165,7 +165,7 @@ fn bootstrap(operator: &mut Operator<'_>) {
         "kes server --config /etc/kes/config.yml --check",
     );
     operator.switch_to_node(1).start(&[1, 2, 3]);
-    operator.until_status(|status| status.contains("healthy") && status.contains("Level      3"));
+    operator.until_status(|status| status.contains("healthy") && status.contains("Level      4"));
 }
 
 fn everyday_operation(operator: &mut Operator<'_>) {

@@ -19,7 +19,7 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block(PAGE, "kes init");
     reader.until_servers_run();
     reader.assert_works(". kes-cluster/admin.env");
-    reader.until_cluster_status("Level *3");
+    reader.until_cluster_status("Level *4");
     let printed = reader.run_block(PAGE, ". kes-cluster/admin.env");
     assert!(printed.ends_with("Key\nmy-app-key\n"), "{printed}");
     reader.run_block(PAGE, "(umask 077");

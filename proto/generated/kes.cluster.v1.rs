@@ -763,6 +763,12 @@ pub struct DescribeResponse {
     /// Absent if the node has no setting `cluster.snapshots`.
     #[prost(message, optional, tag = "23")]
     pub backups: ::core::option::Option<BackupStatus>,
+    /// Random number that identifies the node's process. Older nodes omit this field.
+    #[prost(fixed64, optional, tag = "24")]
+    pub process_id: ::core::option::Option<u64>,
+    /// Whether the node serves no keys because it knows that it was removed or excluded.
+    #[prost(bool, tag = "25")]
+    pub has_left: bool,
 }
 /// Nested message and enum types in `DescribeResponse`.
 pub mod describe_response {
@@ -913,6 +919,9 @@ pub struct PreVoteRequest {
     /// ID of the caller's last log entry. Absent if its log is empty.
     #[prost(message, optional, tag = "1")]
     pub last_log_id: ::core::option::Option<LogId>,
+    /// Random number that identifies the caller's process. Older nodes omit this field.
+    #[prost(fixed64, optional, tag = "2")]
+    pub process_id: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -924,6 +933,23 @@ pub struct PreVoteResponse {
     /// Whether the called node can connect to the caller.
     #[prost(bool, tag = "2")]
     pub can_reach: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CallBackRequest {
+    /// Random number that identifies the caller's process.
+    #[prost(fixed64, tag = "1")]
+    pub process_id: u64,
+    /// How long the called node tries to connect, in milliseconds.
+    #[prost(uint32, tag = "2")]
+    pub timeout_ms: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CallBackResponse {
+    /// Why the called node can't connect to the caller's process. Empty if it can, or if that is unknown.
+    #[prost(string, tag = "1")]
+    pub error: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -1597,6 +1623,31 @@ pub mod control_service_client {
                 .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "Report"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes the called node connect to the address of the caller. Older nodes don't implement this call.
+        pub async fn call_back(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CallBackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CallBackResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kes.cluster.v1.ControlService/CallBack",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kes.cluster.v1.ControlService", "CallBack"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1705,6 +1756,14 @@ pub mod control_service_server {
             &self,
             request: tonic::Request<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
+        /// Makes the called node connect to the address of the caller. Older nodes don't implement this call.
+        async fn call_back(
+            &self,
+            request: tonic::Request<super::CallBackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CallBackResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct ControlServiceServer<T> {
@@ -2353,6 +2412,51 @@ pub mod control_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kes.cluster.v1.ControlService/CallBack" => {
+                    #[allow(non_camel_case_types)]
+                    struct CallBackSvc<T: ControlService>(pub Arc<T>);
+                    impl<
+                        T: ControlService,
+                    > tonic::server::UnaryService<super::CallBackRequest>
+                    for CallBackSvc<T> {
+                        type Response = super::CallBackResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CallBackRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ControlService>::call_back(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CallBackSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -70,12 +70,13 @@ impl ClusterAdmin {
             )
         });
         match () {
+            () if raft.recovery().is_excluded() => Some(Phase::Excluded),
+            () if raft.recovery().is_removed() => Some(Phase::Removed),
             () if !is_founded || !raft.local().view().is_member() => Some(Phase::Starting),
             () if is_restoring => Some(Phase::Restoring),
             () if raft.local().is_outdated() => Some(Phase::Outdated),
             () if !is_open => Some(Phase::Sealed),
-            () if raft.recovery().is_excluded() => Some(Phase::Excluded),
-            () if raft.recovery().is_removed() => Some(Phase::Removed),
+
             () if raft.recovery().refuses_leader() => Some(Phase::Stale),
             () => None,
         }

@@ -402,6 +402,7 @@ fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
         | RecordKind::Key
         | RecordKind::Reservation
         | RecordKind::Answer
+        | RecordKind::Member
         | RecordKind::Version
         | RecordKind::Settings
         | RecordKind::Use

@@ -68,10 +68,10 @@ pub trait Replica: Send + Sync + 'static {
         None
     }
 
-    /// Waits, with a timeout, for the other members to catch up with this node. See
+    /// Waits, with a timeout, for the other members to catch up with this node. Returns whether all have. See
     /// [`keswick_raft::Members::until_applied_by_all`].
-    fn until_applied_by_all(&self) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
+    fn until_applied_by_all(&self) -> impl Future<Output = bool> + Send {
+        std::future::ready(true)
     }
 
     /// Returns the names of members that may be lagging behind this node. See [`keswick_raft::Members::members_behind`].
@@ -96,6 +96,7 @@ pub trait Replica: Send + Sync + 'static {
     }
 
     /// Returns the longest time for which a member keeps serving cached keys after losing contact with a quorum.
+    /// Returns [`Duration::MAX`] if that is unknown.
     fn stale_reads_max(&self) -> Duration {
         Duration::ZERO
     }
@@ -193,8 +194,8 @@ impl Replica for RaftHandle {
         self.reads().until_key_cache_is_current().await
     }
 
-    async fn until_applied_by_all(&self) {
-        self.members().until_applied_by_all().await;
+    async fn until_applied_by_all(&self) -> bool {
+        self.members().until_applied_by_all().await
     }
 
     async fn members_behind(&self) -> Vec<String> {
@@ -208,11 +209,7 @@ impl Replica for RaftHandle {
     }
 
     fn longest_retention_hours(&self) -> u32 {
-        let reported = self.members().reported_settings().into_iter();
-        reported
-            .map(|settings| settings.keep_deleted_hours)
-            .max()
-            .unwrap_or_default()
+        self.members().longest_retention_hours()
     }
 
     async fn check_objections(&self) -> Result<(), MemberObjection> {
@@ -220,9 +217,7 @@ impl Replica for RaftHandle {
     }
 
     fn stale_reads_max(&self) -> Duration {
-        let reported = self.members().reported_settings().into_iter();
-        let reported = reported.map(|settings| settings.stale_reads);
-        reported.fold(self.local().settings().stale_reads_max, Duration::max)
+        self.members().longest_stale_reads()
     }
 
     async fn until_wiped(&self) -> Vec<String> {

@@ -124,6 +124,9 @@ impl Batch<'_> {
             Op::CutOver { id, at } => self.cut_over(*id, *at),
             Op::RaiseLevel { level } => Ok(self.raise_level(*level)),
             Op::Exclude { nodes } => self.exclude(nodes),
+            Op::PutMember { record } => self.put_member(record),
+            Op::RetireMember { node } => self.retire_member(*node),
+            Op::CompleteDeletion { name, key } => self.complete_deletion(name, *key),
             Op::AddVersion {
                 name,
                 key,
@@ -287,7 +290,10 @@ impl Batch<'_> {
             Op::RaiseLevel { .. } => Ok(()),
             // Some member might be unable to read the format that this operation writes.
             op if op.level() > header.level => Err(Rejection::LevelTooLow),
-            Op::BeginRestore { .. } | Op::EndRestore { .. } => Ok(()),
+            Op::PutMember { .. }
+            | Op::RetireMember { .. }
+            | Op::BeginRestore { .. }
+            | Op::EndRestore { .. } => Ok(()),
             Op::RestoreKey { restore_id, .. }
             | Op::RestoreVersion { restore_id, .. }
             | Op::RestoreSettings { restore_id, .. }

@@ -14,6 +14,7 @@ use crate::keys::settings::{KeySettings, SettingChange};
 use crate::keys::uses::KeyUse;
 use crate::keys::versions::VersionChange;
 use crate::level::Level;
+use crate::members::MemberRecord;
 use crate::record::{
     AssignmentRecord, Digest32, KeyRecord, PolicyRecord, Reservation, RootKeyInfo, Sealed,
     SealedVersion, StoredTimestamp, VersionRecord,
@@ -654,6 +655,25 @@ pub enum Op {
     },
     /// Restores a removed key like [`Self::ReviveKey`], and disables it. Requires level 3.
     ReviveKeyDisabled {
+        /// Name of the key.
+        name: String,
+        /// Request ID of the proposal that created the key.
+        key: RequestId,
+    },
+    /// Stores the record of a member. Requires level 4.
+    PutMember {
+        /// The new record.
+        record: MemberRecord,
+    },
+    /// Records that a former member has stopped serving keys. Only the address of an excluded member is kept. Requires level 4.
+    RetireMember {
+        /// ID of the former member.
+        node: u64,
+    },
+    /// Purges a key that was removed without a retention period, before the current hour ends. Requires level 4.
+    ///
+    /// Rejections: `NotFound` if there is no such removed key, `Changed` if it must be kept for longer.
+    CompleteDeletion {
         /// Name of the key.
         name: String,
         /// Request ID of the proposal that created the key.

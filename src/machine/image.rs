@@ -24,16 +24,22 @@ use crate::limits::{
     CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX,
     CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
 };
+use crate::members::MemberRecord;
 use crate::record::{Digest32, RecordId, RecordKind};
 use crate::state::{Record as _, RecordCounts, State};
 
 const MAGIC: [u8; 8] = *b"kes-imag";
 
 /// The image format versions, each with the number of record kinds that it supports.
-const VERSIONS: [(u8, usize); 3] = [(1, 6), (2, 11), (FULL_VERSION, RecordKind::ALL.len())];
+const VERSIONS: [(u8, usize); 4] = [
+    (1, 6),
+    (2, 11),
+    (3, 12),
+    (FULL_VERSION, RecordKind::ALL.len()),
+];
 
 /// Image version that supports all record kinds.
-const FULL_VERSION: u8 = 3;
+const FULL_VERSION: u8 = 4;
 
 /// Returns the record kinds that an image format version supports, or `None` if the version is unknown.
 fn kinds(version: u8) -> Option<&'static [RecordKind]> {
@@ -167,6 +173,7 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> 
             | RecordKind::Settings
             | RecordKind::Use
             | RecordKind::Attributes
+            | RecordKind::Member
             | RecordKind::DeletedVersion => {}
         }
     }
@@ -199,6 +206,7 @@ fn count(state: &State, kind: RecordKind) -> u64 {
         RecordKind::Version => counts.versions,
         RecordKind::Settings => state.settings.size(),
         RecordKind::Use => state.uses.size(),
+        RecordKind::Member => state.members.size(),
         RecordKind::Attributes => state.attributes.size(),
         RecordKind::Deleted => counts.deleted,
         RecordKind::DeletedVersion => state.deleted_versions.size(),
@@ -209,6 +217,7 @@ fn count(state: &State, kind: RecordKind) -> u64 {
 fn count_max(kind: RecordKind) -> u64 {
     match kind {
         RecordKind::Header => 1,
+        RecordKind::Member => MemberRecord::COUNT_MAX as u64,
         RecordKind::Policy => CLUSTER_POLICIES_MAX as u64,
         RecordKind::Identity => CLUSTER_IDENTITIES_MAX as u64,
         RecordKind::Key => CLUSTER_KEYS_MAX as u64,

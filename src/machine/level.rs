@@ -18,13 +18,14 @@ const RELEASES: &[&str] = &[
     "0.2.0",
     "0.3.0",
     "0.4.0",
+    "0.5.0",
     // Fictitious release for the test-only level. See `override_supported`.
     #[cfg(debug_assertions)]
     "999.0.0",
 ];
 
 /// Feature level of this release.
-const RELEASE_LEVEL: Level = KEY_MERGES_LEVEL;
+const RELEASE_LEVEL: Level = MEMBER_RECORDS_LEVEL;
 
 /// Feature level that introduced key versions.
 pub const KEY_VERSIONS_LEVEL: Level = 2;
@@ -53,6 +54,9 @@ const DOTTED_NAMES_LEVEL: Level = 3;
 
 /// Feature level that introduced descriptions, tags, aliases and the protection against deletion.
 pub const KEY_ATTRIBUTES_LEVEL: Level = 3;
+
+/// Feature level from which the state has a record of each member's address and settings.
+pub const MEMBER_RECORDS_LEVEL: Level = 4;
 
 /// Test-only feature level of `Op::Note`. Only builds with debug assertions can support it.
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;

@@ -15,6 +15,7 @@ mod keys;
 pub mod level;
 mod limits;
 mod logged;
+mod members;
 mod migration;
 mod op_properties;
 mod outcome;
@@ -37,6 +38,7 @@ pub use keys::versions::{VersionChange, version_id};
 pub use keys::whole_key::{NamedKeys, RemovedKey, WholeKey};
 pub use level::{Level, MinimumRelease};
 pub use logged::LoggedCommand;
+pub use members::MemberRecord;
 pub use outcome::{Outcome, Rejection, Reply};
 pub use recent_changes::{PolicyChanges, VersionChanges};
 pub use record::{

@@ -5,6 +5,7 @@
 use crate::PendingKeyChange;
 use crate::command::{Op, RequestId};
 use crate::keys::merge::MergedKey;
+use crate::level::MEMBER_RECORDS_LEVEL;
 #[cfg(debug_assertions)]
 use crate::level::TEST_ONLY_LEVEL;
 use crate::level::{
@@ -100,6 +101,9 @@ impl Op {
             | Self::PurgeKey { .. }
             | Self::ResealDeleted { .. }
             | Self::NoteUses { .. }
+            | Self::PutMember { .. }
+            | Self::RetireMember { .. }
+            | Self::CompleteDeletion { .. }
             | Self::PassHour { .. } => KeyEffect::Independent,
             #[cfg(debug_assertions)]
             Self::Note { .. } => KeyEffect::Independent,
@@ -111,6 +115,9 @@ impl Op {
         match self {
             Self::RaiseLevel { level } => *level,
             Self::Exclude { .. } => 1,
+            Self::PutMember { .. } | Self::RetireMember { .. } | Self::CompleteDeletion { .. } => {
+                MEMBER_RECORDS_LEVEL
+            }
             Self::CreateKey { name, .. }
             | Self::CreateCopy { name, .. }
             | Self::RestoreKey { name, .. }
@@ -239,6 +246,9 @@ impl Op {
             | Self::ChangeAlias { .. }
             | Self::RestoreAttributes { .. }
             | Self::MergeAttributes { .. }
+            | Self::PutMember { .. }
+            | Self::RetireMember { .. }
+            | Self::CompleteDeletion { .. }
             | Self::PassHour { .. } => (&[], None),
             #[cfg(debug_assertions)]
             Self::Note { .. } => (&[], None),
@@ -330,7 +340,10 @@ impl Op {
                 | Self::CutOver { .. }
                 | Self::RetireCopy { .. }
                 | Self::ReviveKeyDisabled { .. }
+                | Self::RetireMember { .. }
+                | Self::CompleteDeletion { .. }
                 | Self::EndRestore { .. } => FIXED,
+                Self::PutMember { record } => record.name.len() + record.address.len(),
                 Self::EditKey { edit, .. } => FIXED + edit.bytes(),
                 Self::ChangeAlias { alias, .. } => FIXED + alias.len(),
                 Self::RestoreAttributes { attributes, .. }

@@ -447,11 +447,13 @@ pub enum RecordKind {
     DeletedVersion,
     /// [`KeyAttributes`](crate::KeyAttributes) of a current or removed key, stored by `deleted_id`.
     Attributes,
+    /// A [`MemberRecord`](crate::MemberRecord), stored by hex-encoded node ID.
+    Member,
 }
 
 impl RecordKind {
     /// All kinds, in sort order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Header,
         Self::Policy,
         Self::Identity,
@@ -464,13 +466,14 @@ impl RecordKind {
         Self::Deleted,
         Self::DeletedVersion,
         Self::Attributes,
+        Self::Member,
     ];
 
     /// Returns whether `name` is valid for a record of this kind.
     pub(crate) fn is_name(self, name: &str) -> bool {
         match self {
             Self::Header => name.is_empty(),
-            Self::Policy | Self::Identity | Self::Answer => is_valid_name(name),
+            Self::Policy | Self::Identity | Self::Member | Self::Answer => is_valid_name(name),
             Self::Key | Self::Reservation | Self::Settings => is_valid_key_name(name),
             Self::Version | Self::Use => parse_version_id(name).is_some(),
             Self::Deleted | Self::Attributes => parse_deleted_id(name).is_some(),
@@ -493,6 +496,7 @@ impl RecordKind {
             Self::Deleted => 10,
             Self::DeletedVersion => 11,
             Self::Attributes => 12,
+            Self::Member => 13,
         }
     }
 }
@@ -518,9 +522,11 @@ impl RecordId {
     /// Returns the name of the key that the record belongs to, or `None` if it belongs to no key.
     pub(crate) fn key_name(&self) -> Option<&str> {
         match self.kind {
-            RecordKind::Header | RecordKind::Policy | RecordKind::Identity | RecordKind::Answer => {
-                None
-            }
+            RecordKind::Header
+            | RecordKind::Policy
+            | RecordKind::Identity
+            | RecordKind::Answer
+            | RecordKind::Member => None,
             RecordKind::Key | RecordKind::Reservation | RecordKind::Settings => Some(&self.name),
             RecordKind::Version
             | RecordKind::Use
@@ -530,7 +536,7 @@ impl RecordId {
         }
     }
 
-    /// Encodes the ID as one byte for the kind (1 to 12), followed by the name. The encoding preserves the sort order.
+    /// Encodes the ID as one byte for the kind (1 to 13), followed by the name. The encoding preserves the sort order.
     /// The storage layer may use other first bytes for its own data.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1 + self.name.len());

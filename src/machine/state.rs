@@ -25,6 +25,7 @@ use crate::limits::{
     CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX,
     CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
 };
+use crate::members::MemberRecord;
 use crate::record::{
     AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
     Reservation, RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,
@@ -50,6 +51,7 @@ pub struct State {
     pub(crate) deleted: Map<RemovedKeyRecord>,
     pub(crate) deleted_versions: Map<DeletedVersion>,
     pub(crate) attributes: Map<KeyAttributes>,
+    pub(crate) members: Map<MemberRecord>,
     /// Index of `attributes`: the name of the record that contains each alias.
     pub(crate) aliases: Map<String>,
     /// Total size of `attributes`.
@@ -142,6 +144,11 @@ impl State {
     /// Returns whether `node` is permanently excluded from the cluster.
     pub fn excludes(&self, node: u64) -> bool {
         self.header.excluded.contains(&node)
+    }
+
+    /// Returns the number of excluded nodes. Each disaster recovery increases it.
+    pub fn excluded_count(&self) -> usize {
+        self.header.excluded.len()
     }
 
     /// Returns whether any node is permanently excluded from the cluster.
@@ -312,6 +319,7 @@ impl State {
             reservations: Map::default(),
             answers: Map::default(),
             uses: Map::default(),
+            members: Map::default(),
         }
     }
 
@@ -372,6 +380,7 @@ impl State {
             .chain(records_of(&self.deleted))
             .chain(records_of(&self.deleted_versions))
             .chain(records_of(&self.attributes))
+            .chain(records_of(&self.members))
     }
 
     /// Returns whether the header is stored as a record. The default header is not, so an empty state has no records.
@@ -435,6 +444,7 @@ impl State {
             RecordKind::Settings => self.settings.insert_mut(name, codec::decode(value)?),
             RecordKind::Use => self.uses.insert_mut(name, codec::decode(value)?),
             RecordKind::Deleted => self.deleted.insert_mut(name, codec::decode(value)?),
+            RecordKind::Member => self.members.insert_mut(name, codec::decode(value)?),
             RecordKind::Attributes => {
                 let attributes = codec::decode(value)?;
                 KeyAttributes::index(self, &name, Some(&attributes));

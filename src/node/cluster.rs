@@ -157,7 +157,8 @@ impl RunningCluster {
         };
         let seals = Arc::new(RecordSealer::new(keyring));
         seals.check(&state).map_err(root_key_error)?;
-        let awaits_volume = settings.cluster_id.is_some() && state.cluster_id().is_none();
+        settings.former_directory = super::startup::former_directory::find_any(&path);
+        let awaits_volume = settings.expects_cluster() && state.cluster_id().is_none();
         let keys_elsewhere = external.is_some();
         check_key_location(&state, keys_elsewhere, can_migrate)?;
         let founder = Arc::clone(&seals);
@@ -217,9 +218,7 @@ impl RunningCluster {
                 node_key::handle_root_key_request(&known.keyring(), node, request)
             });
         running.offer_key_shares();
-        drop(task::spawn(
-            running.node.handle().members().clone().watch_members(),
-        ));
+
         drop(task::spawn(
             running
                 .node

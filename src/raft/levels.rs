@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use keswick_machine::Outcome;
+use keswick_machine::level::MEMBER_RECORDS_LEVEL;
 use keswick_machine::level::{Level, supported};
 use keswick_machine::{MinimumRelease, Op};
 use tokio::time::Instant;
@@ -309,7 +311,21 @@ impl FeatureLevels {
             (level, None) => return Ok(level),
         };
         self.recovery.check_objections().await?;
-        match self.writes.propose(Op::RaiseLevel { level: next }).await {
+        let mut ops = vec![Op::RaiseLevel { level: next }];
+        if next >= MEMBER_RECORDS_LEVEL {
+            // Write the records in the same log entry, because a member without one stops serving soon after it loses the quorum.
+            let statuses = self
+                .members
+                .query_members()
+                .await
+                .into_iter()
+                .filter_map(|(_, status)| status);
+            ops.extend(self.local.record_updates(&Vec::from_iter(statuses)));
+        }
+        match self.writes.propose_batch(ops).await {
+            Ok(outcomes) if outcomes.first() != Some(&Outcome::Done) => {
+                return Err(ClusterError::NotMember.into());
+            }
             Ok(_) => tracing::info!(level = next, "feature level of the cluster raised"),
             Err(ProposeError::Cluster(error)) => return Err(error.into()),
             Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),

@@ -22,6 +22,9 @@ use crate::requests::messages::CommittedBatch;
 /// Future returned by a call to another node.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// Random number that tells a node's process from a process that runs on a copy of its data directory.
+pub(crate) type ProcessId = u64;
+
 /// Status that a node reports about itself.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeDescription {
@@ -63,6 +66,10 @@ pub(crate) struct NodeDescription {
     pub expects_cluster: bool,
     /// Whether the node rejects the leader, because it has committed log entries that the leader lacks.
     pub rejects_leader: bool,
+    /// Whether the node serves no keys because it knows that it was removed or excluded.
+    pub has_left: bool,
+    /// ID of the node's process, if reported.
+    pub process_id: Option<ProcessId>,
     /// The node's settings that concern the whole cluster, if reported.
     pub settings: Option<MemberSettings>,
     /// The node's part in writing scheduled snapshot files, if it has one.

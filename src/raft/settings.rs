@@ -1,5 +1,6 @@
 //! A node's Raft settings, and the timeouts derived from them.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ pub struct Settings {
     pub api_address: String,
     /// ID of the cluster that this node belongs to, if it is configured. No new cluster is then founded with this node.
     pub cluster_id: Option<ClusterId>,
+    /// A former data directory next to the current one. It prevents the founding of a new cluster, like `cluster_id`.
+    pub former_directory: Option<PathBuf>,
     /// Names and addresses of the cluster's initial members.
     pub founders: Vec<(String, String)>,
     /// Address overrides. Each pair maps a node's address to the address to dial instead.
@@ -63,6 +66,20 @@ impl Settings {
             cluster_address: self.cluster_address.clone(),
             api_address: self.api_address.clone(),
         }
+    }
+
+    /// Returns whether there is evidence of an existing cluster, so that only an operator may found one with this node.
+    pub fn expects_cluster(&self) -> bool {
+        self.cluster_id.is_some() || self.former_directory.is_some()
+    }
+
+    /// Returns the address of `member` in `cluster.members`, or `None` if it is not listed with another address than its stored one.
+    pub(crate) fn other_address_of(&self, member: &Member) -> Option<&String> {
+        let (_, address) = self
+            .founders
+            .iter()
+            .find(|(name, _)| *name == member.name)?;
+        (*address != member.cluster_address).then_some(address)
     }
 
     /// Returns the settings that concern the whole cluster.

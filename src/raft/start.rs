@@ -10,6 +10,7 @@ use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
+use keswick_storage::Departure;
 use keswick_storage::{OpenError, Storage, StorageHandle};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
@@ -20,17 +21,20 @@ use crate::election::campaign::CampaignController;
 use crate::election::disk_space::monitor_disk_space;
 use crate::election::leadership_transfer::transfer_leadership;
 use crate::election::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
+use crate::election::unreachable_leader::transfer_leadership_if_unreachable;
 use crate::handle::{Components, RaftHandle};
 use crate::levels::{FeatureLevels, manage_feature_level};
 use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::{LocalNode, Raft};
 use crate::members::Members;
+use crate::members::records::MemberRecorder;
+use crate::members::settings::watch_members;
 use crate::membership::Membership;
 use crate::membership::founding::{Founding, FoundingOpFn, join_or_found_cluster};
 use crate::membership::joint_consensus::finish_membership_changes;
 use crate::peers::PeerClient;
 use crate::recovery::Recovery;
-use crate::recovery::detect_own_removal::watch_removal;
+use crate::recovery::departure::{watch_exclusion, watch_removal};
 use crate::recovery::duplicate::watch_for_duplicates;
 use crate::recovery::log_divergence::LeaderRejectionTracker;
 use crate::requests::actor::{ForwardFn, RaftStoreActor};
@@ -211,10 +215,13 @@ impl ClusterNode {
             CampaignController::new(raft.clone(), Arc::clone(&peers), timing, write_delay);
         let figures = Arc::new(RaftStats::new());
         let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
-        campaigns
-            .campaign_if_only_voter(is_only_voter(&first_view))
-            .await;
         let refused = Arc::new(LeaderRejectionTracker::new(campaigns.clone()));
+        if Departure::Excluded.is_stored_in(handle.directory()) {
+            refused.exclude().await;
+        }
+        if first_view.is_only_voter() {
+            campaigns.campaign().await;
+        }
         let (views, view) = watch::channel(first_view);
         let leadership = leadership_rounds(runtime, raft.clone(), handle.write_delay().clone());
         let retry_policy = LeaderRetryPolicy::new(
@@ -263,12 +270,15 @@ impl ClusterNode {
             retry_policy,
             Arc::clone(&figures),
         );
+        let records = MemberRecorder::new(&local, &writes, &members);
         let levels = FeatureLevels::new(&local, &members, &elections, &recovery, &reads, &writes);
         let root_keys = RootKeys::new(&local, &members, &reads, tls.clone(), root_keys);
         let node = RaftHandle::new(Components {
             old_records: OldRecords::new(&local, &members, &elections, &recovery),
             founding: Founding::new(&local, &elections, &writes, &levels, &root_keys, peers),
-            membership: Membership::new(&local, &members, &recovery, &reads, dialer.clone()),
+            membership: Membership::new(
+                &local, &members, &elections, &recovery, &reads, &records, dialer,
+            ),
             status_sources: StatusSources::default(),
             local,
             members,
@@ -280,7 +290,7 @@ impl ClusterNode {
             root_keys,
         });
         let (stop_serving, stopped) = oneshot::channel::<()>();
-        let refusing = Arc::clone(&refused);
+
         let server = NodeServer {
             raft: raft.clone(),
             storage: handle.clone(),
@@ -320,10 +330,12 @@ impl ClusterNode {
             task::spawn_on(runtime, watch_removal(node.recovery().clone())),
             task::spawn_on(runtime, run_root_key_recorder(node.root_keys().clone())),
             task::spawn_on(runtime, watch_for_duplicates(node.recovery().clone())),
-            task::spawn_on(runtime, async move {
-                dialer.until_excluded().await;
-                refusing.exclude().await;
-            }),
+            task::spawn_on(runtime, watch_exclusion(node.recovery().clone())),
+            task::spawn_on(runtime, watch_members(node.members().clone(), records)),
+            task::spawn_on(
+                runtime,
+                transfer_leadership_if_unreachable(node.elections().clone()),
+            ),
         ];
         let failure = task::spawn_on(runtime, async move {
             let reason = until_failed(&handle, view).await;
@@ -419,11 +431,7 @@ pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec
     let mut moved = Vec::new();
     for (_, member) in applied.membership.membership().nodes() {
         let (name, known) = (&member.name, &member.cluster_address);
-        let configured = settings
-            .founders
-            .iter()
-            .find(|(founder, _)| founder == name);
-        let Some((_, configured)) = configured.filter(|(_, address)| address != known) else {
+        let Some(configured) = settings.other_address_of(member) else {
             continue;
         };
         tracing::warn!(
@@ -434,11 +442,6 @@ pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec
         moved.push((known.clone(), configured.clone()));
     }
     moved
-}
-
-fn is_only_voter(view: &ClusterView) -> bool {
-    let mut voters = view.voters();
-    voters.next().is_some_and(|voter| voter.id == view.node_id) && voters.next().is_none()
 }
 
 pub(crate) fn authorities(seeds: &[Key256]) -> Result<Vec<Authority>, TlsError> {

@@ -71,6 +71,7 @@ impl RaftHandle {
                 .recovery()
                 .duplicate_cluster_error()
                 .map(|error| error.to_string()),
+            copied_members: Vec::from_iter(self.elections().campaigns.copied_members()),
             ..MemberFacts::default()
         }
     }

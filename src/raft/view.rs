@@ -152,6 +152,11 @@ impl ClusterView {
         self.role == Role::Leader
     }
 
+    /// Returns whether this node is a voter, and no other member is.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        self.voters().map(|voter| voter.id).eq([self.node_id])
+    }
+
     /// Returns the member called `name`, if there is one.
     pub fn member(&self, name: &str) -> Option<&MemberView> {
         self.members

@@ -45,9 +45,8 @@ pub(crate) async fn follow_metrics(
         };
         purger.purge_before(&raft, snapshot).await;
         if is_current_leader {
-            let is_only_voter = view.voters().count() == 1;
             match acknowledged {
-                _ if is_only_voter => contact.record_confirmed(Duration::ZERO),
+                _ if view.is_only_voter() => contact.record_confirmed(Duration::ZERO),
                 Some(millis) => {
                     let ago = Duration::from_millis(millis) + logged_at.elapsed();
                     contact.record_quorum_response(ago);

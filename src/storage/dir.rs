@@ -5,6 +5,7 @@
 //! <dir>/VERSION     which programs may use it (`storage::dir::version`)
 //! <dir>/node.json   {"format":1,"node_id":"<16 hex digits>"}
 //! <dir>/witness     the least that the database must have when it is opened (`storage::log::witness`)
+//! <dir>/removed, <dir>/excluded    whether the node has left its cluster (`storage::dir::departure`)
 //! <dir>/db/         the database, and a second copy of its log (`storage::log::mirror`)
 //! <dir>/snapshots/  Raft snapshots
 //! <dir>/quarantine/ files of the database that were moved aside because they were damaged
@@ -15,6 +16,7 @@
 //! lost the votes or entries that the node acknowledged. A directory with data but no node ID, or the other way round,
 //! is therefore rejected.
 
+pub(crate) mod departure;
 mod version;
 
 use std::collections::BTreeSet;

@@ -51,6 +51,8 @@ pub struct SurveyedMember {
     pub report: Option<NodeReport>,
     /// Why the member didn't respond.
     pub error: String,
+    /// Why the member can't connect to the server that has queried it. Empty if it can, or if that is unknown.
+    pub call_back_error: String,
     /// [`NodeReport::paused_seconds`] of the member's last response to a periodic probe.
     pub paused_seconds: u64,
 }
@@ -210,6 +212,8 @@ pub struct MemberFacts {
     pub unseal_errors: Vec<String>,
     /// Description of a second cluster with the same ID, if there is one.
     pub duplicate: Option<String>,
+    /// Names of the members of which a copy runs at another address.
+    pub copied_members: Vec<String>,
     /// State of the scheduled snapshots, or `None` if the node has no schedule.
     pub snapshots: Option<ScheduledSnapshots>,
     /// Unix time of the last `kes cluster snapshot save` through this node since it started, if any.

@@ -317,7 +317,10 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
         },
         voter: known.is_voter,
         applied,
-        lag: applied.map(|applied| newest_index(overview).saturating_sub(applied)),
+        // Without a quorum, this node doesn't know how far the cluster has advanced.
+        lag: applied
+            .filter(|_| overview.health != Health::NoQuorum)
+            .map(|applied| newest_index(overview).saturating_sub(applied)),
         reachable,
         error: failure.map_or_else(String::new, |(_, reason)| reason.clone()),
         disk_full,

@@ -17,6 +17,8 @@ pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     quorum(observed)
         .into_iter()
         .chain(unreachable_members(observed))
+        .chain(one_way_links(observed))
+        .chain(copied_members(observed))
         .chain(paused_members(observed))
         .chain(servers)
         .collect()
@@ -79,6 +81,34 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
         Some(Finding::new(Warning, "member_unreachable", message, action).on([name]))
     });
     findings.collect()
+}
+
+/// Returns one finding for each queried server to which other members can't connect, although it can connect to them.
+fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
+    let findings = observed.surveys.iter().filter_map(|survey| {
+        let failed = survey
+            .members
+            .iter()
+            .filter(|member| !member.call_back_error.is_empty());
+        let error = &failed.clone().next()?.call_back_error;
+        let callers = Vec::from_iter(failed.map(|member| &*member.name)).join(", ");
+        let message =
+            format!("connects to {callers}, but accepts no connection from there: {error}");
+        let action = "check its firewall and its address; see 'Size and ports' in cluster.md";
+        Some(Finding::new(Warning, "one_way_link", message, action).on([&*survey.server.name]))
+    });
+    findings.collect()
+}
+
+fn copied_members(observed: &Observations<'_>) -> Option<Finding> {
+    let copied = observed
+        .members()
+        .flat_map(|(_, facts)| &facts.copied_members);
+    let message = "a copy of this member runs at another address, and tries to become leader";
+    let action = "stop the copy, such as a cloned machine or the test of a backup; see 'Members' in keys-at-risk.md";
+    let finding =
+        Finding::new(Warning, "member_copied", message, action).on(copied.map(String::as_str));
+    (!finding.nodes.is_empty()).then_some(finding)
 }
 
 fn is_refused(member: &SurveyedMember) -> bool {

@@ -79,7 +79,7 @@ fn advice(phase: Phase) -> Option<(&'static str, &'static str, &'static str)> {
         Phase::Excluded => (
             "excluded",
             "serves nothing: the cluster was recovered without it",
-            "keep its disk; see 'A lost majority' in keys-at-risk.md",
+            "keep its disk; see 'An excluded node' in keys-at-risk.md",
         ),
         Phase::Removed => (
             "removed",

@@ -165,7 +165,7 @@ impl<R: Replica> RaftKeyStore<R> {
             Change::Rotate(ref value) => {
                 changed.version = self.add_and_activate_version(name, value).await?;
             }
-            Change::Delete => self.remove(self.deletion_op(name.to_owned())).await?,
+            Change::Delete => self.delete_key(name).await?,
             Change::DeleteRestorably => changed.kept_hours = self.delete_restorably(name).await?,
             Change::Schedule(every) => setting(SettingChange::RotateEvery(every)).await?,
             Change::Disable(None) => setting(SettingChange::Disable).await?,
@@ -331,19 +331,6 @@ impl<R: Replica> RaftKeyStore<R> {
             None => Err(ProposeError::InvalidResponse(
                 "an outcome is missing".to_owned(),
             )),
-        }
-    }
-
-    /// Builds the operation that deletes a key. The key stays restorable if the retention settings and the feature
-    /// level allow it.
-    fn deletion_op(&self, name: String) -> Op {
-        match self.retention_hours() {
-            0 => Op::DeleteKey { name },
-            hours => Op::RetireKey {
-                name,
-                deleted_at: Timestamp::now(),
-                hours,
-            },
         }
     }
 

@@ -6,9 +6,11 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_DELETED_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::VersionedStore;
 use keswick_keystore::command::{PurgePrecondition, RestoreMode};
 use keswick_keystore::versions::{DeletedPage, RemovedKeySummary, not_restorable};
 use keswick_keystore::{Freshness, StoreError};
+use keswick_machine::level::MEMBER_RECORDS_LEVEL;
 use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_machine::{
     DeletedStage, KEY_PREDECESSORS_MAX, Op, Rejection, RequestId, SealedVersion, State,
@@ -23,6 +25,40 @@ use crate::replica::{Replica, check_name_level};
 use crate::root_key::seals::{RecordSealer, SealError};
 
 impl<R: Replica> RaftKeyStore<R> {
+    /// Deletes a key. The key stays restorable if the retention settings and the feature level allow it.
+    ///
+    /// Without a retention period, the key is purged as soon as all members know of the deletion. If one doesn't, it may still
+    /// encrypt with the key, so the purge is left to `super::maintenance`.
+    pub(crate) async fn delete_key(&self, name: &str) -> Result<(), StoreError> {
+        let hours = self.retention_hours();
+        if hours == 0 && self.raft.with_state(State::level) < MEMBER_RECORDS_LEVEL {
+            return self
+                .remove(Op::DeleteKey {
+                    name: name.to_owned(),
+                })
+                .await;
+        }
+        self.remove(Op::RetireKey {
+            name: name.to_owned(),
+            deleted_at: Timestamp::now(),
+            hours,
+        })
+        .await?;
+        let expiring = self.raft.with_state(|state| state.expiring_keys_of(name));
+        if hours == 0 && self.raft.until_applied_by_all().await {
+            for key in expiring {
+                // Ignore the error: the key is deleted, and expires with the current hour.
+                let _ = self
+                    .propose_change(Op::CompleteDeletion {
+                        name: name.to_owned(),
+                        key,
+                    })
+                    .await;
+            }
+        }
+        Ok(())
+    }
+
     /// Soft-deletes a key, and fails if it could not be restored afterwards. Returns the retention period in hours.
     pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;

@@ -138,10 +138,12 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::ChangeVersion { .. }
         | Op::RetireKeyRestorably { .. }
         | Op::MoveDeletedKeys { .. }
+        | Op::CompleteDeletion { .. }
         | Op::EndRestore { .. } => true,
         // These operations are safe to repeat. A repeated key creation or claim (name lock) is recognized by its
         // request ID, which is remembered after the key or claim is removed. The other operations name their exact
         // target: an epoch, ciphertext, restore, migration, lock holder or key.
+        // The leader corrects a member record that a repetition has changed.
         Op::Found { .. }
         | Op::CreateKey { .. }
         | Op::CreateCopy { .. }
@@ -173,6 +175,8 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::MergeAttributes { .. }
         | Op::RestoreAttributes { .. }
         | Op::MergeVersion { .. }
+        | Op::PutMember { .. }
+        | Op::RetireMember { .. }
         | Op::PassHour { .. } => false,
         #[cfg(debug_assertions)]
         Op::Note { .. } => false,

@@ -176,6 +176,16 @@ impl State {
         found.filter_map(|(id, deleted)| Some((parse_deleted_id(id)?.1, deleted)))
     }
 
+    /// Returns the IDs of the removed keys named `name` whose retention period ends with the current hour, or has ended.
+    pub fn expiring_keys_of(&self, name: &str) -> Vec<RequestId> {
+        let expires =
+            |stage| matches!(stage, DeletedStage::Kept { until } if until <= self.hour_after(0));
+        let found = self
+            .deleted_keys_of(name)
+            .filter(|(_, deleted)| expires(deleted.stage));
+        found.map(|(id, _)| id).collect()
+    }
+
     /// Returns the removed keys that have become part of the given key, which is identified by name and request ID.
     pub fn predecessors<'a>(
         &'a self,
@@ -411,6 +421,22 @@ impl Batch<'_> {
         if wipes {
             self.count_purge();
         }
+        Ok(Outcome::Deleted)
+    }
+
+    pub(crate) fn complete_deletion(
+        &mut self,
+        name: &str,
+        key: RequestId,
+    ) -> Result<Outcome, Rejection> {
+        self.state
+            .deleted_key(name, key)
+            .ok_or(Rejection::NotFound)?;
+        if !self.state.expiring_keys_of(name).contains(&key) {
+            return Err(Rejection::Changed);
+        }
+        self.remove_deleted(name, key)?;
+        self.remove_predecessors(name, key)?;
         Ok(Outcome::Deleted)
     }
 

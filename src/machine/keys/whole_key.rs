@@ -197,6 +197,7 @@ impl State {
             assignees: _,
             reservations: _,
             answers: _,
+            members: _,
             keys: _,
             uses: _,
             versions,

@@ -159,6 +159,7 @@ fn settings(cluster: &ClusterConfig) -> Settings {
         routes: cluster.routes.clone(),
         heartbeat: cluster.heartbeat,
         election_timeout: cluster.election,
+        former_directory: None,
         stale_reads_max: cluster.stale_reads,
         keep_deleted_hours: cluster.keep_deleted_hours,
         rotate_every_hours: cluster.rotate_every_hours,

@@ -117,7 +117,7 @@ pub(crate) async fn recover(
             .await
             .map_err(recovery_error)?;
         if recovery == RecoveryMode::SingleNode {
-            let objection = remains.find_objection(id, &seeds, &settings.routes).await;
+            let objection = remains.find_objection(id, &seeds, &settings).await;
             if let Some(objection) = objection.map_err(recovery_error)? {
                 return Err(recovery_error(explain(&objection, &remains.member.name)));
             }
@@ -129,6 +129,7 @@ pub(crate) async fn recover(
     damage.extend(other_database.as_deref().map(describe_other_database));
     let written = copy.original_modified_time().map(Timestamp::from);
     let is_repeated = recovery == RecoveryMode::SingleNode
+        && !copy.has_left_cluster()
         && damage.is_empty()
         && recovered
             .as_ref()

@@ -17,6 +17,20 @@ pub(in crate::node) fn warn_if_present(data_directory: &Path) {
     }
 }
 
+/// Returns a former data directory next to `data_directory`, including those that `kes cluster reset` has moved aside.
+pub(in crate::node) fn find_any(data_directory: &Path) -> Option<PathBuf> {
+    let name = data_directory.file_name()?.to_string_lossy();
+    let is_former = |path: &PathBuf| {
+        let found = path.file_name().unwrap_or_default().to_string_lossy();
+        let suffix = found.strip_prefix(&*name).unwrap_or_default();
+        suffix.starts_with(".removed") && path.is_dir()
+    };
+    find(data_directory).or_else(|| {
+        let entries = std::fs::read_dir(data_directory.with_file_name(".")).ok()?;
+        entries.flatten().map(|entry| entry.path()).find(is_former)
+    })
+}
+
 fn find(data_directory: &Path) -> Option<PathBuf> {
     let mut name = data_directory.file_name()?.to_owned();
     name.push(".old");

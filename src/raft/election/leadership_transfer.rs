@@ -1,15 +1,17 @@
-//! Transfers leadership to another node, because the leader is stopping or its disk is full.
+//! Transfers leadership to another node, for example because the leader is stopping or its disk is full.
 
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use keswick_machine::Level;
 use keswick_storage::NodeId;
 use tokio::time::Instant;
 
 use crate::election::Elections;
 use crate::limits::{DESCRIBE_TIMEOUT, VIEW_INTERVAL};
+use crate::peers::NodeDescription;
 use crate::peers::PeerClient;
 use crate::requests::retry::until_view_changes;
 use crate::settings::LEASE_MARGIN;
@@ -30,11 +32,44 @@ pub(crate) async fn transfer_leadership(elections: &Elections) {
     }
 }
 
+/// Transfers leadership to one of `voters`, if necessary to one that isn't ready. Returns false if none of them responds.
+pub(crate) async fn give_up_leadership(elections: &Elections, voters: &[MemberView]) -> bool {
+    let supports_level = |status: &NodeDescription, level| status.support.level >= level;
+    let transferee = match choose_transferee(elections, voters.iter()).await {
+        None => choose_voter(elections, voters.iter(), supports_level, DESCRIBE_TIMEOUT).await,
+        ready => ready,
+    };
+    let Some(transferee) = transferee else {
+        return false;
+    };
+    if elections.local.view().is_leader() {
+        transfer_leadership_to(elections, &transferee).await;
+        elections.local.raft.runtime_config().heartbeat(true);
+    }
+    true
+}
+
 /// Picks the next leader: the voter with the longest log, among the other `voters` that respond and can lead. Returns
 /// `None` if there is none.
 pub(crate) async fn choose_transferee(
     elections: &Elections,
     voters: impl Iterator<Item = &MemberView>,
+) -> Option<MemberView> {
+    choose_voter(
+        elections,
+        voters,
+        NodeDescription::can_lead,
+        TRANSFER_STEP_TIMEOUT,
+    )
+    .await
+}
+
+/// Picks the voter with the longest log, among the other `voters` that respond within `timeout` and are suitable.
+async fn choose_voter(
+    elections: &Elections,
+    voters: impl Iterator<Item = &MemberView>,
+    is_suitable: fn(&NodeDescription, Level) -> bool,
+    timeout: Duration,
 ) -> Option<MemberView> {
     let (level, view) = (
         elections.local.with_state(|state| state.level()),
@@ -43,9 +78,9 @@ pub(crate) async fn choose_transferee(
     let others = voters.filter(|voter| voter.id != view.node_id);
     let asked = others.map(|voter| async move {
         let peers = &elections.dialer;
-        let asked = peers.describe_member(voter.id, &voter.member, TRANSFER_STEP_TIMEOUT);
+        let asked = peers.describe_member(voter.id, &voter.member, timeout);
         let answer = asked.await.ok()?;
-        answer.can_lead(level).then(|| voter.clone())
+        is_suitable(&answer, level).then(|| voter.clone())
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
     let mut best: Option<MemberView> = None;

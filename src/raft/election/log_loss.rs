@@ -70,6 +70,13 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
         let last = elections.local.view().last_log_index;
         let term = elections.local.view().term;
         while elections.local.view().is_leader() && elections.local.view().term == term {
+            if elections.local.view().is_only_voter() {
+                // No other member can lead, so this node becomes the leader of a new term.
+                if elections.campaigns.forget_leader().await.is_ok() {
+                    elections.campaigns.campaign().await;
+                }
+                tokio::time::sleep(LOG_LOSS_TRANSFER_PAUSE).await;
+            }
             let transferees = log_loss.transfer_candidates(&elections.local.view(), last);
             if let Some(transferee) = choose_transferee(&elections, transferees.iter()).await {
                 tracing::info!(

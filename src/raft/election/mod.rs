@@ -6,6 +6,7 @@ pub(crate) mod leadership_loss;
 pub(crate) mod leadership_transfer;
 pub(crate) mod log_loss;
 pub(crate) mod pre_vote;
+pub(crate) mod unreachable_leader;
 
 use std::sync::Arc;
 

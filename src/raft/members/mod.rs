@@ -2,6 +2,7 @@
 
 pub(crate) mod keystore_probe;
 pub(crate) mod probes;
+pub(crate) mod records;
 pub(crate) mod reports;
 pub(crate) mod settings;
 pub(crate) mod snapshot_status;
@@ -24,7 +25,7 @@ use crate::transport::dial::Dialer;
 /// Queries the other members, and remembers their reports.
 pub struct Members {
     local: Arc<LocalNode>,
-    dialer: Dialer,
+    pub(crate) dialer: Dialer,
     /// Whether this node can take part in a key migration. Reported to other nodes.
     pub(crate) can_migrate: Published<bool>,
     /// This node's part in writing scheduled snapshot files.

@@ -21,9 +21,17 @@ impl Members {
         timeout: Duration,
     ) -> Vec<SurveyedMember> {
         let view = self.local.view();
-        let queries = view
-            .other_members()
-            .map(|member| self.collect_report(member, scope, timeout));
+        let queries = view.other_members().map(|member| async move {
+            let call_back = self
+                .dialer
+                .request_call_back((member.id, &member.member), timeout);
+            let (surveyed, error) =
+                tokio::join!(self.collect_report(member, scope, timeout), call_back);
+            SurveyedMember {
+                call_back_error: error.ok().flatten().unwrap_or_default(),
+                ..surveyed
+            }
+        });
         join_all(queries).await
     }
 
@@ -50,6 +58,7 @@ impl Members {
             paused_seconds: self.reported_pauses.load().seconds_of(&member.member.name),
             error: report.as_ref().err().cloned().unwrap_or_default(),
             report: report.ok(),
+            call_back_error: String::new(),
         }
     }
 }

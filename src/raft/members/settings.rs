@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use keswick_crypto::at_rest::Epoch;
 use keswick_storage::NodeId;
 
+use super::records::MemberRecorder;
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::members::Members;
 use crate::peers::{NodeDescription, PeerClient};
@@ -20,7 +21,7 @@ const FIRST_QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of one member that concern the whole cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MemberSettings {
+pub(crate) struct MemberSettings {
     /// Value of `cluster.stale_reads`.
     pub stale_reads: Duration,
     /// Value of `cluster.keep_deleted`, in hours.
@@ -38,6 +39,8 @@ pub(crate) struct LastReport {
     pub(crate) applied: Option<u64>,
     /// Epoch of the root key, if the member's disk had no records of older root keys.
     pub(crate) clean_epoch: Option<Epoch>,
+    /// Whether the member's disk was too full to accept changes.
+    pub(crate) is_disk_full: bool,
 }
 
 /// The last report of each member that has responded since this node started.
@@ -54,6 +57,7 @@ impl LastReports {
             settings: status.settings,
             applied: status.applied,
             clean_epoch: status.clean_epoch,
+            is_disk_full: status.is_disk_full,
         };
         self.lock().insert(status.id, report);
     }
@@ -65,10 +69,39 @@ impl LastReports {
 }
 
 impl Members {
-    /// Returns the settings that the other members have last reported.
-    pub fn reported_settings(&self) -> Vec<MemberSettings> {
-        let named = self.named_settings().into_iter();
-        named.map(|(_, settings)| settings).collect()
+    /// Returns the longest `cluster.keep_deleted` that is known of another member, in hours.
+    pub fn longest_retention_hours(&self) -> u32 {
+        let (view, state) = (self.local.view(), self.local.state());
+        let recorded = view
+            .other_members()
+            .filter_map(|member| Some(state.member_record(member.id)?.keep_deleted_hours));
+        let reported = self
+            .named_settings()
+            .into_iter()
+            .map(|(_, settings)| settings.keep_deleted_hours);
+        recorded.chain(reported).max().unwrap_or_default()
+    }
+
+    /// Returns the longest time for which a current or former member serves keys without a quorum. Returns [`Duration::MAX`] if
+    /// the time of a member is unknown.
+    pub fn longest_stale_reads(&self) -> Duration {
+        let view = self.local.view();
+        let former = self
+            .local
+            .serving_former_members()
+            .into_iter()
+            .map(|record| record.node);
+        let nodes = view.other_members().map(|member| member.id).chain(former);
+        nodes
+            .map(|node| self.stale_reads_of(node).unwrap_or(Duration::MAX))
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Returns for how long `node` serves keys without a quorum, or `None` if that is unknown.
+    pub(super) fn stale_reads_of(&self, node: NodeId) -> Option<Duration> {
+        let reported = || Some(self.last_reports.of(node)?.settings?.stale_reads);
+        self.local.recorded_stale_reads(node).or_else(reported)
     }
 
     fn named_settings(&self) -> Vec<(String, MemberSettings)> {
@@ -116,43 +149,42 @@ impl Members {
             .then(|| format!("{text}. Give all members the same setting, and restart them"))
     }
 
-    /// Queries the other members again and again, and logs when their settings begin to differ. Never returns.
-    pub async fn watch_members(self: Arc<Self>) {
-        let mut logged = None;
-        loop {
-            self.record_checkpoint();
-            let is_complete = self.query_settings().await;
-            let difference = self.settings_difference();
-            if let Some(text) = difference.as_ref().filter(|_| difference != logged) {
-                tracing::warn!("the members have different settings: {text}");
-            }
-            logged = difference;
-            tokio::time::sleep(match is_complete {
-                true => QUERY_INTERVAL,
-                false => FIRST_QUERY_INTERVAL,
-            })
-            .await;
-        }
-    }
-
-    /// Records the reports of the members that respond. Returns whether this node is a member and has a report of each
-    /// other member.
-    async fn query_settings(&self) -> bool {
+    /// Queries the other members, and remembers and returns the responses.
+    async fn query_settings(&self) -> Vec<NodeDescription> {
         let (view, reports) = (self.local.view(), &self.last_reports);
-        let is_listed = |id: NodeId| view.members.iter().any(|member| member.id == id);
-        reports.lock().retain(|id, _| is_listed(*id));
-        let others = view
-            .members
-            .iter()
-            .filter(|member| member.id != view.node_id);
-        let queries = others.map(|member| async {
-            let peers = &self.dialer;
-            let status = peers.describe_member(member.id, &member.member, DESCRIBE_TIMEOUT);
-            if let Ok(status) = status.await {
-                reports.record(&status);
-            }
-            reports.of(member.id).is_some()
+        reports
+            .lock()
+            .retain(|id, _| view.members.iter().any(|member| member.id == *id));
+        let queries = view.other_members().map(|member| async {
+            let status = self
+                .dialer
+                .describe_member(member.id, &member.member, DESCRIBE_TIMEOUT);
+            status.await.inspect(|status| reports.record(status))
         });
-        !join_all(queries).await.contains(&false) && view.is_member()
+        join_all(queries).await.into_iter().flatten().collect()
+    }
+}
+
+/// Queries the other members again and again, updates their records, and logs when their settings begin to differ. Never returns.
+pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberRecorder>) {
+    let (mut logged, mut former_since) = (None, BTreeMap::new());
+    loop {
+        members.record_checkpoint();
+        let statuses = members.query_settings().await;
+        records.update(&statuses, &mut former_since).await;
+        let difference = members.settings_difference();
+        if let Some(text) = difference.as_ref().filter(|_| difference != logged) {
+            tracing::warn!("the members have different settings: {text}");
+        }
+        logged = difference;
+        let view = members.local.view();
+        let has_all = view
+            .other_members()
+            .all(|member| members.last_reports.of(member.id).is_some());
+        tokio::time::sleep(match has_all && view.is_member() {
+            true => QUERY_INTERVAL,
+            false => FIRST_QUERY_INTERVAL,
+        })
+        .await;
     }
 }

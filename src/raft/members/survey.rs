@@ -58,10 +58,18 @@ impl MemberResponse {
         for _ in 0..attempts {
             reason = match peers.describe(address, timeout).await {
                 Ok(status) if status.id == member.id => return Self::Present(Box::new(status)),
+                // Members may have exchanged their addresses. A call by ID also tries the address in `cluster.members`.
                 Ok(_) => {
-                    return Self::Absent(format!(
-                        "the node at {address} has another data directory than this member"
-                    ));
+                    return match peers
+                        .describe_member(member.id, &member.member, timeout)
+                        .await
+                    {
+                        Ok(status) => Self::Present(Box::new(status)),
+                        Err(ClusterError::Excluded) => Self::Excludes,
+                        Err(_) => Self::Absent(format!(
+                            "the node at {address} has another data directory than this member"
+                        )),
+                    };
                 }
                 Err(ClusterError::Excluded) => return Self::Excludes,
                 Err(ClusterError::LeaderUnreachable(reason)) => reason,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::survey::MemberResponse;
 use crate::limits::{DESCRIBE_TIMEOUT, PROPAGATION_TIMEOUT};
 use crate::members::Members;
-use crate::peers::PeerClient;
 use crate::view::MemberView;
 
 /// How often a member is polled while waiting for it to apply a change.
@@ -12,24 +12,33 @@ const APPLIED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Members {
     /// Waits up to [`PROPAGATION_TIMEOUT`] for all members to catch up with this node. Skips members that don't
-    /// respond.
-    pub async fn until_applied_by_all(&self) {
+    /// respond. Returns whether every node that may still serve keys has caught up.
+    pub async fn until_applied_by_all(&self) -> bool {
         let (view, index) = (self.local.view(), self.local.applied_index());
         let others = view
             .members
             .iter()
             .filter(|member| member.id != view.node_id);
         let all = others.map(|member| self.until_applied_by(member, index));
-        // Ignore a timeout: a member that lags this far catches up before it responds to clients.
-        let _ =
+        let confirmed =
             tokio::time::timeout(PROPAGATION_TIMEOUT, futures_util::future::join_all(all)).await;
+        confirmed.is_ok_and(|confirmed| !confirmed.contains(&false))
+            && self.local.serving_former_members().is_empty()
     }
 
-    /// Returns the names of members that lag behind this node, and so may still serve removed keys. Each member,
+    /// Returns the names of current and former members that lag behind this node, and so may still serve removed keys. Each member,
     /// including learners, has [`PROPAGATION_TIMEOUT`] to confirm that it has caught up.
     pub async fn members_behind(&self) -> Vec<String> {
         let behind = self.unconfirmed_members().await.into_iter();
-        behind.map(|(member, _)| member.member.name).collect()
+        let former = self
+            .local
+            .serving_former_members()
+            .into_iter()
+            .map(|record| record.name);
+        behind
+            .map(|(member, _)| member.member.name)
+            .chain(former)
+            .collect()
     }
 
     /// Returns the members that don't confirm within [`PROPAGATION_TIMEOUT`] that they have caught up with this node,
@@ -50,14 +59,15 @@ impl Members {
         behind.into_iter().flatten().collect()
     }
 
-    async fn until_applied_by(&self, member: &MemberView, index: u64) {
-        while self
-            .applied_by(member)
-            .await
-            .is_some_and(|applied| applied < index)
-        {
+    /// Waits until `member` has applied `index`. Returns false as soon as the member doesn't respond.
+    async fn until_applied_by(&self, member: &MemberView, index: u64) -> bool {
+        while let Some(applied) = self.applied_by(member).await {
+            if applied >= index {
+                return true;
+            }
             tokio::time::sleep(APPLIED_POLL_INTERVAL).await;
         }
+        false
     }
 
     /// Waits until `member` reports that it has applied `index`. Unlike [`Self::until_applied_by`], keeps querying a
@@ -76,9 +86,10 @@ impl Members {
     /// Queries `member` for the index of the last log entry that it has applied. Returns `None` if it does not respond or
     /// does not report the index.
     async fn applied_by(&self, member: &MemberView) -> Option<u64> {
-        let address = &member.member.cluster_address;
-        let answer = self.dialer.describe(address, DESCRIBE_TIMEOUT).await;
-        let answer = answer.ok().filter(|answer| answer.id == member.id)?;
+        let answer = MemberResponse::query(&self.dialer, member, 1, DESCRIBE_TIMEOUT)
+            .await
+            .into_status()
+            .ok()?;
         self.last_reports.record(&answer);
         answer.applied
     }

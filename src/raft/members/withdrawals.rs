@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use keswick_crypto::at_rest::Epoch;
 use keswick_machine::{State, VersionChanges};
+use keswick_storage::NodeId;
 use tokio::time::Instant;
 
 use crate::members::Members;
-use crate::members::settings::LastReport;
 
 /// Time that is added to a member's `cluster.stale_reads`, for messages in flight and clocks that run at different speeds.
 const STALE_READS_MARGIN: Duration = Duration::from_secs(10);
@@ -81,31 +81,31 @@ impl Members {
     pub async fn members_unaware_of(&self, withdrawal: Withdrawal<'_>) -> Vec<String> {
         let mut unaware = Vec::new();
         for (member, responds) in self.unconfirmed_members().await {
-            let report = self.last_reports.of(member.id);
-            if !report.is_some_and(|report| self.is_harmless(withdrawal, report, responds)) {
+            if !self.is_harmless(withdrawal, member.id, responds) {
                 unaware.push(member.member.name);
             }
+        }
+        // A former member can still encrypt with a key, but never needs a root key to catch up.
+        if matches!(withdrawal, Withdrawal::OfKey(_)) {
+            let former = self.local.serving_former_members().into_iter();
+            let former = former.filter(|record| !self.is_harmless(withdrawal, record.node, false));
+            unaware.extend(former.map(|record| format!("{} (a former member)", record.name)));
         }
         unaware
     }
 
     /// Returns whether a member that has not caught up had applied `withdrawal` at its last report, or has stopped
     /// serving since.
-    fn is_harmless(&self, withdrawal: Withdrawal<'_>, report: LastReport, responds: bool) -> bool {
+    fn is_harmless(&self, withdrawal: Withdrawal<'_>, node: NodeId, responds: bool) -> bool {
+        let report = self.last_reports.of(node);
         // A member that responds may be in contact with the leader without applying its log.
-        let stale_reads = report
-            .settings
-            .filter(|_| !responds)
-            .map(|settings| settings.stale_reads);
-        let before = stale_reads.and_then(|time| {
-            let age = time
-                .saturating_add(time / 100)
-                .saturating_add(STALE_READS_MARGIN);
-            self.checkpoints.before(age)
-        });
+        let stale_reads = self.stale_reads_of(node).filter(|_| !responds);
+        let before = stale_reads.and_then(|time| self.checkpoints.before(with_margin(time)));
         match withdrawal {
             Withdrawal::OfKey(name) => {
-                let applied = report.applied.map(|index| index.saturating_add(1));
+                let applied = report
+                    .and_then(|report| report.applied)
+                    .map(|index| index.saturating_add(1));
                 let known = applied.max(before.map(|progress| progress.revision));
                 known.is_some_and(|known| {
                     is_unchanged_since(&self.local.version_changes(), known, name)
@@ -113,10 +113,18 @@ impl Members {
             }
             Withdrawal::OfRootKey => {
                 let epoch = self.local.with_state(oldest_epoch);
-                report.clean_epoch == epoch || before.is_some_and(|then| then.oldest_epoch == epoch)
+                report.is_some_and(|report| report.clean_epoch == epoch)
+                    || before.is_some_and(|then| then.oldest_epoch == epoch)
             }
         }
     }
+}
+
+/// Returns the time after which a member with this `cluster.stale_reads` has certainly stopped serving.
+pub(super) fn with_margin(stale_reads: Duration) -> Duration {
+    stale_reads
+        .saturating_add(stale_reads / 100)
+        .saturating_add(STALE_READS_MARGIN)
 }
 
 fn oldest_epoch(state: &State) -> Option<Epoch> {

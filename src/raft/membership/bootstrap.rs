@@ -5,8 +5,8 @@
 //! fresh, the founder with the smallest name bootstraps the cluster with their node IDs. A single founder that has data
 //! or doesn't respond prevents this, because it may hold an existing cluster. A second cluster can thus only arise
 //! after all founders have lost their disks, when nothing is left to conflict with. Volumes that are not mounted look
-//! the same, so a founder whose configuration has `cluster.id` prevents a new cluster too. Only
-//! `kes cluster bootstrap` founds one then.
+//! the same, so a founder whose configuration has `cluster.id` prevents a new cluster too, and so does one with a
+//! former data directory. Only `kes cluster bootstrap` founds one then.
 //!
 //! If a founder crashes during the bootstrap, it either has not written the membership and starts over, or has written
 //! it and continues like any member.
@@ -78,11 +78,25 @@ pub(crate) enum BootstrapWaitReason {
     },
     /// All data directories seem to be empty, but the named member's configuration shows that there was a cluster.
     #[error(
-        "the data directory of this node is empty, but `cluster.id` of {0} shows that there is a cluster already; \
-         mount the volumes, and restart the nodes. Only if the data of all nodes is lost: found an empty cluster with \
-         `kes cluster bootstrap`, as described in 'Restore a snapshot' in snapshots.md"
+        "the data directory of this node is empty, but `cluster.id` of {0} shows that there is a cluster already (or a \
+         former data directory there does); mount the volumes, and restart the nodes. Only if the data of all nodes is lost: \
+         found an empty cluster with `kes cluster bootstrap`, as described in 'Restore a snapshot' in snapshots.md"
     )]
     ClusterExpected(String),
+    /// This node's data directory is empty, but a former one shows that there was a cluster.
+    #[error(
+        "the data directory of this node is empty, but '{directory}' shows that there was a cluster; add this node to it with \
+         `kes cluster join {name} {address}`. Only if the data of all nodes is lost: found an empty cluster with \
+         `kes cluster bootstrap`, as described in 'Restore a snapshot' in snapshots.md"
+    )]
+    FormerDirectory {
+        /// Path of the former data directory.
+        directory: String,
+        /// This node's name.
+        name: String,
+        /// This node's cluster address.
+        address: String,
+    },
     /// This node is waiting for the named member to bootstrap the cluster.
     #[error("waiting for {0} to bootstrap the cluster")]
     ForFounder(String),
@@ -291,8 +305,10 @@ async fn query_founders(
                 clean_epoch: None,
                 renews_database: false,
                 duplicates: Vec::new(),
-                expects_cluster: settings.cluster_id.is_some(),
+                expects_cluster: settings.expects_cluster(),
                 rejects_leader: false,
+                has_left: false,
+                process_id: None,
                 settings: None,
                 backups: None,
             };
@@ -329,6 +345,18 @@ fn decide(
     }
     if !answers.iter().any(|(founder, _, _)| *founder == name) {
         return Step::Wait(BootstrapWaitReason::NotAFounder { name, address });
+    }
+    if let Some(directory) = settings
+        .former_directory
+        .as_ref()
+        .filter(|_| trigger == BootstrapTrigger::Start && settings.cluster_id.is_none())
+    {
+        let directory = directory.display().to_string();
+        return Step::Wait(BootstrapWaitReason::FormerDirectory {
+            directory,
+            name,
+            address,
+        });
     }
     let expects = answers
         .iter()
@@ -419,6 +447,7 @@ mod tests {
             routes: Vec::new(),
             heartbeat: Duration::from_millis(100),
             election_timeout: Duration::from_millis(600),
+            former_directory: None,
             stale_reads_max: Duration::from_secs(300),
             keep_deleted_hours: 0,
             rotate_every_hours: 0,
@@ -453,6 +482,8 @@ mod tests {
             duplicates: Vec::new(),
             expects_cluster: false,
             rejects_leader: false,
+            has_left: false,
+            process_id: None,
         };
         (name.to_owned(), format!("{name}:1"), Ok(description))
     }

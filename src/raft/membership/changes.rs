@@ -174,14 +174,14 @@ impl Membership {
 
     /// Returns the leader, or `None` if this node is the leader. Waits for an election in progress.
     async fn leader_for_changes(&self) -> Result<Option<(NodeId, Member)>, MembershipError> {
-        let deadline = Instant::now() + PROPOSE_TIMEOUT;
+        let began = Instant::now();
         loop {
             let view = self.local.view();
             match &view.leader {
                 Some((id, _)) if *id == view.node_id => return Ok(None),
                 Some(leader) => return Ok(Some(leader.clone())),
                 None if !view.is_member() => return Err(ClusterError::NotMember.into()),
-                None if Instant::now() > deadline => {
+                None if began.elapsed() > PROPOSE_TIMEOUT || self.has_lost_quorum(began).await => {
                     return Err(self.no_majority_error(ClusterError::NoLeader).await);
                 }
                 None => retry::until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await,
@@ -236,6 +236,11 @@ impl Membership {
             Some(known) if known.id == id && known.member != member => {
                 self.readdress(id, member.clone()).await?;
             }
+            Some(known) if known.id == id && known.is_voter && !as_voter => {
+                return Err(MembershipError::Conflict(format!(
+                    "'{name}' is a voter, and stays one; to make it a learner, remove it, and add it again with an empty data directory"
+                )));
+            }
             Some(known) if known.id == id => {}
             Some(_) => {
                 return Err(MembershipError::Conflict(format!(
@@ -251,11 +256,12 @@ impl Membership {
             None if as_voter => self.check_root_keys(name, &described.root_keys)?,
             None => {}
         }
-        let log_id = self.add_learner(id, member).await?;
-        if !as_voter {
-            return Ok(log_id);
+        let mut log_id = self.add_learner(id, member).await?;
+        if as_voter {
+            log_id = self.make_voter(id, false).await?;
         }
-        self.make_voter(id, false).await
+        self.records.record_member(id).await;
+        Ok(log_id)
     }
 
     /// Checks that the learner `id` has all of the cluster's root keys (see [`Self::check_root_keys`]). Succeeds if the
@@ -330,7 +336,12 @@ impl Membership {
         self.check_own_membership()?;
         // The last argument makes openraft wait until the learner has caught up.
         let added = self.local.raft.add_learner(id, member, true);
-        match tokio::time::timeout(MEMBERSHIP_TIMEOUT, added).await {
+        let added = tokio::select! {
+            biased;
+            added = tokio::time::timeout(MEMBERSHIP_TIMEOUT, added) => added,
+            () = until_leadership_lost(self.local.raft.metrics()) => return Err(self.no_majority_error(ClusterError::NotLeader).await),
+        };
+        match added {
             Ok(Ok(response)) => Ok(response.log_id),
             Ok(Err(error)) => Err(membership_error(error)),
             Err(_elapsed) => Err(ClusterError::TimedOut.into()),
@@ -393,7 +404,7 @@ impl Membership {
         if !voters.remove(&member.id) {
             let removed = ChangeMembers::RemoveNodes(ids);
             let log_id = self.change(turn, removed, false).await?;
-            self.recovery.notify_of_removal(&member).await;
+            self.dismiss(&member).await;
             return Ok(log_id);
         }
         if voters.is_empty() {
@@ -403,11 +414,34 @@ impl Membership {
             self.check_majority(&voters, VoterChange::Without(name))
                 .await?;
         }
+        if member.id == self.local.storage.node_id() {
+            match self.transfer_before_removal(&voters).await? {
+                Some((id, leader)) => {
+                    let removal = RemovalRequest {
+                        id: Some(member.id),
+                        ..removal.clone()
+                    };
+                    return self
+                        .dialer
+                        .remove((id, &leader), &removal, MEMBERSHIP_TIMEOUT)
+                        .await;
+                }
+                None if removal.force => {}
+                None => return Err(self.no_majority_error(ClusterError::NoQuorum).await),
+            }
+        }
         let removed = ChangeMembers::RemoveVoters(ids);
         let log_id = self.change(turn, removed, false).await?;
-        self.recovery.notify_of_removal(&member).await;
+        self.dismiss(&member).await;
         warn_if_two_voters(&voters);
         Ok(log_id)
+    }
+
+    /// Makes a member that was just removed stop serving, and records it if the member confirms that.
+    async fn dismiss(&self, member: &MemberView) {
+        if self.recovery.notify_of_removal(member).await {
+            self.records.retire_if_stopped(member.id).await;
+        }
     }
 
     /// Returns the IDs of the voters. During a membership change, returns the new voters.

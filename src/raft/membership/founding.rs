@@ -39,7 +39,7 @@ pub(crate) async fn join_or_found_cluster(
         tracing::error!("{error}");
         return;
     }
-    if founding.local.view().voters().count() == 1 && !founding.local.view().is_leader() {
+    if founding.local.view().is_only_voter() && !founding.local.view().is_leader() {
         // Campaign immediately, since there is no other voter. A failure shows up in the view.
         founding.elections.campaigns.campaign().await;
     }

@@ -26,8 +26,18 @@ pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
             && let Some(goal) = joint_config_target(&membership.local.raft)
         {
             tracing::info!("completing an unfinished membership change");
-            let finished = ChangeMembers::ReplaceAllVoters(goal);
-            if let Err(error) = membership.change(turn, finished, false).await {
+            let finished = match goal.contains(&membership.local.storage.node_id()) {
+                true => membership
+                    .change(turn, ChangeMembers::ReplaceAllVoters(goal), false)
+                    .await
+                    .map(drop),
+                false => membership
+                    .transfer_before_removal(&goal)
+                    .await
+                    .map(drop)
+                    .map_err(Into::into),
+            };
+            if let Err(error) = finished {
                 tracing::warn!(%error, "failed to complete a membership change; will retry");
             }
         }

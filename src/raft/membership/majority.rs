@@ -95,6 +95,18 @@ impl Membership {
         }
     }
 
+    /// Returns whether this node has had no leader for longer than an election takes, and too few voters respond to elect one.
+    /// Without any contact to a quorum since the start, the time counts from `began`.
+    pub(crate) async fn has_lost_quorum(&self, began: Instant) -> bool {
+        let outage = self.local.contact_age().unwrap_or_else(|| began.elapsed());
+        if outage <= self.local.settings.election_duration_max() {
+            return false;
+        }
+        let responses = self.members.query_members().await.into_iter();
+        let silent = responses.filter(|(member, status)| member.is_voter && status.is_none());
+        2 * silent.count() >= self.local.view().voters().count()
+    }
+
     /// Adds the names of the unresponsive voters to `error`, if there are any.
     pub(crate) async fn no_majority_error(&self, error: ClusterError) -> MembershipError {
         let silent = self.unresponsive_voters().await;

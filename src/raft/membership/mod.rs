@@ -4,6 +4,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod changes;
 pub(crate) mod founding;
 pub(crate) mod joint_consensus;
+mod leader_removal;
 pub(crate) mod majority;
 pub(crate) mod wildcard_addresses;
 
@@ -11,8 +12,10 @@ use std::sync::Arc;
 
 use tokio::sync::Mutex;
 
+use crate::election::Elections;
 use crate::local_node::LocalNode;
 use crate::members::Members;
+use crate::members::records::MemberRecorder;
 use crate::recovery::Recovery;
 use crate::requests::reads::Reads;
 use crate::transport::dial::Dialer;
@@ -21,8 +24,10 @@ use crate::transport::dial::Dialer;
 pub struct Membership {
     local: Arc<LocalNode>,
     members: Arc<Members>,
+    elections: Arc<Elections>,
     recovery: Arc<Recovery>,
     reads: Arc<Reads>,
+    records: Arc<MemberRecorder>,
     dialer: Dialer,
     /// Held while this node, as the leader, changes the membership.
     change_lock: Arc<Mutex<()>>,
@@ -32,8 +37,10 @@ impl Membership {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
         members: &Arc<Members>,
+        elections: &Arc<Elections>,
         recovery: &Arc<Recovery>,
         reads: &Arc<Reads>,
+        records: &Arc<MemberRecorder>,
         dialer: Dialer,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -41,6 +48,8 @@ impl Membership {
             members: Arc::clone(members),
             recovery: Arc::clone(recovery),
             reads: Arc::clone(reads),
+            elections: Arc::clone(elections),
+            records: Arc::clone(records),
             dialer,
             change_lock: Arc::default(),
         })

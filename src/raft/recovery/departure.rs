@@ -1,5 +1,6 @@
-//! Detects when this node has been removed from the cluster. The leader notifies a removed node once. That call can be
-//! lost, so a node without contact to a quorum also polls the voters.
+//! Detects when this node has been removed or excluded from the cluster, and stores that for the next start.
+//!
+//! The leader notifies a removed node once. That call can be lost, so a node without contact to a quorum also polls the voters.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,6 +8,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use keswick_base::log_throttle::LogThrottle;
+use keswick_storage::Departure;
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
@@ -18,33 +21,59 @@ use crate::view::MemberView;
 /// How often a node that can't reach a quorum asks the other voters whether it was removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often a failure to write to the data directory is logged.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
 impl Recovery {
     /// Returns whether a majority of the other voters has reported that this node is not a member.
     pub fn is_removed(&self) -> bool {
         self.is_removed.load(Ordering::Relaxed)
     }
 
-    /// Makes `member`, which this node has just removed as the leader, stop serving clients.
-    pub(crate) async fn notify_of_removal(&self, member: &MemberView) {
+    /// Makes `member`, which this node has just removed as the leader, stop serving clients. Returns whether another node
+    /// has received the notification.
+    pub(crate) async fn notify_of_removal(&self, member: &MemberView) -> bool {
         if member.id == self.local.view().node_id {
-            return self.detect_removal().await;
+            self.detect_removal().await;
+            return false;
         }
         let peers = &self.dialer;
-        // Ignore the error: the member is down, or runs an older release.
-        let _ = peers
+        peers
             .notify_removal(member.id, &member.member, DESCRIBE_TIMEOUT)
-            .await;
+            .await
+            .is_ok()
     }
 
     /// Asks the other voters whether this node was removed, and records it if a majority says so.
     pub(crate) async fn detect_removal(&self) {
         if self.query_removal().await && !self.is_removed.swap(true, Ordering::Relaxed) {
+            self.removal_found.notify_one();
             tracing::error!(
                 "this node was removed from the cluster: a majority of the other members does not list it. To add it \
                  again, stop it, move its data directory aside with `kes cluster reset`, start it, and run `kes \
                  cluster join`. If nobody removed it, keep its data directory: the other members may run on older \
                  copies of theirs"
             );
+        }
+    }
+
+    /// Stores whether this node has left the cluster by `departure`. Retries until the disk accepts that.
+    async fn store_departure(&self, departure: Departure, has_left: bool) {
+        let (storage, failures) = (&self.local.storage, LogThrottle::default());
+        loop {
+            let directory = storage.directory().to_owned();
+            let store = move || Ok(departure.store_in(&directory, has_left));
+            let Ok(Err(error)) = storage
+                .blocking()
+                .run("store the membership of this node", store)
+                .await
+            else {
+                return;
+            };
+            if failures.allow(FAILURE_LOG_INTERVAL) {
+                tracing::error!(%error, "failed to store whether this node has left the cluster; will retry");
+            }
+            tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
         }
     }
 
@@ -72,17 +101,34 @@ impl Recovery {
 /// as a member again only after new contact with a quorum. Never returns.
 pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
     let silence_max = recovery.local.settings().election_timeout_max();
-    let mut removed_since = None;
+    let has_contact_within = |time| recovery.local.contact_age().is_some_and(|age| age < time);
     loop {
-        tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
-        let has_contact_within = |time| recovery.local.contact_age().is_some_and(|age| age < time);
-        if !recovery.is_removed() {
-            if !has_contact_within(silence_max) {
+        while !recovery.is_removed() {
+            let found =
+                tokio::time::timeout(REMOVAL_CHECK_INTERVAL, recovery.removal_found.notified());
+            if found.await.is_err() && !has_contact_within(silence_max) {
                 recovery.detect_removal().await;
             }
-        } else if has_contact_within(removed_since.get_or_insert_with(Instant::now).elapsed()) {
-            recovery.is_removed.store(false, Ordering::Relaxed);
-            removed_since = None;
         }
+        recovery.store_departure(Departure::Removed, true).await;
+        // Ignore the leader's last messages, which may still be in flight.
+        tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
+        let removed_at = Instant::now();
+        while !has_contact_within(removed_at.elapsed()) {
+            tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
+        }
+        recovery.is_removed.store(false, Ordering::Relaxed);
+        recovery.store_departure(Departure::Removed, false).await;
+    }
+}
+
+/// Waits until this node knows that the cluster was recovered without it, and stops it from serving, also after a restart.
+pub(crate) async fn watch_exclusion(recovery: Arc<Recovery>) {
+    if !recovery.is_excluded() {
+        recovery.dialer.until_excluded().await;
+        tokio::join!(
+            recovery.refused.exclude(),
+            recovery.store_departure(Departure::Excluded, true)
+        );
     }
 }

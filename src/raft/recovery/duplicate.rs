@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_machine::Proposal;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
@@ -30,6 +31,8 @@ pub(crate) struct DuplicateClusters {
     seen: Mutex<BTreeMap<String, Instant>>,
     /// Nodes of a second cluster that other members have reported.
     reported: Mutex<BTreeMap<String, Instant>>,
+    /// Whether this node has looked for a second cluster since it started, or needn't.
+    is_checked: watch::Sender<bool>,
 }
 
 impl DuplicateClusters {
@@ -77,6 +80,17 @@ impl Recovery {
         (!text.is_empty()).then_some(ClusterError::Duplicated(text))
     }
 
+    /// Waits until this node has looked for a second cluster after its start. That takes [`DESCRIBE_TIMEOUT`] at most.
+    pub(crate) async fn until_duplicates_are_known(&self) {
+        // This can't fail, because `self` holds the sender.
+        let _ = self
+            .duplicates
+            .is_checked
+            .subscribe()
+            .wait_for(|is_checked| *is_checked)
+            .await;
+    }
+
     /// Checks that no key is created while there are two clusters.
     ///
     /// # Errors
@@ -93,13 +107,22 @@ impl Recovery {
         }
     }
 
-    /// Probes the initial members' addresses for a second cluster with the same ID. Also asks the current members
+    /// Probes the addresses of initial and excluded members for a second cluster with the same ID. Also asks the current members
     /// whether they have seen one.
     async fn detect_duplicates(&self) {
         let (settings, duplicates) = (self.local.settings(), &self.duplicates);
-        let others = settings.founders.iter();
-        let others = others.filter(|(name, _)| *name != settings.name);
-        let asked = others.map(|(name, address)| async move {
+        let state = self.local.state();
+        let excluded = state
+            .member_records()
+            .filter(|record| state.excludes(record.node));
+        let founders = settings
+            .founders
+            .iter()
+            .filter(|(name, _)| *name != settings.name);
+        let mut others =
+            BTreeSet::from_iter(excluded.map(|record| (&record.name, &record.address)));
+        others.extend(founders.map(|(name, address)| (name, address)));
+        let asked = others.into_iter().map(|(name, address)| async move {
             let excludes = |node| self.local.with_state(|state| state.excludes(node));
             let dialer = &self.dialer;
             let asked = dialer.is_duplicate(address, &settings.name, excludes, DESCRIBE_TIMEOUT);
@@ -123,6 +146,7 @@ pub(crate) async fn watch_for_duplicates(recovery: Arc<Recovery>) {
         if recovery.local.with_state(|state| state.excludes_any()) {
             recovery.detect_duplicates().await;
         }
+        recovery.duplicates.is_checked.send_replace(true);
         let found = recovery.duplicate_cluster_error();
         match &found {
             Some(duplicate) if !was_found => tracing::error!("{duplicate}"),

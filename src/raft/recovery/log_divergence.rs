@@ -95,7 +95,7 @@ impl LeaderRejectionTracker {
         tracing::error!(
             "the cluster was recovered without this node, which no longer serves keys. Do not \
              delete its data directory until it is certain that no key is missing. For the next \
-             steps see 'A lost majority' in keys-at-risk.md"
+             steps see 'An excluded node' in keys-at-risk.md"
         );
         self.is_excluded.store(true, Ordering::Release);
         self.is_refused.store(true, Ordering::Release);

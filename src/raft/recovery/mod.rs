@@ -1,12 +1,15 @@
 //! Disaster recovery, and the checks that stop a node which no longer belongs to its cluster.
 
-pub(crate) mod detect_own_removal;
+pub(crate) mod departure;
 pub(crate) mod duplicate;
 pub(crate) mod log_divergence;
 pub(crate) mod single_node;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+
+use keswick_storage::Departure;
+use tokio::sync::Notify;
 
 use crate::error::ClusterError;
 use crate::local_node::LocalNode;
@@ -24,6 +27,8 @@ pub struct Recovery {
     refused: Arc<LeaderRejectionTracker>,
     /// Whether a majority of the other voters reports that this node is not a member.
     is_removed: AtomicBool,
+    /// Notified when this node finds that it was removed.
+    removal_found: Notify,
     pub(crate) duplicates: DuplicateClusters,
 }
 
@@ -39,7 +44,8 @@ impl Recovery {
             members: Arc::clone(members),
             dialer,
             refused,
-            is_removed: AtomicBool::new(false),
+            is_removed: AtomicBool::new(Departure::Removed.is_stored_in(local.storage.directory())),
+            removal_found: Notify::new(),
             duplicates: DuplicateClusters::default(),
         })
     }

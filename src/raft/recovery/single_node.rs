@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::secret::Key256;
+use keswick_machine::MemberRecord;
+use keswick_machine::level::MEMBER_RECORDS_LEVEL;
 use keswick_machine::{Command, Level, Op, Outcome, Proposal, State};
 use keswick_storage::{
     DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, StorageHandle, Vote,
@@ -19,7 +21,9 @@ use tokio::runtime::Handle;
 
 use crate::local_node::Raft;
 use crate::members::survey::{MemberObjection, MemberSurvey};
+use crate::membership::wildcard_addresses::is_wildcard;
 use crate::requests::propose::request_id;
+use crate::settings::Settings;
 use crate::start::authorities;
 use crate::transport::dial::{DialAddressOverrides, Dialer};
 use crate::transport::network::Network;
@@ -85,7 +89,7 @@ pub enum RecoveryObjection {
 
 impl StoredClusterInfo {
     /// Asks the other members whether it is safe to recover `node` as a single-member cluster. Returns `None` if there
-    /// is no objection. `routes` are the configured routes to other nodes.
+    /// is no objection. Each member is queried at its stored and its configured address.
     ///
     /// # Errors
     ///
@@ -94,23 +98,28 @@ impl StoredClusterInfo {
         &self,
         node: NodeId,
         authority_seeds: &[Key256],
-        routes: &[(String, String)],
+        settings: &Settings,
     ) -> Result<Option<RecoveryObjection>, RecoveryError> {
-        let dialer = dialer(node, authority_seeds, routes)?;
+        let dialer = dialer(node, authority_seeds, &settings.routes)?;
         let others = self.others.iter().map(|(id, member, is_voter)| MemberView {
             id: *id,
             member: member.clone(),
             is_voter: *is_voter,
             matched: None,
         });
-        let survey = MemberSurvey::run(&dialer, others.collect(), RECOVERY_ATTEMPTS).await;
+        let moved = others.clone().filter_map(|mut other| {
+            other.member.cluster_address = settings.other_address_of(&other.member)?.clone();
+            Some(other)
+        });
+        let survey =
+            MemberSurvey::run(&dialer, others.chain(moved).collect(), RECOVERY_ATTEMPTS).await;
         if let Some(objection) = survey.objection() {
             return Ok(Some(RecoveryObjection::Member(objection)));
         }
         let voters = survey.present().filter(|(member, _)| member.is_voter);
-        let voters: Vec<_> = voters.map(|(voter, _)| voter.member.name.clone()).collect();
+        let voters: BTreeSet<_> = voters.map(|(voter, _)| voter.member.name.clone()).collect();
         if 2 * voters.len() > self.voters {
-            return Ok(Some(RecoveryObjection::Majority(voters)));
+            return Ok(Some(RecoveryObjection::Majority(Vec::from_iter(voters))));
         }
         let mut present = survey.present();
         let newer = present.find(|(_, status)| status.applied > Some(self.last.index));
@@ -129,8 +138,7 @@ fn dialer(
 }
 
 /// Makes this node the only member of its cluster, and closes `storage`. Returns the former membership and the
-/// recovered state. `configured` names the node if its last membership doesn't, as with a leader that has removed
-/// itself.
+/// recovered state. The node gets the addresses in `configured`, unless other nodes couldn't use them.
 ///
 /// # Errors
 ///
@@ -152,7 +160,14 @@ pub async fn recover_as_single_node(
     let known = last_membership(&mut log).await?.unwrap_or(known);
     let last = log.get_log_state().await?.last_log_id;
     let last = last.ok_or(RecoveryError::NotMember)?;
-    let member = known.get_node(&node).cloned().unwrap_or(configured);
+    let is_better = |stored: &&Member| {
+        stored.name != configured.name || is_wildcard(&configured.cluster_address)
+    };
+    let member = known
+        .get_node(&node)
+        .filter(is_better)
+        .cloned()
+        .unwrap_or(configured);
     let voters: BTreeSet<NodeId> = known.voter_ids().collect();
     let others = known.nodes().filter(|(id, _)| **id != node);
     let others = others.map(|(id, member)| (*id, member.clone(), voters.contains(id)));
@@ -261,7 +276,29 @@ async fn lead_and_exclude_others(
     let level = EXCLUSION_LEVEL;
     let raise =
         (storage.applied().load().state.level() < level).then_some(Op::RaiseLevel { level });
-    for op in raise.into_iter().chain([Op::Exclude { nodes }]) {
+    let state = storage.applied().load().state.clone();
+    // Store the latest addresses, at which `super::duplicate` looks for a second cluster.
+    let others = remains
+        .others
+        .iter()
+        .filter(|_| state.level() >= MEMBER_RECORDS_LEVEL);
+    let records = others.map(|(id, member, _)| Op::PutMember {
+        record: MemberRecord {
+            node: *id,
+            name: member.name.clone(),
+            address: member.cluster_address.clone(),
+            stale_reads: state
+                .member_record(*id)
+                .and_then(|record| record.stale_reads),
+            keep_deleted_hours: 0,
+        },
+    });
+    for op in Vec::from_iter(
+        raise
+            .into_iter()
+            .chain([Op::Exclude { nodes }])
+            .chain(records),
+    ) {
         let request_id = request_id().map_err(recovery_error)?;
         let proposals = vec![Proposal { request_id, op }];
         let written = raft.client_write(Command { proposals }.into());

@@ -124,6 +124,7 @@ impl Writes {
         proposals: Vec<Proposal>,
     ) -> Result<Vec<Outcome>, ProposeError> {
         self.recovery.check_leader()?;
+        self.recovery.until_duplicates_are_known().await;
         // Check on followers too: with a full disk, a follower couldn't apply what the leader commits.
         self.check_writable(&proposals)?;
         let (deadline, applied) = (Instant::now() + PROPOSE_TIMEOUT, self.local.applied_index());

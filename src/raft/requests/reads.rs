@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_base::text::duration::display_seconds;
+use keswick_machine::level::MEMBER_RECORDS_LEVEL;
 use keswick_machine::{KeyLocation, State};
 use keswick_storage::LogId;
 use tokio::sync::watch;
@@ -15,6 +16,9 @@ use crate::local_node::LocalNode;
 use crate::recovery::Recovery;
 use crate::requests::barrier::CacheCatchUpTracker;
 use crate::requests::query_batcher::QueryBatcher;
+
+/// How long a node may serve keys without a quorum, whatever its member record says. The other members allow for this time.
+const UNRECORDED_STALE_READS: Duration = Duration::from_secs(2);
 
 /// Read barriers, and the age of this node's state.
 pub struct Reads {
@@ -53,11 +57,26 @@ impl Reads {
     /// Returns whether this node has not heard from a quorum for longer than `cluster.stale_reads`, or knows that it
     /// was removed.
     ///
-    /// Hot path: two atomic loads and one clock read.
+    /// Hot path: two atomic loads and one clock read, while the node has a quorum.
     pub fn has_lost_contact(&self) -> bool {
         let age = self.local.contact_age();
         self.recovery.is_removed()
-            || age.is_none_or(|age| age > self.local.settings.stale_reads_max)
+            || age.is_none_or(|age| {
+                age > self.local.settings.stale_reads_max
+                    || (age > UNRECORDED_STALE_READS && age > self.stale_reads_max())
+            })
+    }
+
+    /// Returns this node's `cluster.stale_reads`, or the time that the other members expect if that is shorter.
+    fn stale_reads_max(&self) -> Duration {
+        let configured = self.local.settings.stale_reads_max;
+        if self.local.with_state(State::level) < MEMBER_RECORDS_LEVEL {
+            return configured;
+        }
+        let recorded = self
+            .local
+            .recorded_stale_reads(self.local.storage.node_id());
+        configured.min(recorded.unwrap_or_default().max(UNRECORDED_STALE_READS))
     }
 
     /// Returns the time until this node stops serving keys. Returns `None` if it has a quorum or has never had one, or if
@@ -66,7 +85,7 @@ impl Reads {
         let (age, settings) = (self.local.contact_age()?, self.local.settings());
         let needs_quorum = self.local.with_state(State::key_location) != KeyLocation::Elsewhere;
         (needs_quorum && age > settings.election_timeout_max())
-            .then(|| settings.stale_reads_max.saturating_sub(age))
+            .then(|| self.stale_reads_max().saturating_sub(age))
     }
 
     /// Describes when this node will stop serving keys. Returns `None` if that is not ahead.
@@ -87,6 +106,7 @@ impl Reads {
         if self.recovery.is_removed() {
             return Err(ClusterError::NotMember);
         }
+        self.recovery.until_duplicates_are_known().await;
         match tokio::time::timeout(BARRIER_TIMEOUT, self.barriers.next()).await {
             Ok(answer) => answer,
             Err(_elapsed) => Err(self.local.timeout_error()),

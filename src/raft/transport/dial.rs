@@ -25,19 +25,23 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use keswick_crypto::random;
 use keswick_storage::{LogId, Member, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tonic::Code;
 use tonic::{Response, Status};
 
 use super::channel::{Channel, Connector};
 use super::proto::control_service_client::ControlServiceClient;
+use super::refusal::cluster_error;
 use super::refusal::membership_error;
 use super::tls::ClusterTls;
 use super::{convert, proto};
 use crate::error::ClusterError;
 use crate::limits::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX};
 use crate::membership::changes::{MembershipError, RemovalRequest};
+use crate::peers::ProcessId;
 use destination::Route;
 use link::{CallError, Link, request_with_timeout};
 pub(crate) use routes::DialAddressOverrides;
@@ -62,6 +66,8 @@ pub(crate) trait DialAddressMapper: Send + Sync + 'static {
 /// Calls other nodes. Clones share the connections.
 #[derive(Clone)]
 pub(crate) struct Dialer {
+    /// ID with which this process identifies itself to other nodes.
+    pub(crate) process_id: ProcessId,
     tls: ClusterTls,
     connector: Arc<dyn Connector>,
     map: Arc<dyn DialAddressMapper>,
@@ -96,6 +102,7 @@ impl Dialer {
             map,
             runtime,
             nodes: Arc::default(),
+            process_id: random::array().map_or(0, ProcessId::from_be_bytes),
             is_excluded: Arc::default(),
         }
     }
@@ -174,6 +181,33 @@ impl Dialer {
         let links = self.links(node.0, node.1);
         let rpc = |channel| rpc(client(channel));
         links.calls.call(timeout, timeout, rpc).await
+    }
+
+    /// Asks `node` to connect to this process. Returns why it can't, or `None` if it can or runs an older release.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError`] if `node` doesn't respond within `timeout`.
+    pub(crate) async fn request_call_back(
+        &self,
+        node: (NodeId, &Member),
+        timeout: Duration,
+    ) -> Result<Option<String>, ClusterError> {
+        let request = proto::CallBackRequest {
+            process_id: self.process_id,
+            // Leave time for the response.
+            timeout_ms: u32::try_from((timeout * 2 / 3).as_millis()).unwrap_or(u32::MAX),
+        };
+        let call = self.control(node, timeout, |mut client| async move {
+            client
+                .call_back(request_with_timeout(request, timeout))
+                .await
+        });
+        match call.await {
+            Ok(response) => Ok(Some(response.error).filter(|error| !error.is_empty())),
+            Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => Ok(None),
+            Err(error) => Err(cluster_error(&error)),
+        }
     }
 
     /// Asks the leader to add a node to the cluster.

@@ -33,6 +33,7 @@ use super::convert::{self, ConvertError};
 use super::dial::link::{CallError, request_with_timeout};
 use super::dial::{Dialer, NodeLinks};
 use super::proto::raft_service_client::RaftServiceClient;
+use super::recovery_header;
 use super::refusal::{divergence_reason, is_refusal};
 use super::snapshot;
 use super::startup_vote::VoteResponseTracker;
@@ -223,8 +224,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let started = Instant::now();
         // Stop waiting for objections before the candidate starts its next election.
         let deadline = started + FIRST_VOTE_TIMEOUT.min(option.hard_ttl() / 2);
-        let message =
-            request_with_timeout(convert::vote_request_to(&request), call_timeout(&option));
+        let message = self.request(convert::vote_request_to(&request), call_timeout(&option));
         let call = self.call(RPCTypes::Vote, &option, |mut client| async move {
             client.request_vote(message).await
         });
@@ -290,7 +290,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             let parts = snapshot::parts(self.blocking.clone(), &vote, &snapshot, &leaders);
             let parts = ReceiverStream::new(parts);
             client(channel)
-                .install_snapshot(request_with_timeout(parts, limit))
+                .install_snapshot(self.request(parts, limit))
                 .await
         });
         let answer = tokio::select! {
@@ -318,6 +318,12 @@ impl NodeClient {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn request<T>(&self, message: T, timeout: Duration) -> tonic::Request<T> {
+        let mut request = request_with_timeout(message, timeout);
+        recovery_header::insert(&mut request, self.own, &self.applied.load());
+        request
+    }
+
     /// Sends as many entries as fit into one message. If the follower accepts them and more remain, reports a partial
     /// success, so that openraft sends the rest next.
     async fn send_entries(
@@ -334,7 +340,7 @@ impl NodeClient {
         let mut message = message.map_err(invalid_response_error)?;
         message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
         let sent = message.entries.len();
-        let mut message = request_with_timeout(message, call_timeout(option));
+        let mut message = self.request(message, call_timeout(option));
         let entries = request.entries.get(..sent).unwrap_or_default();
         let traced = self.traced.contexts_of(entries);
         let spans = ReplicationSpans::begin(traced, &self.name, self.links.address());

@@ -26,6 +26,7 @@ use super::channel::{Listener, Services};
 use super::proto::control_service_server::ControlServiceServer;
 use super::proto::key_share_service_server::KeyShareServiceServer;
 use super::proto::raft_service_server::RaftServiceServer;
+use super::recovery_header;
 use super::refusal::{no_common_root_key, wrong_sender};
 use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
@@ -148,6 +149,24 @@ impl NodeServer {
         self.caller(request)?;
         let peer = request.extensions().get::<Peer>();
         peer.copied().ok_or_else(wrong_sender)
+    }
+
+    /// Returns the caller of a Raft call like [`Self::peer`]. Fails if a disaster recovery has left the caller's cluster behind.
+    fn raft_peer<T>(&self, request: &Request<T>) -> Result<Peer, Status> {
+        let peer = self.peer(request)?;
+        let excluded = self.storage.applied().load().state.excluded_count();
+        // Only check unknown nodes. Such a node may also be a new leader that joined while this node was unreachable.
+        if excluded > 0
+            && let Err(not_member) = self.ensure_member(peer.node)
+        {
+            match recovery_header::read(request) {
+                Some(theirs) if theirs < excluded => return Err(ClusterError::Excluded.into()),
+                // Older releases don't send the header. A node that is in contact with a quorum needs no other leader.
+                None if self.contact.is_continuous() => return Err(not_member),
+                _ => {}
+            }
+        }
+        Ok(peer)
     }
 
     /// Checks that `peer` may change policies, as a leader or with a proposal. A join secret is not enough for that.

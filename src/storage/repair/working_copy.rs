@@ -19,6 +19,7 @@ use std::time::SystemTime;
 use keswick_base::os::atomic_file::parent_of;
 use rustix::fs::{CWD, RenameFlags};
 
+use crate::dir::departure::Departure;
 use crate::dir::{
     self, DATABASE, DataDir, DirError, DirectoryLock, IDENTITY, SNAPSHOTS, VERSION, WITNESS,
     create_directory, replace_file, sync_directory, to_dir_error,
@@ -109,6 +110,13 @@ impl DataDirCopy {
         has_renewal_database(&self.original).then(|| self.original.join(COPY_DIR))
     }
 
+    /// Returns whether the original records that the node has left its cluster.
+    pub fn has_left_cluster(&self) -> bool {
+        Departure::ALL
+            .iter()
+            .any(|departure| departure.is_stored_in(&self.original))
+    }
+
     /// Returns the modification time of the original database, if the file system reports one.
     pub fn original_modified_time(&self) -> Option<SystemTime> {
         self.written
@@ -138,6 +146,10 @@ impl DataDirCopy {
         let kept = replace_database(place, &self.path.join(DATABASE))?;
         // Replace the witness file last. This is safe because the new database also satisfies the old witness file.
         move_small_file(&self.path.join(WITNESS), &place.join(WITNESS))?;
+        // The node belongs to the cluster in the new database. After a crash at this point, the recovery must be repeated.
+        for departure in Departure::ALL {
+            departure.store_in(place, false)?;
+        }
         remove_directory(&self.path)?;
         sync_directory(place)?;
         Ok(kept)

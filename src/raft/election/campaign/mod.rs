@@ -10,6 +10,7 @@
 //!
 //! Slow disks extend all of these timeouts ([`WriteDelay`]).
 
+mod copies;
 mod voter;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,6 +82,7 @@ struct Inner {
     has_campaigned: AtomicBool,
     /// When this process resumed after it had not run for a while.
     resumptions: RecentEvents,
+    copies: copies::MemberCopies,
 }
 
 /// Result of one iteration of the election loop.
@@ -115,6 +117,7 @@ impl CampaignController {
             is_retired: AtomicBool::new(false),
             has_campaigned: AtomicBool::new(false),
             resumptions: RecentEvents::default(),
+            copies: copies::MemberCopies::default(),
         }))
     }
 
@@ -461,13 +464,6 @@ impl CampaignController {
         match known.is_none_or(|known| known == leader) {
             true => self.forget_leader().await,
             false => Err(ClusterError::NotLeader),
-        }
-    }
-
-    /// Campaigns immediately at startup if this node is the only voter.
-    pub(crate) async fn campaign_if_only_voter(&self, is_only_voter: bool) {
-        if is_only_voter {
-            self.campaign().await;
         }
     }
 }

@@ -1,7 +1,11 @@
 //! Responds to the pre-votes (trial elections) and vote requests of other nodes.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::PoisonError;
+use std::time::Duration;
 
+use keswick_base::tasks::task;
 use keswick_storage::{LogId, NodeId};
 use openraft::ServerState;
 use openraft::raft::{VoteRequest, VoteResponse};
@@ -10,6 +14,7 @@ use tokio::sync::RwLockReadGuard;
 use super::CampaignController;
 use crate::election::pre_vote::{PreVoteReply, REACH_CANDIDATE_TIMEOUT};
 use crate::error::ClusterError;
+use crate::peers::ProcessId;
 
 impl CampaignController {
     /// Marks a call of a leader or a candidate as in progress until the guard is dropped. The caller sends nothing
@@ -52,16 +57,28 @@ impl CampaignController {
     pub(crate) async fn pre_vote(
         &self,
         candidate: NodeId,
+        process: Option<ProcessId>,
         last_log_id: Option<LogId>,
     ) -> PreVoteReply {
         let own = self.0.raft.data_metrics().borrow().last_log;
-        let is_granted = self.may_vote() && last_log_id >= own;
-        if is_granted {
-            self.give_way_to_candidate();
+        let this = self.clone();
+        let call_back = async move {
+            this.call_back(candidate, process, REACH_CANDIDATE_TIMEOUT)
+                .await
+        };
+        if !self.may_vote() || last_log_id < own {
+            // Look for a copy now, because the original may not respond when the next election is due.
+            drop(task::spawn(call_back));
+            return PreVoteReply {
+                is_granted: false,
+                can_reach: false,
+            };
         }
+        self.give_way_to_candidate();
+        let can_reach = call_back.await.is_ok();
         PreVoteReply {
-            is_granted,
-            can_reach: is_granted && self.can_reach(candidate).await,
+            is_granted: !self.0.copies.contains(candidate, process),
+            can_reach,
         }
     }
 
@@ -81,21 +98,39 @@ impl CampaignController {
         }
     }
 
-    async fn can_reach(&self, node: NodeId) -> bool {
-        let member = {
-            let metrics = self.0.raft.metrics();
-            let metrics = metrics.borrow();
-            metrics
-                .membership_config
-                .membership()
-                .get_node(&node)
-                .cloned()
-        };
-        let Some(member) = member else { return false };
-        let answer = self
-            .0
-            .peers
-            .describe_member(node, &member, REACH_CANDIDATE_TIMEOUT);
-        answer.await.is_ok()
+    /// Calls the member `node` at its address, and checks that the process `caller` responds there.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::LeaderUnreachable`] if no connection can be opened, or another process responds.
+    pub(crate) async fn call_back(
+        &self,
+        node: NodeId,
+        caller: Option<ProcessId>,
+        timeout: Duration,
+    ) -> Result<(), ClusterError> {
+        let members = Arc::clone(&self.0.raft.metrics().borrow().membership_config);
+        let member = members
+            .membership()
+            .get_node(&node)
+            .ok_or(ClusterError::NotMember)?;
+        let status = self.0.peers.describe_member(node, member, timeout).await?;
+        match caller.zip(status.process_id) {
+            Some((caller, original)) if caller != original => {
+                self.0.copies.record(node, caller, member);
+                Err(ClusterError::LeaderUnreachable(
+                    "another process of the member responds at its address".to_owned(),
+                ))
+            }
+            _ => {
+                self.0.copies.remove(node, caller);
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the names of the members of which a copy runs at another address.
+    pub(crate) fn copied_members(&self) -> BTreeSet<String> {
+        self.0.copies.names()
     }
 }

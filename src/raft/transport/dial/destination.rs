@@ -26,7 +26,10 @@ impl Route {
     pub(super) async fn open(&self) -> Result<Connection, DialError> {
         let opened = self.open_with_timeout(&self.map.route(&self.address)).await;
         match (opened, self.map.moved_to(&self.address)) {
-            (Err(error), Some(other)) => self.open_with_timeout(&other).await.or(Err(error)),
+            (Err(error), Some(other)) => self
+                .open_with_timeout(&self.map.route(&other))
+                .await
+                .or(Err(error)),
             (opened, _) => opened,
         }
     }

@@ -139,7 +139,13 @@ impl PeerClient for Dialer {
     ) -> PeerFuture<'a, Result<PreVoteReply, ClusterError>> {
         Box::pin(async move {
             let last_log_id = last_log_id.as_ref().map(convert::log_id_to);
-            let request = request_with_timeout(proto::PreVoteRequest { last_log_id }, timeout);
+            let request = request_with_timeout(
+                proto::PreVoteRequest {
+                    last_log_id,
+                    process_id: Some(self.process_id),
+                },
+                timeout,
+            );
             let call = self.control((node, member), timeout, |mut client| async move {
                 client.pre_vote(request).await
             });
@@ -316,6 +322,8 @@ fn description(
             duplicates,
             expects_cluster: answer.expects_cluster,
             rejects_leader: answer.rejects_leader,
+            has_left: answer.has_left,
+            process_id: answer.process_id,
             backups: answer.backups.map(|status| SnapshotStatus {
                 interval_seconds: status.interval_seconds,
                 latest: status.latest,
@@ -363,6 +371,8 @@ mod tests {
             rotate_every_hours: None,
             backups: None,
             level: 3,
+            has_left: false,
+            process_id: None,
             level_age_seconds: 4,
             clean_epoch: Some(5),
             renews_database: true,

@@ -60,6 +60,8 @@ impl ControlService for NodeServer {
             duplicates: description.duplicates,
             expects_cluster: description.expects_cluster,
             rejects_leader: description.rejects_leader,
+            has_left: description.has_left,
+            process_id: description.process_id,
             raise_level_after_seconds: description.support.delay.as_secs(),
             stale_reads_ms: settings
                 .map(|one| u64::try_from(one.stale_reads.as_millis()).unwrap_or(u64::MAX)),
@@ -201,12 +203,35 @@ impl ControlService for NodeServer {
         request: Request<proto::PreVoteRequest>,
     ) -> Result<Response<proto::PreVoteResponse>, Status> {
         let candidate = self.caller(&request)?;
-        let last_log_id = request.into_inner().last_log_id.map(convert::log_id_from);
-        let answer = self.elections.pre_vote(candidate, last_log_id).await;
+        let request = request.into_inner();
+        let last_log_id = request.last_log_id.map(convert::log_id_from);
+        let answer = self
+            .elections
+            .pre_vote(candidate, request.process_id, last_log_id)
+            .await;
         Ok(Response::new(proto::PreVoteResponse {
             granted: answer.is_granted,
             can_reach: answer.can_reach,
         }))
+    }
+
+    async fn call_back(
+        &self,
+        request: Request<proto::CallBackRequest>,
+    ) -> Result<Response<proto::CallBackResponse>, Status> {
+        let (caller, request) = (self.member(&request)?, request.into_inner());
+        let timeout =
+            Duration::from_millis(request.timeout_ms.into()).min(CLUSTER_CALL_TIMEOUT_MAX);
+        let error = match self
+            .elections
+            .call_back(caller, Some(request.process_id), timeout)
+            .await
+        {
+            Err(ClusterError::LeaderUnreachable(reason)) => reason,
+            // Other errors occur over a working connection, for example if the caller's disk is slow.
+            _ => String::new(),
+        };
+        Ok(Response::new(proto::CallBackResponse { error }))
     }
 
     async fn forget_leader(

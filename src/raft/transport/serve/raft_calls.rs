@@ -101,7 +101,7 @@ impl RaftService for RaftApi {
         &self,
         request: Request<proto::RequestVoteRequest>,
     ) -> Result<Response<proto::RequestVoteResponse>, Status> {
-        let caller = self.node.caller(&request)?;
+        let caller = self.node.raft_peer(&request)?.node;
         let request = convert::vote_request_from(request.into_inner())?;
         NodeServer::ensure_sender(&request.vote, caller)?;
         let answered = async {
@@ -121,7 +121,7 @@ impl RaftService for RaftApi {
         &self,
         request: Request<proto::AppendEntriesRequest>,
     ) -> Result<Response<proto::AppendEntriesResponse>, Status> {
-        let peer = self.node.peer(&request)?;
+        let peer = self.node.raft_peer(&request)?;
         let traced = received_proposal_spans(&request);
         let mut request = request.into_inner();
         let marks = std::mem::take(&mut request.marks);
@@ -178,7 +178,7 @@ impl RaftService for RaftApi {
         &self,
         request: Request<Streaming<proto::InstallSnapshotRequest>>,
     ) -> Result<Response<proto::InstallSnapshotResponse>, Status> {
-        let peer = self.node.peer(&request)?;
+        let peer = self.node.raft_peer(&request)?;
         self.node.ensure_may_change_policies(&peer)?;
         if self.node.storage.is_nearly_full() {
             return Err(

@@ -146,6 +146,7 @@ fn default_timing() -> Arc<openraft::Config> {
         routes: Vec::new(),
         heartbeat: Duration::from_millis(100),
         election_timeout: Duration::from_millis(600),
+        former_directory: None,
         stale_reads_max: Duration::from_secs(300),
         keep_deleted_hours: 0,
         rotate_every_hours: 0,

@@ -33,7 +33,10 @@ fn term(node: &Node) -> u64 {
 
 pub(super) async fn would_vote(voter: &Node, candidate: &Node) -> bool {
     let last_log_id = candidate.raft.data_metrics().borrow().last_log;
-    let answer = voter.elections.pre_vote(candidate.id, last_log_id).await;
+    let answer = voter
+        .elections
+        .pre_vote(candidate.id, None, last_log_id)
+        .await;
     assert!(answer.can_reach || !answer.is_granted, "{answer:?}");
     answer.is_granted
 }
@@ -133,7 +136,7 @@ async fn a_candidate_with_a_shorter_log_gets_no_vote() {
         }
     };
     within_test_timeout(is_free).await;
-    let answer = two.elections.pre_vote(three.id, None).await;
+    let answer = two.elections.pre_vote(three.id, None, None).await;
     assert!(!answer.is_granted, "{answer:?}");
 }
 

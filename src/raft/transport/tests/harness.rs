@@ -122,6 +122,8 @@ impl ControlRpc for StubControlService {
                 duplicates: Vec::new(),
                 expects_cluster: false,
                 rejects_leader: false,
+                has_left: false,
+                process_id: None,
                 settings: None,
                 backups: None,
             }

@@ -1,0 +1,185 @@
+//! Keeps the replicated records of the members up to date, from feature level 4 on.
+//!
+//! The leader writes each member's `cluster.stale_reads` to the log, and no member serves keys without a quorum for longer than
+//! its record says. A removal leaves the record in place until the former member has certainly stopped serving.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keswick_machine::level::MEMBER_RECORDS_LEVEL;
+use keswick_machine::{MemberRecord, Op, State};
+use keswick_storage::NodeId;
+use tokio::time::Instant;
+
+use super::Members;
+use super::withdrawals::with_margin;
+use crate::limits::DESCRIBE_TIMEOUT;
+use crate::local_node::LocalNode;
+use crate::peers::{NodeDescription, PeerClient};
+use crate::requests::propose::{Writes, new_proposals};
+
+impl LocalNode {
+    /// Returns the records of the removed and excluded members that may still serve keys.
+    pub(crate) fn serving_former_members(&self) -> Vec<MemberRecord> {
+        let (applied, view) = (self.storage.applied().load(), self.view());
+        let is_former = |node| view.members.iter().all(|member| member.id != node);
+        let records = applied.state.member_records();
+        records
+            .filter(|record| record.stale_reads.is_some() && is_former(record.node))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the `cluster.stale_reads` in the record of `node`, or `None` if there is no such record.
+    pub(crate) fn recorded_stale_reads(&self, node: NodeId) -> Option<Duration> {
+        self.with_state(|state| state.member_record(node)?.stale_reads)
+    }
+
+    /// Returns the operations that update the records of this node and of the members that have reported `statuses`.
+    pub(crate) fn record_updates(&self, statuses: &[NodeDescription]) -> Vec<Op> {
+        let (view, state) = (self.view(), self.state());
+        let updates = view.members.iter().filter_map(|member| {
+            let settings = match member.id == view.node_id {
+                true => self.settings.shared(),
+                false => {
+                    statuses
+                        .iter()
+                        .find(|status| status.id == member.id)?
+                        .settings?
+                }
+            };
+            let record = MemberRecord {
+                node: member.id,
+                name: member.member.name.clone(),
+                address: member.member.cluster_address.clone(),
+                stale_reads: Some(settings.stale_reads),
+                keep_deleted_hours: settings.keep_deleted_hours,
+            };
+            (state.member_record(member.id) != Some(&record)).then_some(Op::PutMember { record })
+        });
+        updates.collect()
+    }
+}
+
+/// Writes the records of the members while this node is the leader.
+pub(crate) struct MemberRecorder {
+    local: Arc<LocalNode>,
+    writes: Arc<Writes>,
+    members: Arc<Members>,
+}
+
+impl MemberRecorder {
+    pub(crate) fn new(
+        local: &Arc<LocalNode>,
+        writes: &Arc<Writes>,
+        members: &Arc<Members>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            writes: Arc::clone(writes),
+            members: Arc::clone(members),
+        })
+    }
+
+    /// Updates all records. `statuses` are current responses of members. `former_since` keeps, between the calls, when this
+    /// node first saw each removal.
+    pub(super) async fn update(
+        &self,
+        statuses: &[NodeDescription],
+        former_since: &mut BTreeMap<NodeId, Instant>,
+    ) {
+        let mut former = self.local.serving_former_members();
+        // A member keeps its contact with the leader until its removal is committed.
+        let applied = self.local.storage.applied().load_full();
+        former.retain(|record| {
+            applied
+                .membership
+                .membership()
+                .get_node(&record.node)
+                .is_none()
+        });
+        former_since.retain(|node, _| former.iter().any(|record| record.node == *node));
+        let mut ops = self.local.record_updates(statuses);
+        for &MemberRecord {
+            node, stale_reads, ..
+        } in &former
+        {
+            let since = former_since.entry(node).or_insert_with(Instant::now);
+            if Some(since.elapsed()) >= stale_reads.map(with_margin) {
+                ops.push(Op::RetireMember { node });
+            }
+        }
+        if self.local.view().is_leader() {
+            self.write(ops).await;
+            join_all(
+                former
+                    .iter()
+                    .map(|record| self.retire_if_stopped(record.node)),
+            )
+            .await;
+        }
+    }
+
+    /// Writes the record of the member `node`, which has just joined or moved.
+    pub(crate) async fn record_member(&self, node: NodeId) {
+        let view = self.local.view();
+        if let Some(member) = view.other_members().find(|member| member.id == node)
+            && let Ok(status) = self
+                .members
+                .dialer
+                .describe_member(node, &member.member, DESCRIBE_TIMEOUT)
+                .await
+        {
+            self.write(self.local.record_updates(&[status])).await;
+        }
+    }
+
+    /// Retires the former member `node` if it confirms that it has stopped serving.
+    pub(crate) async fn retire_if_stopped(&self, node: NodeId) {
+        let Some(record) = self
+            .local
+            .with_state(|state| state.member_record(node).cloned())
+        else {
+            return;
+        };
+        // Call the address, not the member: a former member that was recovered alone must not exclude this node.
+        let status = self
+            .members
+            .dialer
+            .describe(&record.address, DESCRIBE_TIMEOUT)
+            .await;
+        if status.is_ok_and(|status| status.id == node && status.has_left) {
+            self.write(vec![Op::RetireMember { node }]).await;
+        }
+    }
+
+    /// Returns whether the last reports show that a majority can store an entry. An entry that waits for space would block
+    /// reads after a restart, and membership changes.
+    fn has_quorum_with_space(&self) -> bool {
+        let view = self.local.view();
+        let is_full = |id| {
+            self.members
+                .last_reports
+                .of(id)
+                .is_some_and(|report| report.is_disk_full)
+        };
+        2 * view.voters().filter(|voter| is_full(voter.id)).count() < view.voters().count()
+    }
+
+    /// Appends `ops` to this leader's log. They are never forwarded or retried, because they may be outdated by then.
+    async fn write(&self, ops: Vec<Op>) {
+        if !ops.is_empty()
+            && self.local.with_state(State::level) >= MEMBER_RECORDS_LEVEL
+            && self.has_quorum_with_space()
+            && let Ok(proposals) = new_proposals(ops)
+            && let Err(error) = self
+                .writes
+                .propose_as_leader(proposals, DESCRIBE_TIMEOUT)
+                .await
+        {
+            tracing::debug!(%error, "failed to update the records of the members; will retry");
+        }
+    }
+}
