@@ -39,6 +39,8 @@ pub(crate) enum Invariant {
     RootKeysAreLoaded,
     /// No node rejects a leader unless a majority runs on old disks. A node that rejects its leader needs an operator.
     LeadersAreAccepted,
+    /// A node that a recovery has excluded stays excluded after a restart. Otherwise two clusters could create keys.
+    ExclusionsAreKept,
     /// A node starts, and keeps running, unless its disk fails or its release is too old for its data.
     NodesKeepRunning,
     /// No code panics. A panic in openraft stops the node.

@@ -40,7 +40,7 @@ const NO_VERSION: u32 = u32::MAX;
 
 const TEXT: &[u8] = b"text";
 
-/// The faults that occur between the changes. A removed member may serve a purged key, so the members don't change.
+/// The faults that occur between the changes.
 const FAULTS: &[Fault] = &[
     Fault::Kill,
     Fault::PowerCut,
@@ -84,9 +84,17 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
                 trace::event(format_args!("node{isolated} is cut off"));
                 network::partition(|from, to| from == isolated || to == isolated);
                 if change_and_check(cluster, node, group, step) {
+                    if rng.chance(20) {
+                        // The isolated node doesn't learn of its own removal either.
+                        operator.start_removal(cluster, isolated, node);
+                        operator.wait_for_commands(cluster);
+                    }
                     change_and_check(cluster, node, group, purge);
                 }
                 network::partition(|_, _| false);
+                if cluster.members().len() < cluster.nodes.len() {
+                    operator.restore_health(cluster);
+                }
             }
             None => {
                 change_and_check(cluster, node, group, step);

@@ -78,6 +78,9 @@ pub(crate) enum Scenario {
     LateCopiesOfRejectedRequests,
     SnapshotsDuringPendingPurge,
     LaggingMemberWithHigherVote,
+    UnreachableLeader,
+    RestartsDuringMemberChanges,
+    RestartsDuringRecovery,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -149,6 +152,13 @@ const SCENARIOS: &[Scenario] = &[
     Scenario::LaggingMemberWithHigherVote,
 ];
 
+/// Each run ends with one of these scenarios. Two of them replace most members, which takes too long to repeat it.
+pub(crate) const FINAL_SCENARIOS: &[Scenario] = &[
+    Scenario::UnreachableLeader,
+    Scenario::RestartsDuringMemberChanges,
+    Scenario::RestartsDuringRecovery,
+];
+
 impl Plan {
     pub(crate) fn new(rng: &mut Rng) -> Self {
         let setup = Setup {
@@ -178,9 +188,11 @@ impl Plan {
                 rng: rng.fork(),
             }
         });
-        Self {
-            steps: steps.collect(),
-            setup,
-        }
+        let mut steps: Vec<_> = steps.collect();
+        steps.push(Step {
+            kind: StepKind::Scenario(*rng.pick(FINAL_SCENARIOS)),
+            rng: rng.fork(),
+        });
+        Self { steps, setup }
     }
 }

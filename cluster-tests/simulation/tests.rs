@@ -4,6 +4,8 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::harness::rng::Rng;
 use crate::launch::Run;
+use crate::plan::{FINAL_SCENARIOS, Scenario, StepKind};
+use crate::run::plan_of;
 use crate::shrink::explain;
 
 /// Regression tests: each seed fails if a past fault is reintroduced. The comments name the faults in
@@ -46,7 +48,28 @@ pub(crate) fn all() -> Vec<Trial> {
             .iter()
             .map(|(name, seed)| Trial::test(*name, || passes(Run::of(*seed)))),
     );
+    trials.extend(FINAL_SCENARIOS.iter().map(|scenario| {
+        Trial::test(format!("final_scenario::{scenario:?}"), || {
+            passes_alone(*scenario)
+        })
+    }));
     trials
+}
+
+/// Plays only the last step of the first three seeds that end with `scenario`.
+fn passes_alone(scenario: Scenario) -> Result<(), Failed> {
+    let runs = (0..).filter_map(|seed| {
+        let step = plan_of(seed)
+            .0
+            .steps
+            .iter()
+            .position(|step| step.kind == StepKind::Scenario(scenario))?;
+        Some(Run {
+            steps: Some(vec![step]),
+            ..Run::of(seed)
+        })
+    });
+    runs.take(3).try_for_each(passes)
 }
 
 /// Returns a random seed that is short enough to type.

@@ -16,8 +16,7 @@ impl Operator {
         if cluster.observer.membership().voter_ids().count() <= 2 {
             return;
         }
-        let token = Rc::clone(&self.command_token);
-        cluster.request(at, async move |server| {
+        self.start_command(cluster, at, async move |server| {
             let removed = match at == member {
                 true => server.raft.membership().leave(false).await,
                 false => {
@@ -29,7 +28,6 @@ impl Operator {
                 }
             };
             log_result("remove a member", &removed);
-            drop(token);
         });
     }
 

@@ -14,6 +14,7 @@ use keswick_keystore::{KeyStore as _, StoreError};
 
 use crate::cluster::Cluster;
 use crate::invariants::Invariant;
+use crate::node::Server;
 use crate::report::fail;
 use crate::trace;
 use crate::world::timeline::{Millis, SECOND, now};
@@ -57,9 +58,23 @@ impl Operator {
         expect_service(cluster);
     }
 
+    /// Starts `command` on the node `at`, without waiting for its result.
+    pub(crate) fn start_command(
+        &self,
+        cluster: &Cluster,
+        at: usize,
+        command: impl AsyncFnOnce(Rc<Server>) + 'static,
+    ) {
+        let token = Rc::clone(&self.command_token);
+        cluster.request(at, async move |server| {
+            command(server).await;
+            drop(token);
+        });
+    }
+
     /// Waits until no earlier command, and no late copy of one, can change the members or purge a key. A purge makes
     /// all nodes clean their disks, for which the leader transfers leadership.
-    fn wait_for_commands(&self, cluster: &mut Cluster) {
+    pub(crate) fn wait_for_commands(&self, cluster: &mut Cluster) {
         repeat(cluster, PROCEDURE_LIMIT, |_| {
             let is_quiet = Rc::strong_count(&self.command_token) == 1
                 && !grpc::has_membership_calls()

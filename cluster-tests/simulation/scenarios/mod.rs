@@ -24,6 +24,8 @@ use crate::world::timeline::{Millis, SECOND, now};
 use crate::world::{disk, grpc, network};
 use crate::{slow_cluster, timed_faults, trace};
 
+mod members;
+
 /// Time within which one step of a scenario must complete.
 pub(crate) const STEP_LIMIT: Millis = 30 * SECOND;
 
@@ -33,6 +35,13 @@ pub(crate) fn play(cluster: &mut Cluster, operator: &Operator, scenario: Scenari
     trace::event(format_args!("{scenario:?}: node{node}"));
     match scenario {
         Scenario::Idle => idle(cluster, rng),
+        Scenario::UnreachableLeader => members::unreachable_leader(cluster),
+        Scenario::RestartsDuringMemberChanges => {
+            members::restarts_during_member_changes(cluster, operator, rng);
+        }
+        Scenario::RestartsDuringRecovery => {
+            members::restarts_during_recovery(cluster, operator, node, rng);
+        }
         Scenario::ConnectedMajority => connected_majority(cluster, node, rng),
         Scenario::LostDisk => {
             cluster.replace_disk(node, &DiskImage::EMPTY, rng.within(0..5 * SECOND));

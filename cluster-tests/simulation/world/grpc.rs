@@ -54,6 +54,8 @@ struct Host {
     accepted: Vec<Weak<Session>>,
     /// Whether the machine is off or its process is paused, so that neither responds to pings.
     is_silent: bool,
+    /// Whether a firewall drops the connections that other nodes open.
+    has_firewall: bool,
 }
 
 /// An open connection.
@@ -91,6 +93,18 @@ fn node_at(address: &str) -> usize {
 /// Sets whether the machine `node` ignores the network, because it is off or paused.
 pub(crate) fn set_silent(node: usize, is_silent: bool) {
     with_host(node, |host| host.is_silent = is_silent);
+}
+
+/// Sets whether a firewall drops the connections to `node`. Closes those that are open.
+pub(crate) fn set_firewall(node: usize, has_firewall: bool) {
+    let accepted = with_host(node, |host| {
+        host.has_firewall = has_firewall;
+        std::mem::take(&mut host.accepted)
+    });
+    accepted
+        .iter()
+        .filter_map(Weak::upgrade)
+        .for_each(Session::close);
 }
 
 /// Returns whether the node `server` has accepted a connection from the node `client`.
@@ -213,7 +227,7 @@ fn shake_hands(
             host.accepted.push(Arc::downgrade(&session));
             Some((session, port.tls.own_identity()))
         };
-        if has_arrived && !with_host(to, |host| host.is_silent) {
+        if has_arrived && !with_host(to, |host| host.is_silent || host.has_firewall) {
             respond(with_host(to, accept));
         }
     });
