@@ -32,7 +32,7 @@ async fn a_key_is_kept_while_a_current_or_former_member_may_use_it() {
         voter.kes_ok("key rm --force k");
         // The key is overdue at the next rotation, and purges come first.
         voter.kes_ok("key create clock");
-        voter.kes_ok("key rotate clock --every 24h");
+        voter.kes_ok("key rotate clock --every 3h");
         voter.until_printed("key info --json clock", "\"version\":2");
         voter.kes_ok("cluster remove node2");
         let refusal = voter.kes_error("key purge k");

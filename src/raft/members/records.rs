@@ -10,10 +10,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keswick_machine::level::MEMBER_RECORDS_LEVEL;
 use keswick_machine::{MemberRecord, Op, State};
-use keswick_storage::NodeId;
+use keswick_storage::{Member, NodeId};
 use tokio::time::Instant;
 
 use super::Members;
+use super::settings::MemberSettings;
 use super::withdrawals::with_margin;
 use crate::limits::DESCRIBE_TIMEOUT;
 use crate::local_node::LocalNode;
@@ -50,13 +51,7 @@ impl LocalNode {
                         .settings?
                 }
             };
-            let record = MemberRecord {
-                node: member.id,
-                name: member.member.name.clone(),
-                address: member.member.cluster_address.clone(),
-                stale_reads: Some(settings.stale_reads),
-                keep_deleted_hours: settings.keep_deleted_hours,
-            };
+            let record = member_record(member.id, &member.member, settings);
             (state.member_record(member.id) != Some(&record)).then_some(Op::PutMember { record })
         });
         updates.collect()
@@ -122,17 +117,18 @@ impl MemberRecorder {
         }
     }
 
-    /// Writes the record of the member `node`, which has just joined or moved.
-    pub(crate) async fn record_member(&self, node: NodeId) {
-        let view = self.local.view();
-        if let Some(member) = view.other_members().find(|member| member.id == node)
-            && let Ok(status) = self
-                .members
-                .dialer
-                .describe_member(node, &member.member, DESCRIBE_TIMEOUT)
-                .await
+    /// Writes the first record of a member that has just joined. An older release reports no `settings`.
+    pub(crate) async fn record_new_member(
+        &self,
+        node: NodeId,
+        member: &Member,
+        settings: Option<MemberSettings>,
+    ) {
+        if let Some(settings) = settings
+            && self.local.recorded_stale_reads(node).is_none()
         {
-            self.write(self.local.record_updates(&[status])).await;
+            let record = member_record(node, member, settings);
+            self.write(vec![Op::PutMember { record }]).await;
         }
     }
 
@@ -181,5 +177,15 @@ impl MemberRecorder {
         {
             tracing::debug!(%error, "failed to update the records of the members; will retry");
         }
+    }
+}
+
+fn member_record(node: NodeId, member: &Member, settings: MemberSettings) -> MemberRecord {
+    MemberRecord {
+        node,
+        name: member.name.clone(),
+        address: member.cluster_address.clone(),
+        stale_reads: Some(settings.stale_reads),
+        keep_deleted_hours: settings.keep_deleted_hours,
     }
 }

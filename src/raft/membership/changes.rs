@@ -256,11 +256,14 @@ impl Membership {
             None if as_voter => self.check_root_keys(name, &described.root_keys)?,
             None => {}
         }
-        let mut log_id = self.add_learner(id, member).await?;
+        let mut log_id = self.add_learner(id, member.clone()).await?;
+        self.records
+            .record_new_member(id, &member, described.settings)
+            .await;
         if as_voter {
             log_id = self.make_voter(id, false).await?;
         }
-        self.records.record_member(id).await;
+
         Ok(log_id)
     }
 
