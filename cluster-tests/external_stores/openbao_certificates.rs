@@ -7,15 +7,24 @@ use crate::harness::certs::{client_pem, server_pem};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::bao::Bao;
 
-/// Replaces the certificate of OpenBao, and the client certificate with one of the test identity `client`.
-fn renew_certificates(run: &TestDirectory, client: &str) {
-    for (name, (certificate, key)) in [("bao", server_pem()), ("bao-client", client_pem(client))] {
+/// Replaces the certificate of OpenBao, and the client certificate with the first of `clients`.
+///
+/// New connections keep working until OpenBao restarts: the server also trusts OpenBao's former certificate, and OpenBao also
+/// accepts the later `clients`.
+fn renew_certificates(run: &TestDirectory, clients: &[(String, String)]) {
+    let (former, bao) = (run.read("bao.crt"), server_pem());
+    run.write("bao-ca.crt", former + &bao.0);
+    run.write(
+        "bao-clients.crt",
+        String::from_iter(clients.iter().map(|(certificate, _)| certificate.as_str())),
+    );
+    for (name, (certificate, key)) in [("bao", &bao), ("bao-client", &clients[0])] {
         run.write(&format!("{name}.key"), key);
         run.write(&format!("{name}.crt"), certificate);
     }
 }
 
-/// Restarts `bao`, which ends all connections. It then accepts only the current certificates.
+/// Restarts `bao`, which ends all connections. It then has its new certificate, and rejects former client certificates.
 fn restart(bao: &mut Bao) {
     bao.kill();
     bao.launch();
@@ -27,15 +36,18 @@ fn restart(bao: &mut Bao) {
 async fn a_renewed_client_certificate_and_ca_are_used() {
     let (run, mut bao, config) = set_up(&usual_role());
     let config = config.replace(&bao.url(), &bao.add_tls_listener());
-    let config =
-        format!("{config}    tls: {{ key: bao-client.key, cert: bao-client.crt, ca: bao.crt }}\n");
-    renew_certificates(&run, "admin");
+    let config = format!(
+        "{config}    tls: {{ key: bao-client.key, cert: bao-client.crt, ca: bao-ca.crt }}\n"
+    );
+    let clients = ["admin", "empty", "unknown"].map(client_pem);
+    run.write("bao.crt", "");
+    renew_certificates(&run, &clients);
     restart(&mut bao);
     let server = Server::with_config(&run, "server.yml", &config);
     let uncached = create_uncached_keys(&server, 4).await;
-    for (client, names) in ["empty", "unknown"].into_iter().zip(uncached.chunks(2)) {
+    for (next, names) in (1..).zip(uncached.chunks(2)) {
         let witness = witness(&server, "predefined-key");
-        renew_certificates(&run, client);
+        renew_certificates(&run, &clients[next..]);
         assert_recovers(&server, &names[..1]).await;
         witness
             .assert_served("during a renewal", Duration::from_secs(10))

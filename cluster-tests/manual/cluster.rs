@@ -252,9 +252,11 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
     operator.follow("snapshots.md", "kes cluster snapshot save");
     operator.reader.stop_servers();
     for node in 1..=3 {
-        let data = operator.reader.run.path(&format!("node{node}/data"));
-        if data.exists() {
-            std::fs::remove_dir_all(data).expect("remove");
+        for name in ["data", "data.old"] {
+            let data = operator.reader.run.path(&format!("node{node}/{name}"));
+            if data.exists() {
+                std::fs::remove_dir_all(data).expect("remove");
+            }
         }
         operator.replace_in_config(
             node,

@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 2759357832 30746
+# Chart: 982001692 30746
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -259,7 +259,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.5.0"
   annotations:
-    checksum/template: 220f55c6e18fa1d68ca3fa8180bda5ef6f296419828dd389f51e629f295f41aa
+    checksum/template: b10477dc4323be6bfe4b6ad315f2a194b212eb0c04bbd2c0dc0c0f52d14fb204
 spec:
   replicas: 3
   serviceName: keswick-nodes

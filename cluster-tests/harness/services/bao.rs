@@ -62,10 +62,10 @@ impl Bao {
     }
 
     /// Adds a listener that requires mutual TLS, effective from the next start, and returns its URL. It presents
-    /// `bao.crt` with the key `bao.key`, and accepts only the client certificate `bao-client.crt`.
+    /// `bao.crt` with the key `bao.key`, and accepts only the client certificate `bao-clients.crt`.
     pub(crate) fn add_tls_listener(&self) -> String {
         let (file, port) = (format!("{}.hcl", self.node), free_port());
-        let [certificate, key, client] = ["bao.crt", "bao.key", "bao-client.crt"]
+        let [certificate, key, client] = ["bao.crt", "bao.key", "bao-clients.crt"]
             .map(|name| self.run.path(name).display().to_string());
         let listener = format!(
             r#"listener "tcp" {{
