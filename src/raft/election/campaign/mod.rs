@@ -72,6 +72,8 @@ struct Inner {
     paused_until: Mutex<Option<Instant>>,
     /// The vote that this node had when it last delayed its campaign for another candidate.
     gave_way_at: Mutex<Option<Vote>>,
+    /// Locked while a candidate is checked for being a copy.
+    copy_check: Arc<tokio::sync::Mutex<()>>,
     /// Set while fewer than a majority of the voters respond to this node.
     alone: Mutex<Option<FailedPreVoteStreak>>,
     /// Whether this node rejects the current leader and must not campaign against it.
@@ -112,6 +114,7 @@ impl CampaignController {
             heard: QuorumContactTracker::with_clock(SystemClock::start()),
             paused_until: Mutex::new(None),
             gave_way_at: Mutex::new(None),
+            copy_check: Arc::default(),
             alone: Mutex::new(None),
             is_barred: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),

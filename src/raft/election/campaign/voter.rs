@@ -61,24 +61,37 @@ impl CampaignController {
         last_log_id: Option<LogId>,
     ) -> PreVoteReply {
         let own = self.0.raft.data_metrics().borrow().last_log;
-        let this = self.clone();
-        let call_back = async move {
-            this.call_back(candidate, process, REACH_CANDIDATE_TIMEOUT)
-                .await
-        };
+
         if !self.may_vote() || last_log_id < own {
             // Look for a copy now, because the original may not respond when the next election is due.
-            drop(task::spawn(call_back));
+            self.look_for_copy(candidate, process);
             return PreVoteReply {
                 is_granted: false,
                 can_reach: false,
             };
         }
         self.give_way_to_candidate();
-        let can_reach = call_back.await.is_ok();
+        let can_reach = self
+            .call_back(candidate, process, REACH_CANDIDATE_TIMEOUT)
+            .await
+            .is_ok();
         PreVoteReply {
             is_granted: !self.0.copies.contains(candidate, process),
             can_reach,
+        }
+    }
+
+    /// Checks in the background whether `candidate` is a copy of a member. Only one check runs at a time; candidates retry.
+    fn look_for_copy(&self, candidate: NodeId, process: Option<ProcessId>) {
+        if process.is_some()
+            && let Ok(turn) = Arc::clone(&self.0.copy_check).try_lock_owned()
+        {
+            let this = self.clone();
+            drop(task::spawn(async move {
+                let _turn = turn;
+                this.call_back(candidate, process, REACH_CANDIDATE_TIMEOUT)
+                    .await
+            }));
         }
     }
 
