@@ -33,6 +33,10 @@ async fn one_of_two_concurrent_creates_wins_and_only_its_value_is_served() {
     );
     let mut races = JoinSet::new();
     for number in 0..100 {
+        // Limit the concurrent requests, so that none of them times out on a busy machine.
+        if races.len() == 20 {
+            races.join_next().await.expect("a race").expect("no panic");
+        }
         let (one, two) = (Arc::clone(&one), Arc::clone(&two));
         races.spawn(async move {
             let key = format!("key-{number}");
