@@ -183,7 +183,7 @@ async fn nothing_acknowledged_is_lost_whichever_node_dies() {
             Fault::Kill => cluster.nodes[victim].kill(),
             Fault::Stop => cluster.nodes[victim].stop(),
             Fault::Pause => cluster.nodes[victim].server().signal(Signal::STOP),
-            Fault::KillAll => cluster.nodes.iter_mut().for_each(Node::kill),
+            Fault::KillAll => Node::kill_together(&mut cluster.nodes),
         }
         if !matches!(fault, Fault::KillAll) {
             // The other two nodes keep serving.
@@ -551,9 +551,17 @@ async fn leader_changes_and_unresponsive_members_are_logged() {
     let mut cluster = Cluster::start(3).await;
     let former = cluster.leader().await;
     let name = cluster.nodes[former].name.clone();
-    cluster.nodes[former].kill();
     let others = (0..3).filter(|index| *index != former);
     let others: Vec<usize> = others.collect();
+    // A forwarded change proves that the follower has a connection to the leader, whose end it will notice.
+    for index in &others {
+        let path = format!("/v1/key/create/from-{index}");
+        let created = cluster.nodes[*index].call("PUT", &path).await;
+        assert_eq!(created.status, 200, "{}", created.text());
+    }
+    cluster.nodes[former].kill();
+    let election = "starting an election: the leader refuses connections";
+    until_any_node_logs(&mut cluster, &others, election).await;
     until_any_node_logs(
         &mut cluster,
         &others,

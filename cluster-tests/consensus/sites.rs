@@ -113,7 +113,7 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
     for node in &cluster.nodes[2..] {
         node.until_key_exists("newer").await;
     }
-    cluster.nodes[2..].iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes[2..]);
     cluster.nodes[0].kes_ok("key create lost");
     cluster.nodes[0].kes_ok("key rotate old");
     cluster.nodes[0].kes_ok("key enable enabled");

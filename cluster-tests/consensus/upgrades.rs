@@ -328,7 +328,7 @@ async fn only_an_upgrade_waits_after_all_founders_have_restarted() {
 async fn an_upgrade_can_be_reverted_after_a_recovery() {
     let mut cluster = start(2, OWN - 1).await;
     until_level(&cluster, OWN - 1).await;
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     let node = &mut cluster.nodes[0];
     // The command supports the level `OWN`, whatever the server does.
     let recovered = node.kes(&["cluster", "recover", "--config", "server.yml", "--alone"]);

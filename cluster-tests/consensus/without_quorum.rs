@@ -76,7 +76,7 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
     )
     .await;
     node.kes_ok("key disable disabled");
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     let node = &mut cluster.nodes[0];
     node.start();
     node.until_phase("decrypt only");
@@ -199,7 +199,7 @@ async fn a_node_only_decrypts_after_stale_reads_if_it_has_the_setting() {
         cluster.nodes[0].replace_in_config("\ncluster:\n", &format!("\ncluster:\n  {setting}\n"));
         cluster.start_all();
         cluster.until_all_ready().await;
-        cluster.nodes[1..].iter_mut().for_each(Node::kill);
+        Node::kill_together(&mut cluster.nodes[1..]);
         cluster.nodes[0].until_phase(phase);
         assert_eq!(
             decrypt(&dial, "essential", &ciphertext).await.status,

@@ -33,7 +33,7 @@ async fn no_acknowledged_key_is_lost_when_all_nodes_are_killed() {
         let load = Load::start(&dials, &format!("r{round}"), CLIENTS, &mut rng);
         load.until_created(1, WAIT_TIMEOUT).await;
         pace(rng.millis(0..1500)).await;
-        cluster.nodes.iter_mut().for_each(Node::kill);
+        Node::kill_together(&mut cluster.nodes);
         let outcome = load.stop().await;
         cluster.start_all();
         cluster.until_all_ready().await;

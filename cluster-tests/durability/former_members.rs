@@ -17,7 +17,7 @@ async fn excluded_majority() -> Cluster {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes[0].kes_ok("key create k");
     cluster.until_all_ready().await;
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     report(&recover(&cluster.nodes[2], &["--alone"]));
     cluster.start_all();
     for node in &mut cluster.nodes[..2] {
@@ -65,7 +65,7 @@ async fn a_removed_node_serves_no_external_keys_after_a_restart() {
     cluster.nodes[0].kes_ok("key create k");
     cluster.nodes[0].kes_ok("cluster remove node3");
     kill_when_stored(&mut cluster.nodes[2], "data/removed");
-    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes[..2]);
     cluster.nodes[2].start();
     assert_eq!(hmac(&cluster.nodes[2], "k").await.0, 503);
     cluster.nodes[2].until_printed("diagnose", "it was removed from the cluster");
@@ -84,7 +84,7 @@ async fn a_recovery_uses_the_configured_addresses() {
         "{refused:?}"
     );
 
-    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes[..2]);
     let node = &mut cluster.nodes[2];
     report(&recover(node, &["--alone"]));
     node.start();
@@ -101,7 +101,7 @@ async fn two_recovered_learners_notice_each_other() {
     cluster.add_learner("").await;
     cluster.add_learner("").await;
     cluster.until_all_ready().await;
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     for node in &cluster.nodes[1..] {
         report(&recover(node, &["--alone"]));
     }

@@ -93,7 +93,7 @@ fn all_nodes(cluster: &Cluster) -> Vec<&Node> {
 }
 
 fn kill_all(cluster: &mut Cluster) {
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
 }
 
 /// A node restarts from a disk copy that was taken while it was the leader. It must not resume leading, because it
@@ -318,7 +318,7 @@ async fn a_node_that_has_rejected_its_leader_does_not_decrypt_without_a_quorum_a
     assert_refuses(&mut cluster.nodes[2], &new[..1]).await;
     let marker = cluster.nodes[2].run.path("data/rejected-leader");
     wait_for("the marker", WAIT_TIMEOUT, || marker.exists().then_some(()));
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
 
     let node = &mut cluster.nodes[2];
     node.start();
@@ -425,8 +425,8 @@ async fn a_node_trusts_no_result_from_a_leader_on_an_old_disk() {
     let leader = transfer_leadership(&mut cluster, &[0, 1]).await;
     create(&cluster.nodes[2], &names("last", 1)).await;
     let third = cluster.nodes[2].cluster_address();
+    Node::kill_together(&mut cluster.nodes[..2]);
     for node in &mut cluster.nodes[..2] {
-        node.kill();
         let name = format!("  name: {}\n", node.name);
         let route = format!("  routes: {{ '{third}': '127.0.0.1:{}' }}\n", free_port());
         node.replace_in_config(&name, &format!("{name}{route}"));

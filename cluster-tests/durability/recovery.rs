@@ -224,7 +224,7 @@ async fn keys_that_only_a_former_member_has_are_merged() {
     create_on(&cluster.nodes[0], late.iter().cloned()).await;
     let before = values(&cluster.nodes[1], &late).await;
 
-    cluster.nodes.iter_mut().take(2).for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes[..2]);
     report(&recover(&cluster.nodes[2], &["--alone"]));
     cluster.nodes[2].start();
     cluster.nodes[2].until_ready().await;
@@ -305,7 +305,7 @@ async fn merged_keys_keep_their_states_and_their_added_keys() {
     data.push(("purged", encrypt(&dials[0], "purged").await));
     let sum = hmac(node, "added").await;
 
-    cluster.nodes.iter_mut().take(2).for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes[..2]);
     report(&recover(&cluster.nodes[2], &["--alone"]));
     cluster.nodes[2].start();
     cluster.nodes[2].until_ready().await;
@@ -343,7 +343,7 @@ async fn a_node_without_a_quorum_saves_its_local_state() {
     create_on(&cluster.nodes[0], names("key", 3).into_iter()).await;
     let saved = snapshot(&cluster.nodes[2], &["save", "backup.kes"]);
     assert!(saved.status.success(), "{saved:?}");
-    cluster.nodes.iter_mut().take(2).for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes[..2]);
     let node = &cluster.nodes[2];
     let saved = snapshot(node, &["save", "backup.kes"]);
     let complaint = String::from_utf8_lossy(&saved.stderr);
@@ -439,7 +439,7 @@ async fn two_recovered_nodes_create_no_keys_until_one_is_stopped() {
     let keys = names("key", 3);
     create_on(&cluster.nodes[0], keys.iter().cloned()).await;
     let before = values(&cluster.nodes[0], &keys).await;
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     for index in 0..2 {
         report(&recover(&cluster.nodes[index], &["--alone"]));
     }

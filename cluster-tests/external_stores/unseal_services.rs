@@ -220,7 +220,7 @@ async fn move_root_key(services: &[Service]) {
 
 /// Restarts all nodes during an outage of `service`, and checks that they wait for it and start once it is back.
 async fn restart_during_outage(cluster: &mut Cluster, service: &Service) {
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     (service.be_away)(true);
     let logs: Vec<_> = cluster
         .nodes

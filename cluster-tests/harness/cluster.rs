@@ -144,6 +144,16 @@ impl Node {
         self.server = None;
     }
 
+    /// Kills `nodes` as a power cut does: none of them can react to the end of another.
+    pub(crate) fn kill_together(nodes: &mut [Self]) {
+        for server in nodes.iter_mut().map(Self::server) {
+            if server.exit_status().is_none() {
+                server.signal(Signal::STOP);
+            }
+        }
+        nodes.iter_mut().for_each(Self::kill);
+    }
+
     /// Shuts the node down gracefully and checks that it exits cleanly.
     pub(crate) fn stop(&mut self) {
         self.server().signal(Signal::TERM);

@@ -84,10 +84,7 @@ async fn a_removed_key_can_be_restored_on_any_node_even_if_its_name_was_reused()
     succeeded(&cluster.nodes[0].kes(&["key", "restore", "-k", "--add", "--hmac", "k"]));
     for restarted in [false, true] {
         if restarted {
-            cluster
-                .nodes
-                .iter_mut()
-                .for_each(crate::harness::cluster::Node::kill);
+            crate::harness::cluster::Node::kill_together(&mut cluster.nodes);
             cluster.start_all();
             cluster.until_all_ready().await;
         }

@@ -129,7 +129,7 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
     assert_eq!(version_in(&garbage), 99);
     for restarted in [false, true] {
         if restarted {
-            cluster.nodes.iter_mut().for_each(Node::kill);
+            Node::kill_together(&mut cluster.nodes);
             cluster.start_all();
             cluster.until_all_ready().await;
         }

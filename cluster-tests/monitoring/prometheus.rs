@@ -512,7 +512,7 @@ async fn lose_sites(stage: &mut MonitoredSetup) {
     east.start();
     east.until_ready().await;
     scraped.kes_ok("cluster site switch --yes east");
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     cluster.nodes[1].start();
     stage.until_firing(&["KesDecryptOnly"]).await;
 }

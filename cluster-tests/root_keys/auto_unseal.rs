@@ -198,7 +198,7 @@ async fn the_service_is_changed_while_clients_use_keys() {
 
     // The cluster must restart without the first service and without the plaintext root key.
     drop(first);
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     cluster.start_all();
     cluster.until_all_ready().await;
     for (node, dial) in cluster.nodes.iter().zip(&dials) {

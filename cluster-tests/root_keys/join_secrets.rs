@@ -65,7 +65,7 @@ async fn nodes_change_from_the_root_key_to_a_join_secret_and_to_another_one() {
     for (step, secrets) in (3..).zip(&steps) {
         reload_with(&mut cluster, secrets, step).await;
     }
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     cluster.start_all();
     cluster.until_all_ready().await;
     for dial in &dials {

@@ -117,7 +117,7 @@ async fn nodes_are_sealed_until_enough_shares_are_submitted() {
     let (mut cluster, dials, ciphertext) = cluster_with_key().await;
     let (people, shares) = share_root_key(&mut cluster);
     let (_, others) = split(&people, &[]);
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
 
     let start = start_in_background(cluster);
     for dial in &dials {
@@ -201,7 +201,7 @@ async fn a_restarted_member_gets_the_root_key_back_from_the_others() {
     }
 
     // If all nodes restart, none has the root key. Once some are unsealed, they pass it to the rest.
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     let start = start_in_background(cluster);
     for dial in &dials {
         assert_eq!(until_sealed(dial).await.status, 503);
@@ -245,7 +245,7 @@ async fn shares_can_be_submitted_to_different_nodes() {
     use_join_secret(&mut cluster, &new_secret(&TestDirectory::new())).await;
     let (people, shares) = share_root_key(&mut cluster);
     let (_, others) = split(&people, &[]);
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    Node::kill_together(&mut cluster.nodes);
     let start = start_in_background(cluster);
     for dial in &dials {
         assert_eq!(until_sealed(dial).await.status, 503);

@@ -151,6 +151,10 @@ pub(crate) trait PeerClient: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<PreVoteReply, ClusterError>>;
 
+    /// Waits until the process of `node` seems to have exited: a connection to it has closed, and its machine refuses a
+    /// new one. Timeouts and other errors don't count, because the network or a busy machine may cause them.
+    fn until_exited<'a>(&'a self, node: NodeId, member: &'a Member) -> PeerFuture<'a, ()>;
+
     /// Asks the follower `node` to stop following its leader, so that it can vote for the next candidate.
     fn forget_leader<'a>(
         &'a self,

@@ -7,7 +7,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ use keswick_raft::transport::channel::{
 };
 use keswick_raft::transport::tls::{ClusterTls, Peer};
 use keswick_storage::NodeId;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tonic::Status;
 use tonic::body::Body;
 use tower::ServiceExt as _;
@@ -65,7 +64,7 @@ struct Session {
     server: ProcessId,
     /// Identity that the client has proven.
     caller: Peer,
-    is_open: Arc<AtomicBool>,
+    is_open: watch::Sender<bool>,
     closed: Notify,
 }
 
@@ -191,7 +190,7 @@ impl Connector for NetworkInterface {
                     io::Error::other("another node responds"),
                 ));
             }
-            let is_open = Arc::clone(&session.is_open);
+            let is_open = session.is_open.subscribe();
             let channel = Channel::new(tower::service_fn(move |request| {
                 Arc::clone(&session).call(request)
             }));
@@ -221,7 +220,7 @@ fn shake_hands(
                 client,
                 server: port.process,
                 caller,
-                is_open: Arc::new(AtomicBool::new(true)),
+                is_open: watch::Sender::new(true),
                 closed: Notify::new(),
             });
             host.accepted.retain(|session| session.strong_count() > 0);
@@ -239,7 +238,7 @@ impl Session {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         let closed = self.closed.notified();
-        if self.is_open.load(Ordering::Acquire) && timeline::is_running(self.client) {
+        if *self.is_open.borrow() && timeline::is_running(self.client) {
             trace::message(
                 self.client.node,
                 self.server.node,
@@ -344,7 +343,7 @@ impl Session {
 
     fn close(self: Arc<Self>) {
         timeline::deliver(self.client, move || {
-            self.is_open.store(false, Ordering::Release);
+            self.is_open.send_replace(false);
             self.closed.notify_waiters();
         });
     }

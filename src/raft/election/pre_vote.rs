@@ -69,6 +69,15 @@ impl Electorate {
         })
     }
 
+    /// Returns how many voters campaign before this node after `leader` has exited. The highest ID comes first, because
+    /// it also wins if two nodes campaign in the same term.
+    pub(crate) fn earlier_candidates(&self, leader: NodeId) -> u32 {
+        let others = self.others.iter();
+        others
+            .map(|(id, _)| u32::from(*id > self.own && *id != leader))
+            .sum()
+    }
+
     /// Asks the voters whether they would elect this node, whose log ends with `last_log_id`. `lease` is the leader's
     /// lease, and `refusals` is the number of consecutive failed pre-votes.
     pub(crate) async fn run_pre_vote(

@@ -3,13 +3,12 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use keswick_storage::NodeId;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -71,13 +70,20 @@ pub enum DialError {
     CircuitOpen,
 }
 
+impl DialError {
+    /// Returns whether the machine has responded that no process listens on the port.
+    pub(super) fn is_refused(&self) -> bool {
+        matches!(self, Self::Tcp(_, error) if error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+}
+
 /// An open connection. Clones share it.
 #[derive(Clone)]
 pub struct Connection {
     pub(super) channel: Channel,
     /// The authenticated node at the other end.
     pub(super) peer: Peer,
-    is_open: Arc<AtomicBool>,
+    is_open: watch::Receiver<bool>,
     /// Certificate that this node presented.
     issued: PresentedCertificate,
     opened_at: Instant,
@@ -90,7 +96,7 @@ impl Connection {
         channel: Channel,
         peer: Peer,
         issued: PresentedCertificate,
-        is_open: Arc<AtomicBool>,
+        is_open: watch::Receiver<bool>,
     ) -> Self {
         Self {
             channel,
@@ -121,7 +127,14 @@ impl Connection {
         CLUSTER_CONNECTION_AGE_MAX.saturating_sub(self.opened_at.elapsed())
     }
 
+    /// Waits until the connection is closed. The returned future doesn't keep it open.
+    pub(super) fn until_closed(self) -> impl Future<Output = ()> {
+        let mut is_open = self.is_open;
+        // An error also means that the connection is gone.
+        async move { drop(is_open.wait_for(|is_open| !is_open).await) }
+    }
+
     fn is_open(&self) -> bool {
-        self.is_open.load(Ordering::Acquire)
+        *self.is_open.borrow()
     }
 }

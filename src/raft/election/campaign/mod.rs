@@ -11,8 +11,10 @@
 //! Slow disks extend all of these timeouts ([`WriteDelay`]).
 
 mod copies;
+mod leader_exit;
 mod voter;
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -24,7 +26,7 @@ use keswick_base::tasks::backoff::random_up_to;
 use keswick_storage::{LogId, Member, NodeId, Vote, WriteDelay};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, RaftMetrics, ServerState};
-use tokio::sync::RwLock;
+use tokio::sync::{Notify, RwLock};
 use tokio::time::Instant;
 
 use crate::election::pre_vote::{Electorate, PreVoteOutcome, pre_vote_timeout};
@@ -69,6 +71,9 @@ struct Inner {
     started: Instant,
     /// When this node last heard from a leader.
     heard: QuorumContactTracker<SystemClock>,
+    leader_exit: Mutex<Option<leader_exit::LeaderExit>>,
+    /// Wakes the election loop after `leader_exit` was set.
+    exit_noticed: Notify,
     paused_until: Mutex<Option<Instant>>,
     /// The vote that this node had when it last delayed its campaign for another candidate.
     gave_way_at: Mutex<Option<Vote>>,
@@ -112,6 +117,8 @@ impl CampaignController {
             calls: RwLock::new(()),
             started: Instant::now(),
             heard: QuorumContactTracker::with_clock(SystemClock::start()),
+            leader_exit: Mutex::new(None),
+            exit_noticed: Notify::new(),
             paused_until: Mutex::new(None),
             gave_way_at: Mutex::new(None),
             copy_check: Arc::default(),
@@ -127,6 +134,7 @@ impl CampaignController {
     /// Records that this node has heard from the leader, which may be busy sending a snapshot.
     pub(crate) fn record_leader_contact(&self) {
         self.0.heard.record_confirmed(Duration::ZERO);
+        *self.leader_exit() = None;
     }
 
     /// Returns whether this node has not heard from any leader for a long time. openraft doesn't notice this: it
@@ -225,12 +233,19 @@ impl CampaignController {
 
     /// Returns whether this node's vote is still `vote`, and the leader is still silent.
     async fn is_election_due(&self, vote: Vote) -> bool {
-        self.stored_vote().await == Some(vote)
-            && self.time_since_leader_contact() >= self.0.timing.lease
+        self.stored_vote().await == Some(vote) && self.is_lease_over()
     }
 
     /// Campaigns when an election is due, and steps down as leader without a majority. Never returns.
     pub(crate) async fn run(self) {
+        tokio::select! {
+            biased;
+            never = self.watch_leader_exits() => match never {},
+            never = self.run_elections() => match never {},
+        }
+    }
+
+    async fn run_elections(&self) -> Infallible {
         let lease = self.0.timing.lease;
         let (mut refusals, mut led_since, mut last_vote) = (0, None, None);
         loop {
@@ -257,7 +272,8 @@ impl CampaignController {
                 ElectionStep::Stands => lease + random_up_to(lease),
             };
             let due = Instant::now() + pause;
-            tokio::time::sleep_until(due).await;
+            // Ignore the error: a timeout is the usual end of the pause.
+            let _ = tokio::time::timeout_at(due, self.0.exit_noticed.notified()).await;
             if due.elapsed() >= PAUSE_MIN {
                 self.0.resumptions.record(());
             }
@@ -298,6 +314,12 @@ impl CampaignController {
             return ElectionStep::Wait(lease);
         }
         if silence < lease {
+            let exit = *self.leader_exit();
+            if let Some(exit) = exit {
+                return self
+                    .replace_exited_leader(exit, &electorate, metrics.vote)
+                    .await;
+            }
             self.record_quorum();
             // Add jitter, so that the nodes don't all campaign at the same time.
             return ElectionStep::Wait(lease - silence + random_up_to(lease / 4));
@@ -340,6 +362,9 @@ impl CampaignController {
             return ElectionStep::Wait(lease / 4);
         }
         match self.0.heard.age() {
+            _ if vote.is_committed() && self.leader_exit().is_some() => {
+                tracing::info!("starting an election: the leader refuses connections");
+            }
             Some(silence) if vote.is_committed() => tracing::info!(
                 "starting an election: no message from the leader for {} ms",
                 silence.as_millis()

@@ -34,6 +34,7 @@ impl CampaignController {
         request: VoteRequest<NodeId>,
     ) -> Result<VoteResponse<NodeId>, ClusterError> {
         let _in_progress = self.begin_call().await;
+        self.forget_exited_leader().await?;
         let response = self.0.raft.vote(request).await;
         let response = response.map_err(|error| ClusterError::Stopped(error.to_string()))?;
         if response.vote_granted {
@@ -45,11 +46,11 @@ impl CampaignController {
     }
 
     /// Returns whether this node may vote. It may if it is not the leader, no leader or candidate waits for its
-    /// response, and the last leader's lease has expired.
+    /// response, and the last leader's lease is over.
     fn may_vote(&self) -> bool {
         let is_leader = self.0.raft.metrics().borrow().state == ServerState::Leader;
         let is_called = self.0.calls.try_write().is_err();
-        !is_leader && !is_called && self.time_since_leader_contact() >= self.0.timing.lease
+        !is_leader && !is_called && self.is_lease_over()
     }
 
     /// Answers a pre-vote (trial election). Reports whether this node can reach the candidate and would vote for it,

@@ -117,6 +117,23 @@ impl Link {
         answer
     }
 
+    /// Keeps a connection open, and returns when it has closed and the node refuses the next one.
+    pub(super) async fn until_refused_after_close(&self) {
+        let mut was_open = false;
+        loop {
+            let (attempt, _) = self.connections();
+            // `DialBackoff` delays each attempt that follows a failed or short-lived one.
+            match attempt.await {
+                Ok(connection) => {
+                    was_open = true;
+                    connection.until_closed().await;
+                }
+                Err(error) if was_open && error.is_refused() => return,
+                Err(_) => {}
+            }
+        }
+    }
+
     /// Returns the current connection attempt, and the old connection that it replaces. Starts a new attempt if the
     /// last one failed, or its connection is broken or outdated. All waiting calls share the result.
     fn connections(&self) -> (Attempt, Option<OldConnection>) {

@@ -167,6 +167,11 @@ impl PeerClient for Dialer {
         })
     }
 
+    fn until_exited<'a>(&'a self, node: NodeId, member: &'a Member) -> PeerFuture<'a, ()> {
+        let links = self.links(node, member);
+        Box::pin(async move { links.calls.until_refused_after_close().await })
+    }
+
     fn forget_leader<'a>(
         &'a self,
         node: NodeId,

@@ -2,8 +2,6 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
@@ -11,6 +9,7 @@ use hyper_util::rt::TokioIo;
 use keswick_storage::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Status;
@@ -65,11 +64,11 @@ async fn connect(
         return Err(DialError::OtherProtocol(address.to_owned()));
     }
     let peer = tls.peer_of(connection, true)?;
-    let is_open = Arc::new(AtomicBool::new(true));
     let stream = DialedStream {
         tls: stream,
-        is_open: Arc::clone(&is_open),
+        is_open: watch::Sender::new(true),
     };
+    let is_open = stream.is_open.subscribe();
     let channel = channel_over(stream).await?;
     let channel = Channel::new(channel.map_err(|error| Status::from_error(error.into())));
     Ok(Connection::new(channel, peer, issued, is_open))
@@ -98,12 +97,12 @@ async fn channel_over(stream: DialedStream) -> Result<transport::Channel, transp
 /// TLS stream of an outgoing connection. Clears `is_open` when it is dropped.
 struct DialedStream {
     tls: TlsStream<TcpStream>,
-    is_open: Arc<AtomicBool>,
+    is_open: watch::Sender<bool>,
 }
 
 impl Drop for DialedStream {
     fn drop(&mut self) {
-        self.is_open.store(false, Ordering::Release);
+        self.is_open.send_replace(false);
     }
 }
 

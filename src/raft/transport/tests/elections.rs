@@ -1,9 +1,12 @@
 //! Tests of when nodes campaign, vote and step down.
 
-use keswick_base::testing::polling;
-use keswick_storage::NodeId;
+use std::sync::Arc;
 
-use super::harness::{Node, form_cluster, within_test_timeout};
+use keswick_base::testing::polling;
+use keswick_storage::{NodeId, NoopDiskHooks};
+
+use super::harness::{Node, TEST_TIMEOUT, config, form_cluster, within_test_timeout};
+use crate::peers::PeerClient as _;
 
 pub(super) async fn start_three_voters() -> Vec<Node> {
     let mut nodes = Vec::new();
@@ -169,4 +172,79 @@ async fn a_retired_node_that_is_elected_steps_down() {
     two.raft.trigger().elect().await.expect("asked");
     until(|| term(one) > before + 1).await;
     until(|| leader(one).is_some_and(|id| id != two.id)).await;
+}
+
+/// Starts three voters whose lease outlasts the test, and waits until both followers are connected to the leader.
+async fn start_voters_with_endless_lease() -> Vec<Node> {
+    let config = Arc::new(openraft::Config {
+        election_timeout_min: 3_600_000,
+        election_timeout_max: 3_600_001,
+        ..(*config()).clone()
+    });
+    let mut nodes = Vec::new();
+    for name in ["one", "two", "three"] {
+        let hooks = Arc::new(NoopDiskHooks);
+        nodes.push(Node::start_with(name, hooks, Arc::clone(&config), |network| network).await);
+    }
+    form_cluster(&nodes).await;
+    let (first, last) = (&nodes[0], nodes[0].write(1).await);
+    for node in &nodes[1..] {
+        until(|| {
+            node.raft
+                .metrics()
+                .borrow()
+                .last_applied
+                .is_some_and(|id| id.index >= last)
+        })
+        .await;
+        let call = node
+            .dialer
+            .describe_member(first.id, &first.member, TEST_TIMEOUT);
+        call.await.expect("a response");
+    }
+    nodes
+}
+
+/// Makes the leader stop sending, and closes its port and its connections, as the end of its process does.
+async fn exit(leader: &Node) {
+    leader.raft.shutdown().await.expect("stopped");
+    leader.serving.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_has_exited_is_replaced_within_its_lease() {
+    let nodes = start_voters_with_endless_lease().await;
+    let [one, two, three] = &nodes[..] else {
+        panic!("three nodes")
+    };
+    for node in [two, three] {
+        node.watch_leader();
+    }
+    exit(one).await;
+    until(|| leader(two) == leader(three) && leader(two).is_some_and(|id| id != one.id)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_voter_that_finds_the_leader_exited_starts_no_election() {
+    let nodes = start_voters_with_endless_lease().await;
+    let [one, two, three] = &nodes[..] else {
+        panic!("three nodes")
+    };
+    let before = term(two);
+    two.watch_leader();
+    exit(one).await;
+    let is_free = async {
+        while !would_vote(two, three).await {
+            polling::pause().await;
+        }
+    };
+    within_test_timeout(is_free).await;
+    // The node dials the leader again for its pre-votes.
+    let dialed = two.map.dial_count();
+    until(|| two.map.dial_count() >= dialed + 3).await;
+    assert!(!would_vote(three, two).await);
+    assert_eq!((term(two), term(three)), (before, before));
+
+    two.elections.record_leader_contact();
+    assert!(!would_vote(two, three).await, "the leader was heard again");
 }

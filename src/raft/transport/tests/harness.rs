@@ -38,7 +38,7 @@ use crate::transport::tls::{Authority, ClusterTls};
 use crate::view::QuorumContactTracker;
 
 /// Timeout that is longer than any step of a test may take.
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Awaits `future`, and panics instead of hanging.
 pub(crate) async fn within_test_timeout<T>(future: impl Future<Output = T>) -> T {
@@ -318,6 +318,14 @@ impl Node {
     pub(super) fn start_election_timer(&self) {
         let start = || ElectionTimer(task::spawn(self.elections.clone().run()));
         self.election_timer.get_or_init(start);
+    }
+
+    /// Starts the election timer like [`Self::start_election_timer`]. On return, it already watches the leader.
+    pub(super) fn watch_leader(&self) {
+        let mut timer = Box::pin(self.elections.clone().run());
+        assert!(futures_util::FutureExt::now_or_never(&mut timer).is_none());
+        self.election_timer
+            .get_or_init(|| ElectionTimer(task::spawn(timer)));
     }
 
     /// Founds a cluster with this node as the only member, and waits until it is the leader.

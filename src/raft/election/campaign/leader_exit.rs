@@ -1,0 +1,109 @@
+//! Replaces a leader whose process has exited, without waiting for the end of its lease.
+//!
+//! Each voter keeps a connection to the leader. If that closes and the leader's machine refuses a new one, the voter
+//! treats the lease as expired until it hears from a leader again. The pre-vote ensures that a majority has seen the
+//! same. The lease only prevents needless elections: no read depends on it.
+
+use std::convert::Infallible;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use keswick_storage::Vote;
+use tokio::time::Instant;
+
+use super::{CampaignController, ElectionStep};
+use crate::election::pre_vote::Electorate;
+use crate::error::ClusterError;
+
+/// Time that the other voters get to notice the exit, before the first one asks for their votes.
+const FIRST_CANDIDATE_DELAY: Duration = Duration::from_millis(2);
+
+/// Time between the campaigns of two voters. All voters notice the exit at once, and would otherwise compete.
+const NEXT_CANDIDATE_DELAY: Duration = Duration::from_millis(25);
+
+/// A leader's exit, as this node has observed it.
+#[derive(Clone, Copy)]
+pub(super) struct LeaderExit {
+    /// This node's vote for the leader.
+    vote: Vote,
+    noticed_at: Instant,
+}
+
+impl CampaignController {
+    /// Watches the current leader, and wakes the election loop when its process exits.
+    pub(super) async fn watch_leader_exits(&self) -> Infallible {
+        let mut metrics = self.0.raft.server_metrics();
+        loop {
+            let current = metrics.borrow_and_update().clone();
+            let members = current.membership_config.membership();
+            let is_voter = members.voter_ids().any(|id| id == current.id);
+            let leader = current.current_leader;
+            let leader = leader.filter(|id| is_voter && *id != current.id);
+            let leader = leader.and_then(|id| Some((id, members.get_node(&id)?)));
+            let watch = async {
+                let Some((id, member)) = leader else {
+                    return std::future::pending().await;
+                };
+                self.0.peers.until_exited(id, member).await;
+                *self.leader_exit() = Some(LeaderExit {
+                    vote: current.vote,
+                    noticed_at: Instant::now(),
+                });
+                self.0.exit_noticed.notify_one();
+            };
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => {
+                    if changed.is_err() {
+                        return std::future::pending().await;
+                    }
+                }
+                () = watch => {}
+            }
+        }
+    }
+
+    /// Returns the exit that this node has observed since it last heard from a leader.
+    pub(super) fn leader_exit(&self) -> MutexGuard<'_, Option<LeaderExit>> {
+        // Ignore poisoning: the value is always replaced as a whole.
+        let exit = self.0.leader_exit.lock();
+        exit.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the last leader has exited, or has been silent for its whole lease.
+    pub(super) fn is_lease_over(&self) -> bool {
+        self.leader_exit().is_some() || self.time_since_leader_contact() >= self.0.timing.lease
+    }
+
+    /// Campaigns against an exited leader when it is this node's turn. `vote` is this node's vote.
+    pub(super) async fn replace_exited_leader(
+        &self,
+        exit: LeaderExit,
+        electorate: &Electorate,
+        vote: Vote,
+    ) -> ElectionStep {
+        let earlier = electorate.earlier_candidates(exit.vote.leader_id.node_id);
+        let turn = exit.noticed_at + FIRST_CANDIDATE_DELAY + NEXT_CANDIDATE_DELAY * earlier;
+        if Instant::now() < turn {
+            return ElectionStep::Wait(turn - Instant::now());
+        }
+        match self.campaign_after_pre_vote(electorate, vote, 0).await {
+            // Don't count the refusal: the voters may not have noticed the exit yet, or may run an older release.
+            ElectionStep::Refused => {
+                let pause = exit.noticed_at.elapsed().min(self.0.timing.lease / 4);
+                ElectionStep::Wait(pause)
+            }
+            step => step,
+        }
+    }
+
+    /// Makes Raft forget a leader that has exited, because openraft grants no vote during the lease.
+    pub(super) async fn forget_exited_leader(&self) -> Result<(), ClusterError> {
+        let (exit, vote) = (*self.leader_exit(), self.0.raft.metrics().borrow().vote);
+        let has_lease = self.time_since_leader_contact() < self.0.timing.lease;
+        match has_lease && exit.is_some_and(|exit| exit.vote == vote) {
+            true => self.forget_leader_of(vote.leader_id.term + 1).await,
+            false => Ok(()),
+        }
+    }
+}
