@@ -20,10 +20,8 @@ const SECTOR_BYTES: usize = 512;
 pub(super) struct DurabilityRules {
     /// Whether `sync_file_range` makes the bytes within the durable length durable.
     pub(super) ranges_count: bool,
-    /// Whether to ignore the fsyncs of the database file.
+    /// Whether to treat the fsyncs of the database file as the `sync_file_range` calls that they replace.
     pub(super) without_our_fsync: bool,
-    /// Whether to treat the database engine's syncs as the `sync_file_range` calls that they replace.
-    pub(super) without_engine_sync: bool,
 }
 
 type FileId = usize;
@@ -168,13 +166,10 @@ impl Disk {
             Call::Sync { path } if self.now.directories.contains(path) => {
                 self.sync_names(path, event.start);
             }
-            Call::Sync { path } if self.rules.without_our_fsync && path.ends_with("/db/db") => {}
-            Call::EngineSync { path }
-                if self.rules.without_our_fsync || self.rules.without_engine_sync =>
-            {
+            Call::Sync { path } if self.rules.without_our_fsync && path.ends_with("/db/db") => {
                 self.sync_range(path, event.start)?;
             }
-            Call::Sync { path } | Call::EngineSync { path } => {
+            Call::Sync { path } => {
                 let file = self.file(path)?;
                 self.files[file].sync(event.start);
             }

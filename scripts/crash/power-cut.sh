@@ -2,8 +2,7 @@
 # Simulates power cuts. Records with strace every system call by which the storage changes files, and reconstructs the
 # files that a power cut would have left at many points. Opens each result with the real storage code, and checks that
 # it contains every write acknowledged up to that point.
-# Fails if a write is lost. As a self-test, it also fails if it detects no loss when it omits our own fsync, or the
-# fsync that the database engine needs.
+# Fails if a write is lost. As a self-test, it also fails if it detects no loss when it omits our fsyncs of the database.
 #
 #     scripts/crash/power-cut.sh [CUTS [SEED]]
 #

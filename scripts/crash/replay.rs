@@ -9,8 +9,8 @@ use super::disk::{Disk, DurabilityRules};
 use super::trace::{Call, Event, read};
 use super::{Failure, Random, ReplayArgs, workload};
 
-/// Size of two segments of the database file. With fewer unsynced bytes, the engine has rarely overwritten older data.
-const UNSYNCED_BYTES: usize = 1 << 20;
+/// Size of two segments of the database file. While it writes less, the engine rarely overwrites older data.
+const LONG_WRITE_BYTES: usize = 1 << 20;
 
 /// Maximum number of rounds in which to find an expected data loss. Several may be needed, because power cuts are
 /// random and few of them lose data.
@@ -28,34 +28,24 @@ struct Case {
 }
 
 /// Returns the cases to replay. Those that must lose data prove that the test can detect missing syncs.
-fn cases(is_server: bool) -> Vec<Case> {
-    let case = |name, loses, ranges_count, without_our_fsync, without_engine_sync| Case {
+fn cases() -> [Case; 3] {
+    let case = |name, without_our_fsync, ranges_count| Case {
         name,
         rules: DurabilityRules {
             ranges_count,
             without_our_fsync,
-            without_engine_sync,
         },
-        loses,
+        loses: without_our_fsync,
     };
-    let mut cases = vec![
-        case("all syncs", false, false, false, false),
-        case("without our fsync", true, false, true, false),
+    [
+        case("all syncs", false, false),
+        case("without our fsync", true, false),
         case(
             "without our fsync, but sync_file_range makes bytes durable",
             true,
             true,
-            true,
-            false,
         ),
-    ];
-    if !is_server {
-        // Skip this case for the recording of a real server: with few keys, the database engine never overwrites older
-        // data.
-        let name = "with the sync_file_range of the C library";
-        cases.push(case(name, true, false, false, true));
-    }
-    cases
+    ]
 }
 
 /// Runs the power cuts for all cases, and returns whether each had the expected result.
@@ -71,8 +61,7 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
             acknowledgements += usize::from(all.record_line(said)?);
         }
     }
-    let is_sync =
-        |event: &&Event| matches!(event.call, Call::Sync { .. } | Call::EngineSync { .. });
+    let is_sync = |event: &&Event| matches!(event.call, Call::Sync { .. });
     println!(
         "{} calls, {} fsyncs, {acknowledgements} acknowledgements, {} keys, {} entries",
         events.len(),
@@ -90,7 +79,7 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<bool, Failure> {
         reference,
     };
     let mut is_well = true;
-    for case in cases(args.server) {
+    for case in cases() {
         let mut findings = Findings::default();
         for round in 0..ROUNDS_MAX {
             let random = Random(args.seed + round);
@@ -157,7 +146,7 @@ impl Recording {
 
 /// Picks the trace lines at which to cut the power, with the number of cuts for each.
 ///
-/// Half of the cuts happen while the engine has a lot of unsynced data, such as while a snapshot is installed or an
+/// Half of the cuts happen while the engine writes a lot of data, such as while a snapshot is installed or an
 /// idle engine moves data. A quarter follow an acknowledgement, and the rest are anywhere.
 fn pick_cut_points(events: &[Event], cuts: usize, random: &mut Random) -> BTreeMap<usize, usize> {
     let is_said = |event: &&Event| matches!(event.call, Call::Said(_));
@@ -170,14 +159,14 @@ fn pick_cut_points(events: &[Event], cuts: usize, random: &mut Random) -> BTreeM
         .iter()
         .flat_map(|event| [event.start, event.end])
         .collect();
-    let unsynced = lines_with_unsynced_data(events);
+    let long_writes = lines_within_long_writes(events);
     let mut moments = BTreeMap::new();
     for number in 0..cuts {
         let lines = match number % 4 {
             0 => &told,
             2 => &all,
-            _ if unsynced.is_empty() => &all,
-            _ => &unsynced,
+            _ if long_writes.is_empty() => &all,
+            _ => &long_writes,
         };
         if let Some(line) = lines.get(random.below(lines.len())) {
             *moments.entry(*line).or_default() += 1;
@@ -186,17 +175,17 @@ fn pick_cut_points(events: &[Event], cuts: usize, random: &mut Random) -> BTreeM
     moments
 }
 
-/// Returns the trace lines at which more than [`UNSYNCED_BYTES`] were written to the database since the storage last
-/// synced it.
-fn lines_with_unsynced_data(events: &[Event]) -> Vec<usize> {
+/// Returns the trace lines at which more than [`LONG_WRITE_BYTES`] were written to the database since the last
+/// acknowledgement.
+fn lines_within_long_writes(events: &[Event]) -> Vec<usize> {
     let (mut bytes, mut lines) = (0, Vec::new());
     for event in events {
         match &event.call {
             Call::Write { path, data, .. } if path.ends_with("/db/db") => bytes += data.len(),
-            Call::Sync { path } if path.ends_with("/db/db") => bytes = 0,
+            Call::Said(_) => bytes = 0,
             _ => {}
         }
-        if bytes > UNSYNCED_BYTES {
+        if bytes > LONG_WRITE_BYTES {
             lines.push(event.end);
         }
     }

@@ -41,10 +41,6 @@ pub(super) enum Call {
     SyncRange {
         path: String,
     },
-    /// The fdatasync that `storage::db::engine_sync` substitutes for the database engine's `sync_file_range`.
-    EngineSync {
-        path: String,
-    },
     Rename {
         from: String,
         to: String,
@@ -72,7 +68,6 @@ pub(super) fn read(trace: impl BufRead, folder: &str, said: &str) -> Result<Vec<
         said: said.to_owned(),
         in_progress: HashMap::new(),
         positions: HashMap::new(),
-        writable: HashMap::new(),
         events: Vec::new(),
     };
     for (number, line) in trace.lines().enumerate() {
@@ -94,8 +89,6 @@ struct Reader {
     in_progress: HashMap<String, (usize, String)>,
     /// Offset of the next `write`, by path. No file is open for writing twice at a time.
     positions: HashMap<String, u64>,
-    /// For each descriptor of a file below `folder`, whether it was opened with `O_RDWR`.
-    writable: HashMap<String, bool>,
     events: Vec<Event>,
 }
 
@@ -165,10 +158,6 @@ impl Reader {
         let calls = match name {
             "openat" => {
                 let (path, flags) = (path_at(0, 1)?, argument(2).to_owned());
-                if is_below(&path, &self.folder) {
-                    let is_writable = flags.contains("O_RDWR");
-                    self.writable.insert(value.to_owned(), is_writable);
-                }
                 self.open(path, &flags)
             }
             "open" => {
@@ -201,11 +190,6 @@ impl Reader {
             "ftruncate" => vec![Call::SetLength {
                 path: file.ok_or("no file")?,
                 length: argument(1).parse()?,
-            }],
-            // The storage layer syncs through a read-only descriptor, which distinguishes its syncs from those of the
-            // database engine.
-            "fdatasync" if self.is_engine(argument(0)) => vec![Call::EngineSync {
-                path: file.ok_or("no file")?,
             }],
             "fsync" | "fdatasync" => vec![Call::Sync {
                 path: file.ok_or("no file")?,
@@ -250,13 +234,6 @@ impl Reader {
             .collect())
     }
 
-    /// Returns whether `descriptor`, as shown by `-y`, is the database engine's descriptor of the database file.
-    fn is_engine(&self, descriptor: &str) -> bool {
-        let number = descriptor.split('<').next().unwrap_or_default();
-        let is_database = descriptor_path(descriptor).is_some_and(|path| path.ends_with("/db"));
-        is_database && self.writable.get(number) == Some(&true)
-    }
-
     fn open(&mut self, path: String, flags: &str) -> Vec<Call> {
         self.positions.insert(path.clone(), 0);
         let truncate = flags.contains("O_TRUNC");
@@ -278,7 +255,6 @@ impl Reader {
             | Call::SetLength { path, .. }
             | Call::Sync { path }
             | Call::SyncRange { path }
-            | Call::EngineSync { path }
             | Call::Unlink { path }
             | Call::MakeDirectory { path } => path,
             Call::Rename { to, .. } => to,

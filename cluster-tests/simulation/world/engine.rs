@@ -140,8 +140,10 @@ impl Database for JournalDatabase {
         self.journal().trees.keys().cloned().collect()
     }
 
-    fn flush(&self) -> Result<(), DbError> {
-        self.journal().flush();
+    fn sync(&self) -> Result<(), DbError> {
+        let mut journal = self.journal();
+        journal.flush();
+        journal.file.sync_data().expect("a writable file");
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
 //! The interface to the database engine. A server uses sled (`storage::db::sled_engine`), and the simulation uses an
 //! engine without threads.
 //!
-//! An engine keeps its data in the file `db` of its directory. Its writes are durable after [`Database::flush`] and an
-//! fsync of that file. After a crash, it must have the writes up to some point in time, and none of the later ones.
+//! An engine keeps its data in the file `db` of its directory. Its writes are durable after [`Database::sync`]. After a
+//! crash, it must have the writes up to some point in time, and none of the later ones.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -54,8 +54,8 @@ pub trait Database: Send + Sync {
     /// Returns the names of all trees.
     fn tree_names(&self) -> Vec<String>;
 
-    /// Writes all previous changes to the data file.
-    fn flush(&self) -> Result<(), DbError>;
+    /// Makes all previous changes durable.
+    fn sync(&self) -> Result<(), DbError>;
 }
 
 /// An ordered map from keys to small values. Every error means that the database has failed.

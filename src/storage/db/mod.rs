@@ -1,8 +1,7 @@
 //! Wraps the database engine, sled 0.34.7, and works around its durability problems. Only this module opens sled.
 //!
-//! * sled uses `sync_file_range` as if it were an fsync, which it is not. `db::engine_sync` replaces that function.
-//! * sled ignores some fsync errors. After a flush, [`DurableDb::barrier`] therefore syncs the data file again through
-//!   a separate descriptor, which reports every failed write. (`flush_async` deadlocks and is never used.)
+//! * sled uses `sync_file_range` as if it were an fsync, which it is not, and ignores some fsync errors.
+//!   `db::engine_sync` replaces that function, and remembers every error. (`flush_async` deadlocks and is never used.)
 //! * After a process was killed or a write failed, data may be readable without being durable. The files are therefore
 //!   written to disk again before sled opens them: a vote that was read must never be lost later.
 //! * sled fails to open if its auxiliary files are corrupted. They hold nothing essential, so they are quarantined.
@@ -155,7 +154,7 @@ impl DurableDb {
     /// Never retry after an error: the content of the disk is unknown, because the kernel may have dropped the pages
     /// that it failed to write.
     pub(crate) fn barrier(&self) -> Result<(), DbError> {
-        self.tables.sync(&self.file)
+        self.tables.db.sync()
     }
 
     /// Closes the database and unlocks the directory. Blocks.
@@ -183,12 +182,6 @@ impl Tables {
             meta: Table::new(META_TABLE, db.open_tree(META_TABLE)?),
             db,
         })
-    }
-
-    /// Makes all writes to the tables durable. `file` is sled's data file.
-    fn sync(&self, file: &File) -> Result<(), DbError> {
-        self.db.flush()?;
-        file.sync_data().map_err(DbError::io("sync the database"))
     }
 
     /// Opens the state table with the given generation number, creating it if necessary.

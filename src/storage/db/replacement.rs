@@ -49,7 +49,7 @@ impl ReplacementDb {
 
     /// Makes all previous writes durable, like [`DurableDb::barrier`].
     pub(crate) fn barrier(&self) -> Result<(), DbError> {
-        self.tables.sync(&self.file)
+        self.tables.db.sync()
     }
 
     /// Makes all writes durable, closes the database and returns its directory. None of its tables may be in use.

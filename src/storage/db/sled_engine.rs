@@ -1,12 +1,14 @@
 //! Implements the engine traits with sled.
 
+use std::fs::File;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::engine_sync;
+use super::DATA_FILE;
+use super::engine_sync::{self, DataFile};
 use crate::db::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
 use crate::error::DbError;
 
@@ -22,6 +24,11 @@ const OTHER_SLED_VERSION_MESSAGE: &str = "created using pagecache version";
 
 /// The database engine of a server.
 pub(crate) struct SledEngine;
+
+struct SledDatabase {
+    db: sled::Db,
+    file: Arc<DataFile>,
+}
 
 impl Engine for SledEngine {
     fn open(&self, path: &Path) -> Result<Box<dyn Database>, EngineOpenFailure> {
@@ -46,7 +53,9 @@ impl Engine for SledEngine {
             }
             _ => EngineOpenFailure::Damage(error.to_string()),
         })?;
-        Ok(Box::new(db))
+        let file = File::open(path.join(DATA_FILE)).and_then(DataFile::register);
+        let file = file.map_err(|error| EngineOpenFailure::Io(error.to_string()))?;
+        Ok(Box::new(SledDatabase { db, file }))
     }
 
     fn syncs_before_overwriting(&self) -> bool {
@@ -54,25 +63,26 @@ impl Engine for SledEngine {
     }
 }
 
-impl Database for sled::Db {
+impl Database for SledDatabase {
     fn open_tree(&self, name: &str) -> Result<Arc<dyn Tree>, DbError> {
-        Ok(Arc::new(Self::open_tree(self, name)?))
+        Ok(Arc::new(self.db.open_tree(name)?))
     }
 
     fn drop_tree(&self, name: &str) -> Result<(), DbError> {
-        Self::drop_tree(self, name)?;
+        self.db.drop_tree(name)?;
         Ok(())
     }
 
     fn tree_names(&self) -> Vec<String> {
-        let names = Self::tree_names(self).into_iter();
+        let names = self.db.tree_names().into_iter();
         let names = names.map(|name| String::from_utf8_lossy(&name).into_owned());
         names.collect()
     }
 
-    fn flush(&self) -> Result<(), DbError> {
-        sled::Tree::flush(self)?;
-        Ok(())
+    fn sync(&self) -> Result<(), DbError> {
+        // sled waits until each of its writes has passed `engine_sync`.
+        self.db.flush()?;
+        self.file.check().map_err(DbError::io("sync the database"))
     }
 }
 
