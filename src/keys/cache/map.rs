@@ -63,8 +63,10 @@ impl KeyMap {
     /// Drops the key `name`.
     pub(super) fn remove(&self, name: &str) {
         let guard = self.entries.guard();
-        self.entries.remove(name, &guard);
-        guard.flush();
+        // Flush only if there is something to wipe, because a flush interrupts all running threads.
+        if self.entries.remove(name, &guard).is_some() {
+            guard.flush();
+        }
     }
 
     /// Drops all keys whose names equal `name` when case is ignored. Scans the whole map.

@@ -117,7 +117,7 @@ impl Table {
     }
 
     /// Returns how many parts the value for `key` is split into, or 0 if the key doesn't exist.
-    fn stored_part_count(&self, key: &[u8]) -> Result<u16, DbError> {
+    pub(crate) fn stored_part_count(&self, key: &[u8]) -> Result<u16, DbError> {
         match self.tree.get(&stored_key(key, 0)?)? {
             Some(part) => Ok(parse_part(&self.name, &part)?.0),
             None => Ok(0),
@@ -171,7 +171,7 @@ impl Batch {
 }
 
 /// Returns the number of parts that `value` is split into.
-pub(crate) fn required_part_count(value: &[u8]) -> Result<u16, DbError> {
+fn required_part_count(value: &[u8]) -> Result<u16, DbError> {
     let too_large = || DbError::TooLarge { bytes: value.len() };
     if value.len() > ENCODED_BYTES_MAX {
         return Err(too_large());

@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use crate::db::Tables;
-use crate::db::table::{Batch, Table, required_part_count};
+use crate::db::table::{Batch, Table};
 use crate::error::DbError;
 use crate::limits::DB_BATCH_BYTES;
 use crate::log::table::{encode, entries_after, get, next_index, parse_entry};
@@ -157,14 +157,13 @@ pub(crate) fn change_record(
     id: &[u8],
     value: Option<&[u8]>,
 ) -> Result<(), DbError> {
-    let old = table.get(id)?;
-    let known = match &old {
-        Some(old) => {
-            tally.subtract(id, old);
-            required_part_count(old)?
-        }
-        None => 0,
-    };
+    // Count the parts first, because that is much cheaper than reading a record that doesn't exist.
+    let known = table.stored_part_count(id)?;
+    if known > 0
+        && let Some(old) = table.get(id)?
+    {
+        tally.subtract(id, &old);
+    }
     let Some(value) = value else {
         return batch.remove(table, id);
     };
