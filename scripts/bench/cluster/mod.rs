@@ -1,6 +1,8 @@
 //! Benchmarks a three-node cluster on this machine, with fsync enabled.
 
+mod comparison;
 mod creates;
+mod floor;
 mod gaps;
 mod login;
 mod many;

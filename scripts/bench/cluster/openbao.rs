@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 
+use super::comparison::{self, ClusterResults, Figure};
 use super::creates::{CreateRequestBuilder, StopCondition, create, kes_create_requests};
+use super::floor;
 use super::gaps::{STEADY_LOAD_DURATION, longest_gap, until_resumed, writer};
 use super::nodes::{COUNT, Nodes};
 use super::openbao_nodes::OpenBao;
@@ -15,7 +17,6 @@ use super::transit;
 use crate::client::Target;
 use crate::operation::{EncodedRequest, Operation, OperationPayloads};
 use crate::process::Server;
-use crate::report::median;
 use crate::round::RequestSlots;
 use crate::shape::Shape;
 use crate::{Failure, ProgramPaths};
@@ -39,9 +40,15 @@ pub(crate) struct Args {
     /// How often each leader is killed.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=200))]
     failovers: u32,
+    /// Also measure this server program, for instance an earlier release.
+    #[arg(long, value_name = "PROGRAM")]
+    against: Option<PathBuf>,
+    /// Draw the main figures of Keswick and OpenBao into this SVG file.
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
 }
 
-/// One of the two clusters.
+/// One of the compared clusters.
 enum Cluster {
     Ours(Nodes),
     OpenBao(OpenBao),
@@ -54,126 +61,91 @@ struct DecryptRequests {
     transit: Arc<EncodedRequest>,
 }
 
-/// Measurements of one cluster.
-#[derive(Default)]
-struct ClusterMeasurements {
-    one_client: Vec<f64>,
-    many_clients: Vec<f64>,
-    creation_cpu: Vec<f64>,
-    decryption_cpu: Vec<f64>,
-    transit_cpu: Vec<f64>,
-    gaps: Vec<f64>,
-}
-
 pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), Failure> {
-    let directory = tempfile::tempdir()?;
-    let ours = Nodes::start(directory.path(), &programs.kes, |_| {
-        "transit:\n  enabled: true\n".to_owned()
-    })
-    .await?;
+    let (directory, other_directory) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    floor::measure(directory.path())?;
+    let transit = |_| "transit:\n  enabled: true\n".to_owned();
+    let ours = Nodes::start(directory.path(), &programs.kes, transit).await?;
     let theirs = OpenBao::start(directory.path(), &args.openbao).await?;
-    let mut clusters = [Cluster::Ours(ours), Cluster::OpenBao(theirs)];
-    let loads = [
-        clusters[0].decryptions().await?,
-        clusters[1].decryptions().await?,
+    let mut clusters = vec![
+        ("Keswick", Cluster::Ours(ours)),
+        ("OpenBao", Cluster::OpenBao(theirs)),
     ];
-    let mut figures = [
-        ClusterMeasurements::default(),
-        ClusterMeasurements::default(),
-    ];
+    if let Some(program) = &args.against {
+        let other = Nodes::start(other_directory.path(), program, transit).await?;
+        clusters.push(("other build", Cluster::Ours(other)));
+    }
+    let (mut loads, mut results) = (Vec::new(), Vec::new());
+    for (name, cluster) in &clusters {
+        loads.push(cluster.decryptions().await?);
+        results.push(ClusterResults::new(name));
+    }
     for number in 0..args.rounds.max(args.failovers) {
-        for turn in 0..2 {
-            let which = (number as usize + turn) % 2;
-            let (cluster, figures) = (&mut clusters[which], &mut figures[which]);
+        for turn in 0..clusters.len() {
+            let which = (number as usize + turn) % clusters.len();
+            let (cluster, results) = (&mut clusters[which].1, &mut results[which]);
             if number < args.rounds {
-                figures
-                    .measure(cluster, &loads[which], args.seconds)
+                cluster.measure_creates(args.seconds, results).await?;
+                cluster
+                    .measure_decryptions(&loads[which], args.seconds, results)
                     .await?;
             }
             if number < args.failovers {
-                figures.gaps.push(cluster.measure_failover_gap().await?);
+                results.record(Figure::Pause, cluster.measure_failover_gap().await?);
             }
         }
     }
-    print(&figures);
+    comparison::print_table(&results);
+    if let Some(path) = &args.chart {
+        std::fs::write(path, comparison::chart(&results[..2]))?;
+    }
     Ok(())
 }
 
-/// Selects one series of measurements.
-type MeasurementSelector = fn(&ClusterMeasurements) -> &Vec<f64>;
-
-fn print(figures: &[ClusterMeasurements; 2]) {
-    println!("\n| | Keswick | OpenBao | ratio |\n|---|--:|--:|--:|");
-    let rows: [(&str, MeasurementSelector); 6] = [
-        ("keys created per second, 1 client", |figures| {
-            &figures.one_client
-        }),
-        ("keys created per second, 64 clients", |figures| {
-            &figures.many_clients
-        }),
-        ("CPU of all nodes per creation, 64 clients, µs", |figures| {
-            &figures.creation_cpu
-        }),
-        ("CPU per decryption by the KES API, µs", |figures| {
-            &figures.decryption_cpu
-        }),
-        ("the same by Vault transit, µs", |figures| {
-            &figures.transit_cpu
-        }),
-        ("gap in writes, leader killed (-9), ms", |figures| {
-            &figures.gaps
-        }),
-    ];
-    for (what, figure) in rows {
-        let [ours, theirs] = [0, 1].map(|which| median(figure(&figures[which]).clone()));
-        println!(
-            "| {what} | {ours:.0} | {theirs:.0} | {:.2} |",
-            ours / theirs
-        );
-    }
-}
-
-impl ClusterMeasurements {
-    async fn measure(
-        &mut self,
-        cluster: &Cluster,
-        decryptions: &DecryptRequests,
+impl Cluster {
+    async fn measure_creates(
+        &self,
         length: Duration,
+        results: &mut ClusterResults,
     ) -> Result<(), Failure> {
-        let leader = cluster.leader().await?;
-        let (target, creation) = (&cluster.targets()[leader], cluster.create_requests());
-        let one = create(
-            target,
-            1,
-            StopCondition::Time(Instant::now() + length),
-            &creation,
+        let (leader, requests) = (self.leader().await?, self.create_requests());
+        let run = |node: usize, clients| {
+            let until = StopCondition::Time(Instant::now() + length);
+            create(&self.targets()[node], clients, until, &requests)
+        };
+        results.record(Figure::OneClient, run(leader, 1).await?.rate);
+        let before = self.cpu()?;
+        let many = run(leader, MANY).await?;
+        let spent = self.cpu()? - before;
+        results.record(Figure::CreateCpu, spent as f64 / many.count as f64);
+        results.record(Figure::ManyClients, many.rate);
+        let follower = (leader + 1) % COUNT;
+        results.record(Figure::OneClientAtFollower, run(follower, 1).await?.rate);
+        results.record(
+            Figure::ManyClientsAtFollower,
+            run(follower, MANY).await?.rate,
         );
-        self.one_client.push(one.await?.rate);
-        let before = cluster.cpu()?;
-        let many = create(
-            target,
-            MANY,
-            StopCondition::Time(Instant::now() + length),
-            &creation,
-        );
-        let many = many.await?;
-        let spent = cluster.cpu()? - before;
-        self.creation_cpu.push(spent as f64 / many.count as f64);
-        self.many_clients.push(many.rate);
-        let server = cluster.server(leader)?;
-        let mut lanes = RequestSlots::open(SHAPE, server).await?;
-        for (load, figures) in [
-            (&decryptions.kes, &mut self.decryption_cpu),
-            (&decryptions.transit, &mut self.transit_cpu),
+        Ok(())
+    }
+
+    async fn measure_decryptions(
+        &self,
+        requests: &DecryptRequests,
+        length: Duration,
+        results: &mut ClusterResults,
+    ) -> Result<(), Failure> {
+        let server = self.server(self.leader().await?)?;
+        let mut slots = RequestSlots::open(SHAPE, server).await?;
+        for (request, figure) in [
+            (&requests.kes, Figure::DecryptCpu),
+            (&requests.transit, Figure::TransitCpu),
         ] {
-            let round = lanes.run(load, server.pid(), length).await?;
-            figures.push(round.cpu_microseconds);
+            let round = slots.run(request, server.pid(), length).await?;
+            results.record(figure, round.cpu_microseconds);
         }
         Ok(())
     }
-}
 
-impl Cluster {
     fn targets(&self) -> &[Target] {
         match self {
             Self::Ours(nodes) => &nodes.targets,
