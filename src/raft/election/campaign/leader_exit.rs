@@ -70,6 +70,11 @@ impl CampaignController {
         exit.unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns whether this node has observed the exit of the leader that was elected with `vote`.
+    pub(super) fn has_leader_exited(&self, vote: Vote) -> bool {
+        self.leader_exit().is_some_and(|exit| exit.vote == vote)
+    }
+
     /// Returns whether the last leader has exited, or has been silent for its whole lease.
     pub(super) fn is_lease_over(&self) -> bool {
         self.leader_exit().is_some() || self.time_since_leader_contact() >= self.0.timing.lease
@@ -99,9 +104,9 @@ impl CampaignController {
 
     /// Makes Raft forget a leader that has exited, because openraft grants no vote during the lease.
     pub(super) async fn forget_exited_leader(&self) -> Result<(), ClusterError> {
-        let (exit, vote) = (*self.leader_exit(), self.0.raft.metrics().borrow().vote);
+        let vote = self.0.raft.metrics().borrow().vote;
         let has_lease = self.time_since_leader_contact() < self.0.timing.lease;
-        match has_lease && exit.is_some_and(|exit| exit.vote == vote) {
+        match has_lease && self.has_leader_exited(vote) {
             true => self.forget_leader_of(vote.leader_id.term + 1).await,
             false => Ok(()),
         }

@@ -362,7 +362,7 @@ impl CampaignController {
             return ElectionStep::Wait(lease / 4);
         }
         match self.0.heard.age() {
-            _ if vote.is_committed() && self.leader_exit().is_some() => {
+            _ if self.has_leader_exited(vote) => {
                 tracing::info!("starting an election: the leader refuses connections");
             }
             Some(silence) if vote.is_committed() => tracing::info!(
