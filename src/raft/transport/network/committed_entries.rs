@@ -3,12 +3,23 @@
 //! A new leader doesn't know how much of its log a member has. openraft finds out with a binary search, in which it
 //! sends the second half of the log again. Nothing is committed meanwhile, so on a slow link each failover would take
 //! longer. A member that accepts the entries after an entry also has all entries up to that one.
+//!
+//! Each step of the search covers hundreds of entries, which may need many calls. The client therefore fails the second
+//! call of a step, so that openraft begins the next step.
 
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_storage::TypeConfig;
 use openraft::raft::AppendEntriesRequest;
 
 use crate::transport::convert;
+
+/// Returns whether the first entry of `request` is a committed entry of an earlier leader.
+pub(super) fn begins_with_old_committed_entry(request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    request.entries.first().is_some_and(|first| {
+        first.log_id.leader_id != request.vote.leader_id
+            && Some(first.log_id) <= request.leader_commit
+    })
+}
 
 /// Returns `request` without the committed entries at its beginning, but with at least one entry.
 ///
@@ -18,7 +29,7 @@ pub(super) fn without_committed_entries(
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Option<AppendEntriesRequest<TypeConfig>> {
     let (_, all_but_last) = request.entries.split_last()?;
-    if all_but_last.first()?.log_id.leader_id == request.vote.leader_id {
+    if !begins_with_old_committed_entry(request) {
         return None;
     }
     let committed =

@@ -3,11 +3,13 @@
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_machine::{Command, Op, Proposal};
 use keswick_storage::{LogId, TypeConfig, Vote};
+use openraft::error::RPCError;
 use openraft::network::RaftNetwork as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
 use super::harness::{Node, option};
+use crate::transport::network::NodeClient;
 
 /// Term in which all entries were written.
 const OLD_TERM: u64 = 3;
@@ -31,9 +33,8 @@ fn large_entry(leader: &Node, index: u64) -> Entry<TypeConfig> {
     }
 }
 
-/// Gives a member the entries up to `last_stored`. Then a leader of the next term sends it all entries from index 1 on,
-/// which are committed. Returns the index of the last entry that the member acknowledges in its response.
-async fn acknowledged_after_election(last_stored: u64) -> u64 {
+/// Starts a leader, and a member that has the entries up to `last_stored`. Returns them with the leader's client.
+async fn start_pair(last_stored: u64) -> (Node, Node, NodeClient) {
     let (leader, member) = (Node::start("one").await, Node::start("two").await);
     let mut client = leader.client_of(&member).await;
     for index in 0..=last_stored {
@@ -46,13 +47,30 @@ async fn acknowledged_after_election(last_stored: u64) -> u64 {
         let response = client.append_entries(request, option(30_000)).await;
         assert!(response.expect("a response").is_success());
     }
-    let entries = (1..=LAST_INDEX).map(|index| large_entry(&leader, index));
-    let request = AppendEntriesRequest {
+    (leader, member, client)
+}
+
+/// Returns a request in which the leader of the next term sends the entries `first..=last`. All entries are committed.
+fn request_after_election(
+    leader: &Node,
+    first: u64,
+    last: u64,
+) -> AppendEntriesRequest<TypeConfig> {
+    AppendEntriesRequest {
         vote: Vote::new_committed(OLD_TERM + 1, leader.id),
-        prev_log_id: Some(log_id(&leader, 0)),
-        entries: entries.collect(),
-        leader_commit: Some(log_id(&leader, LAST_INDEX)),
-    };
+        prev_log_id: Some(log_id(leader, first - 1)),
+        entries: (first..=last)
+            .map(|index| large_entry(leader, index))
+            .collect(),
+        leader_commit: Some(log_id(leader, LAST_INDEX)),
+    }
+}
+
+/// Sends all entries from index 1 on to a member that has those up to `last_stored`. Returns the index of the last entry
+/// that the member acknowledges in its response.
+async fn acknowledged_after_election(last_stored: u64) -> u64 {
+    let (leader, _member, mut client) = start_pair(last_stored).await;
+    let request = request_after_election(&leader, 1, LAST_INDEX);
     match client.append_entries(request, option(30_000)).await {
         Ok(AppendEntriesResponse::Success) => LAST_INDEX,
         Ok(AppendEntriesResponse::PartialSuccess(Some(last))) => last.index,
@@ -68,4 +86,21 @@ async fn a_member_that_has_the_committed_entries_needs_only_one_call() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lacks_committed_entries_receives_them_in_order() {
     assert_eq!(acknowledged_after_election(0).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_second_call_of_a_search_step_fails_once_without_a_backoff() {
+    let (leader, _member, mut client) = start_pair(LAST_INDEX).await;
+    let mut send = async |first, last| {
+        let request = request_after_election(&leader, first, last);
+        client.append_entries(request, option(30_000)).await
+    };
+    assert!(send(1, 2).await.expect("a response").is_success());
+    let continued = send(3, 4).await;
+    assert!(
+        matches!(continued, Err(RPCError::Network(_))),
+        "{continued:?}"
+    );
+    // Near the end of the log, openraft's next step begins with the same entry.
+    assert!(send(3, 4).await.expect("a response").is_success());
 }
