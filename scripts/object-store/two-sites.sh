@@ -144,6 +144,7 @@ for node in 1 2 3; do
 done
 (follow 'The first site returns' ' end-takeover' '' --yes)
 create after-the-return
+until_ready 1 2 3
 (follow 'The first site returns' ' switch ' '' --yes)
 voters_are node1 node2 node3 || fail "the voters are not those of the first site"
 KES_SERVER=$(servers 1 2 3) all_keys_decrypt
