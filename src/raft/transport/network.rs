@@ -340,7 +340,7 @@ impl NodeClient {
     }
 
     /// Returns whether to fail `request`, because it continues a range of old entries that the member probably has.
-    /// Returns false if openraft repeats the request.
+    /// Fails each request only once, because openraft may send the same entries again.
     fn interrupts_search(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
         if !begins_with_old_committed_entry(request) {
             return false;

@@ -2,7 +2,8 @@
 //!
 //! Each voter keeps a connection to the leader. If that closes and the leader's machine refuses a new one, the voter
 //! treats the lease as expired until it hears from a leader again. The pre-vote ensures that a majority has seen the
-//! same. The lease only prevents needless elections: no read depends on it.
+//! same. The lease is the time after a leader's last message in which a node votes for no other node. It only prevents
+//! needless elections: no read depends on it.
 
 use std::convert::Infallible;
 use std::sync::{MutexGuard, PoisonError};

@@ -23,8 +23,8 @@ pub(super) fn begins_with_old_committed_entry(request: &AppendEntriesRequest<Typ
 
 /// Returns `request` without the committed entries at its beginning, but with at least one entry.
 ///
-/// Returns `None` if the request begins with an entry of the current leader, or fits into one call. The shorter request
-/// costs an additional round trip if the member lacks committed entries.
+/// Returns `None` unless the request begins with a committed entry of an earlier leader and needs several calls. The
+/// shorter request costs an additional round trip if the member lacks committed entries.
 pub(super) fn without_committed_entries(
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Option<AppendEntriesRequest<TypeConfig>> {
