@@ -45,7 +45,7 @@ use crate::limits::{
     CLUSTER_REDIAL_PAUSE_MIN, LEADER_QUORUM_TIMEOUT, SNAPSHOT_SEND_TIMEOUT,
 };
 use crate::view::QuorumContactTracker;
-use committed_entries::{begins_with_old_committed_entry, without_committed_entries};
+use committed_entries::{SearchInterrupter, without_committed_entries};
 use responses::{is_higher_vote_too_early, validate_append_response};
 use silence::{SilenceEvent, SilenceTracker};
 
@@ -118,8 +118,7 @@ pub(crate) struct NodeClient {
     write_delay: WriteDelay,
     /// Whether this client has made a call. openraft creates a client for each read barrier.
     is_used: bool,
-    /// The member's last acknowledged entry when this client last interrupted openraft's search for the end of its log.
-    interrupted_at: Option<LogId>,
+    search: SearchInterrupter,
 }
 
 /// In-memory replication status of another node, kept until the process exits.
@@ -157,11 +156,6 @@ struct LostEntriesError(String);
 #[error("the member has a higher vote")]
 struct HigherVoteError;
 
-/// Error returned instead of sending entries that the member probably has.
-#[derive(Debug, thiserror::Error)]
-#[error("the member probably has these entries")]
-struct SearchInterruptedError;
-
 /// Error returned when too many read barriers wait for a member.
 #[derive(Debug, thiserror::Error)]
 #[error("the member has not responded to the last {BARRIER_CALLS_MAX} read barriers")]
@@ -189,7 +183,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             applied: self.applied.clone(),
             write_delay: self.write_delay.clone(),
             is_used: false,
-            interrupted_at: None,
+            search: SearchInterrupter::default(),
             own: self.dialer.own_id(),
             name: node.name.clone(),
             memory: Arc::clone(self.peers.entry(target).or_default()),
@@ -214,11 +208,10 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             .count_barrier_call(&request)
             .map_err(RPCError::Unreachable)?;
         let is_lagging = self.peer_state().lagging_under == Some(request.vote);
-        if !is_lagging && self.interrupts_search(&request) {
+        let acknowledged = self.peer_state().last_acknowledged(&request.vote);
+        if !is_lagging && let Err(error) = self.search.check(&request, acknowledged) {
             // Unlike `Unreachable`, this error makes openraft choose the next entries without a pause.
-            return Err(RPCError::Network(NetworkError::new(
-                &SearchInterruptedError,
-            )));
+            return Err(RPCError::Network(NetworkError::new(&error)));
         }
         if !is_lagging && let Some(shorter) = without_committed_entries(&request) {
             match self.send_entries(&shorter, &option).await? {
@@ -337,17 +330,6 @@ impl NodeClient {
         let mut request = request_with_timeout(message, timeout);
         recovery_header::insert(&mut request, self.own, &self.applied.load());
         request
-    }
-
-    /// Returns whether to fail `request`, because it continues a range of old entries that the member probably has.
-    /// Fails each request only once, because openraft may send the same entries again.
-    fn interrupts_search(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        if !begins_with_old_committed_entry(request) {
-            return false;
-        }
-        let acknowledged = self.peer_state().last_acknowledged(&request.vote);
-        request.prev_log_id == acknowledged
-            && std::mem::replace(&mut self.interrupted_at, acknowledged) != acknowledged
     }
 
     /// Sends as many entries as fit into one message. If the follower accepts them and more remain, reports a partial

@@ -8,13 +8,43 @@
 //! call of a step, so that openraft begins the next step.
 
 use keswick_base::limits::APPEND_BYTES_MAX;
-use keswick_storage::TypeConfig;
+use keswick_storage::{LogId, TypeConfig};
 use openraft::raft::AppendEntriesRequest;
 
 use crate::transport::convert;
 
+/// Error returned instead of sending entries that the member probably has.
+#[derive(Debug, thiserror::Error)]
+#[error("the member probably has these entries")]
+pub(super) struct SearchInterruptedError;
+
+/// Ends each step of openraft's search for the end of a member's log after one call.
+#[derive(Default)]
+pub(super) struct SearchInterrupter {
+    /// The member's last acknowledged entry at the last interruption.
+    interrupted_at: Option<LogId>,
+}
+
+impl SearchInterrupter {
+    /// Fails if `request` has old committed entries that follow the member's last `acknowledged` entry. Fails each
+    /// request only once, because openraft may send the same entries again.
+    pub(super) fn check(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        acknowledged: Option<LogId>,
+    ) -> Result<(), SearchInterruptedError> {
+        let continues_step =
+            begins_with_old_committed_entry(request) && request.prev_log_id == acknowledged;
+        if !continues_step || self.interrupted_at == acknowledged {
+            return Ok(());
+        }
+        self.interrupted_at = acknowledged;
+        Err(SearchInterruptedError)
+    }
+}
+
 /// Returns whether the first entry of `request` is a committed entry of an earlier leader.
-pub(super) fn begins_with_old_committed_entry(request: &AppendEntriesRequest<TypeConfig>) -> bool {
+fn begins_with_old_committed_entry(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     request.entries.first().is_some_and(|first| {
         first.log_id.leader_id != request.vote.leader_id
             && Some(first.log_id) <= request.leader_commit
@@ -47,7 +77,7 @@ pub(super) fn without_committed_entries(
 #[cfg(test)]
 mod tests {
     use keswick_machine::{Command, Op, Proposal};
-    use keswick_storage::{LogId, Vote};
+    use keswick_storage::Vote;
     use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
     use super::*;

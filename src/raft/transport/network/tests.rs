@@ -120,7 +120,7 @@ fn client(memory: &Arc<Mutex<PeerReplicationStatus>>) -> NodeClient {
     NodeClient {
         write_delay: WriteDelay::default(),
         is_used: false,
-        interrupted_at: None,
+        search: SearchInterrupter::default(),
         traced: TracedProposals::default(),
         own: 1,
         name: "node2".to_owned(),
