@@ -7,8 +7,9 @@ use super::site::{Site, SiteError};
 use crate::harness::rng::Rng;
 use crate::harness::wait::WAIT_TIMEOUT;
 
-/// Latest moment after the beginning of a step at which the step is interrupted, in milliseconds.
-const INTERRUPTION_DELAY_MAX: u64 = 200;
+/// Bounds for the time between the beginning of an action and its interruption, in milliseconds. Some actions take only
+/// a few milliseconds, so a single large bound would rarely interrupt them.
+const INTERRUPTION_DELAY_BOUNDS: [u64; 3] = [10, 50, 200];
 
 /// A mistake in one step of a procedure.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -18,7 +19,8 @@ pub(super) enum Mistake {
     /// The step's last node is mistaken for a node that is not part of the step. If all nodes are part of the step, it
     /// is mistaken for the first one.
     WrongNode,
-    /// The command and the server on one of the step's nodes are killed. The step is then repeated there.
+    /// The command and the server on one of the step's nodes are killed, during or after any action. The step is then
+    /// repeated there.
     Interrupted,
 }
 
@@ -107,8 +109,11 @@ impl<'a> Operator<'a> {
             Some(Mistake::Interrupted) => {
                 let rest = nodes.split_off(self.rng.below(nodes.len()));
                 self.perform_on(&step.run, &nodes)?;
-                let delay = self.rng.millis(0..INTERRUPTION_DELAY_MAX);
-                self.site.interrupt(&step.run, rest[0], delay);
+                let (completed, remaining) = step.run.split_at(self.rng.below(step.run.len()));
+                self.perform_on(completed, &rest[..1])?;
+                let bound = *self.rng.pick(&INTERRUPTION_DELAY_BOUNDS);
+                let delay = self.rng.millis(0..bound);
+                self.site.interrupt(&remaining[0], rest[0], delay);
                 nodes = rest;
             }
         }

@@ -117,18 +117,14 @@ impl Site {
         performed
     }
 
-    /// Begins `actions`, and kills the current command and the node's server after `delay`. Then starts the server
-    /// again if it was running, as a service manager does.
-    pub(super) fn interrupt(&mut self, actions: &[String], node: usize, delay: Duration) {
+    /// Begins `action`, and kills its command and the node's server after `delay`, or when the action has ended. Then
+    /// starts the server again if it was running, as a service manager does.
+    pub(super) fn interrupt(&mut self, action: &str, node: usize, delay: Duration) {
         self.interruption = Some(Instant::now() + delay);
-        for action in actions {
-            if self.perform(action, node).is_err() {
-                break;
-            }
-        }
+        // Ignore all errors: the operator sees them when the step is repeated.
+        let _ = self.perform(action, node);
         self.interruption = None;
         if self.is_running(node) {
-            // Ignore the errors: the operator sees them when the step is repeated.
             let _ = self.perform("@kill", node);
             let _ = self.perform("@start", node);
         }
