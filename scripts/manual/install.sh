@@ -1,8 +1,9 @@
-# Sets `mdbook` to the path of mdBook. Installs it from conda-forge below the target folder if micromamba is available,
-# and otherwise looks in PATH. `mdbook` is empty if both fail. Source it from the repository root.
+# Sets `mdbook` to the path of mdBook, which it installs from conda-forge below the target folder. Without micromamba,
+# it uses an earlier installation or looks in PATH. `mdbook` is empty if both fail. Source it from the repository root.
+. scripts/testing/conda.sh
 mdbook_version=0.5.2
-mdbook=${CARGO_TARGET_DIR:-$PWD/target}/mdbook-$mdbook_version/bin/mdbook
-if [ ! -x "$mdbook" ] && command -v micromamba >/dev/null; then
-    micromamba create --quiet --yes --prefix "${mdbook%/bin/*}" --override-channels --channel conda-forge "mdbook=$mdbook_version"
+if command -v micromamba >/dev/null; then
+    mdbook=$(conda_install mdbook "mdbook=$mdbook_version")/mdbook || return
+else
+    mdbook=$(conda_install mdbook "mdbook=$mdbook_version" 2>/dev/null)/mdbook || mdbook=$(command -v mdbook || true)
 fi
-[ -x "$mdbook" ] || mdbook=$(command -v mdbook || true)
