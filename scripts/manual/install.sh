@@ -2,6 +2,7 @@
 # it uses an earlier installation or looks in PATH. `mdbook` is empty if both fail. Source it from the repository root.
 . scripts/testing/conda.sh
 mdbook_version=0.5.2
+# shellcheck disable=SC2034 # The script that sources this file uses `mdbook`.
 if command -v micromamba >/dev/null; then
     mdbook=$(conda_install mdbook "mdbook=$mdbook_version")/mdbook || return
 else
