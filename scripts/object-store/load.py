@@ -36,14 +36,14 @@ def main(url, failures_max, stall_max, what):
     print(what, flush=True)
     operations = []  # (duration in seconds, start time, error)
 
-    def ask(connection, method, path, body=None, expected=None):
+    def ask(connection, method, path, body=None, expected=None, key=None):
         started = time.monotonic()
         wrong, content = None, None
         try:
             headers = {}
-            if KEYS and method == "PUT":
+            if key:
                 headers["x-amz-server-side-encryption"] = "aws:kms"
-                headers["x-amz-server-side-encryption-aws-kms-key-id"] = f"minio-{random.randrange(KEYS)}"
+                headers["x-amz-server-side-encryption-aws-kms-key-id"] = key
             connection.request(method, path, body, headers)
             answer = connection.getresponse()
             content = answer.read()
@@ -60,9 +60,11 @@ def main(url, failures_max, stall_max, what):
     def work(worker):
         connection = http.client.HTTPConnection(bucket.hostname, bucket.port, timeout=TIMEOUT)
         path = f"{bucket.path}/{worker}"
+        choices = random.Random(worker)  # a fixed seed, so that every run uses the same keys
         while not over.wait(PAUSE):
             content = os.urandom(1024)
-            if ask(connection, "PUT", path, content) and not over.wait(PAUSE):
+            key = f"minio-{choices.randrange(KEYS)}" if KEYS else None
+            if ask(connection, "PUT", path, content, key=key) and not over.wait(PAUSE):
                 ask(connection, "GET", path, expected=content)
 
     workers = [threading.Thread(target=work, args=(worker,)) for worker in range(WORKERS)]
