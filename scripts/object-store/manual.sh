@@ -68,6 +68,21 @@ prepare_static_key() { # NAME
     stop_store
 }
 
+# Starts MinIO with a static key, without root credentials and without a key server. Creates the file `unsupported` if
+# MinIO reports that it can't derive the credentials from the key. Fails if MinIO exits for any other reason.
+probe_derived_credentials() {
+    unset "${!MINIO_@}"
+    MINIO_KMS_SECRET_KEY=probe:$(head -c 32 /dev/urandom | base64) MINIO_API_ROOT_ACCESS=off run_store &
+    store=$!
+    while kill -0 "$store" 2>/dev/null; do
+        # MinIO prints its address when its start is complete.
+        if grep -qs 'API: http://' minio.log; then return; fi
+        sleep 0.1
+    done
+    grep -q 'Unable to generate root access key using KMS: requested functionality is not supported' minio.log
+    touch unsupported
+}
+
 move_a_static_key() {
     prepare_static_key my.key
     follow deploy/from-static-key.md "Import the key"
@@ -85,6 +100,10 @@ move_a_static_key() {
     reads alice:alice-secret new
     stop_store
 
+    if [ -e ../probe_derived_credentials/unsupported ]; then
+        echo "left out: the change of derived root credentials: this MinIO can't derive them from a static key"
+        return
+    fi
     echo "-- users and service accounts survive the change of derived root credentials"
     unset MINIO_ROOT_USER MINIO_ROOT_PASSWORD
     export MINIO_API_ROOT_ACCESS=off
@@ -115,12 +134,18 @@ start_before_the_import() {
     reads alice:alice-secret old
 }
 
+stop_jobs() {
+    local pid
+    for pid in $(jobs -p); do kill "$pid" 2>/dev/null || true; done
+    wait
+}
+
 # Each scenario gets its own directory and shell, with a time limit.
 export root
 functions=$(declare -f)
-for scenario in encrypt_a_bucket move_a_static_key start_before_the_import; do
+for scenario in probe_derived_credentials encrypt_a_bucket move_a_static_key start_before_the_import; do
     echo "== $scenario"
     mkdir "$work/$scenario"
     cd "$work/$scenario"
-    timeout 300 bash -euo pipefail -c "$functions; trap 'kill \$(jobs -p); wait' EXIT; $scenario" || { tail ./*.log; exit 1; }
+    timeout 300 bash -euo pipefail -c "$functions; trap stop_jobs EXIT; $scenario" || { tail ./*.log; exit 1; }
 done
