@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Moves SeaweedFS and many other keys from a real OpenBao to three nodes, with the commands and the policy of the manual.
-# Usage: scripts/front-ends/from-vault.sh KES BAO FOLDER [KEYS]
-# FOLDER and PYTHON are those of seaweedfs.sh. KEYS is the number of other keys, by default 100.
+# Usage: scripts/front-ends/from-vault.sh KES BAO WEED [KEYS]
+# WEED and PYTHON are those of seaweedfs.sh. KEYS is the number of other keys, by default 100.
 set -euo pipefail
-folder=$(realpath "${3:-.}") count=${4:-100}
+[ $# -ge 3 ] || { sed -n 's/^# Usage/Usage/p' "$0" >&2 && exit 2; }
+weed=$(realpath "$3") count=${4:-100}
 # shellcheck source=scripts/front-ends/steps.sh
 . "$(dirname "$0")/steps.sh"
 # shellcheck source=scripts/testing/manual-blocks.sh
@@ -18,9 +19,8 @@ daemon openbao "$clients" server -dev -dev-root-token-id=root -dev-listen-addres
 wait_for bao secrets enable transit
 bao write -f transit/keys/objects >/dev/null
 client curl --silent --fail --fail-early -H 'X-Vault-Token: root' -d '{}' "$source/v1/transit/keys/key-[1-$count]" >/dev/null
-xz -dc "$folder/weed.xz" >weed
-chmod +x weed
-coproc store { exec env -i HOME="$work" PYTHONPATH="$folder" "$(command -v "${PYTHON:-python3}")" -B "$here/python/with_seaweedfs.py"; }
+python=$(command -v "${PYTHON:-python3}")
+coproc store { exec env -i HOME="$work" AWS_EC2_METADATA_DISABLED=true "$python" -B "$here/python/with_seaweedfs.py" "$weed"; }
 pids+=($!)
 seaweedfs start $source root "$SSL_CERT_FILE"
 seaweedfs write
