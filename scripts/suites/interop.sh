@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Runs a test suite that uses the official Go SDK against Keswick servers.
-# Usage: scripts/suites/interop.sh FOLDER [KES [STORE]]
-#   FOLDER  the suite, a Go program
+# Runs scripts/sdk-client, a test suite that uses the official Go SDK, against Keswick servers.
+# Usage: scripts/suites/interop.sh [KES [STORE]]
 #   KES     the server binary (default: target/debug/kes)
 #   STORE   fs (default): one server that stores keys in files
 #           cluster: three nodes
@@ -9,10 +8,10 @@
 # INTEROP_ARGS holds additional arguments for the suite.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --caches bash "$0" "$@"
-suite=$(cd "$1" && pwd)
+suite=$(realpath "$(dirname "$0")/../sdk-client")
 target=${CARGO_TARGET_DIR:-$(dirname "$0")/../../target}
-kes=$(realpath "${2:-$target/debug/kes}")
-store=${3:-fs}
+kes=$(realpath "${1:-$target/debug/kes}")
+store=${2:-fs}
 case $store in
 fs) nodes=1 arguments=() ;;
 cluster) nodes=3 arguments=(-delete-visible 5s) ;;
@@ -45,9 +44,8 @@ cleanup() {
     rm -rf "$work"
 }
 trap cleanup EXIT
-cp -r "$suite" "$work/suite"
+go -C "$suite" build -buildvcs=false -o "$work/client" .
 cd "$work"
-(cd suite && go build -o ../client .)
 
 admin=$("$kes" identity 2>/dev/null)
 app=$("$kes" identity 2>/dev/null)
@@ -151,32 +149,8 @@ if [ "$store" = outages ]; then
     killer=$!
 fi
 
-run_suite() { # arguments
-    # shellcheck disable=SC2086
-    ./client -server "$servers" -admin-key "$admin" -app-key "$app" -policy app "${arguments[@]}" ${INTEROP_ARGS:-} "$@" |
-        tee outcome
-}
-
-# Prints a pattern of the checks that failed because a node was killed. Fails if any check failed for another reason.
-# The suite misjudges two cases:
-# * It retries only requests that got no response at all, not those whose response was cut off.
-# * It counts a log stream as open if no denial arrives within 2 s, even if the node is down for that long.
-cut_off() {
-    [ "$store" = outages ] || return 1
-    local broken='.*(connection reset by peer|unexpected EOF)'
-    local silent='(/v1/log/(audit|error): (policy says false, got success|got success, want 403 "[^"]*")(; )?)+'
-    local lost="^FAIL ([^:]*): ($broken|$silent)\$"
-    grep '^FAIL' outcome | grep -Eqv "$lost" && return 1
-    sed -En "s#$lost#\\1#p" outcome | sort -u | paste -sd '|'
-}
-
-again=()
-for attempt in 1 2 3; do
-    run_suite "${again[@]}" && exit 0
-    checks=$(cut_off) && [ -n "$checks" ] || break
-    echo "--- again, as a node was killed during these checks: $checks" >&2
-    again=(-run "^($checks)\$" -rounds 1)
-done
+# shellcheck disable=SC2086 # INTEROP_ARGS holds several arguments.
+./client -server "$servers" -admin-key "$admin" -app-key "$app" -policy app "${arguments[@]}" ${INTEROP_ARGS:-} && exit 0
 for node in $(seq "$nodes"); do
     echo "--- the errors of node $node" >&2
     tail -n 50 "node$node.err" >&2
