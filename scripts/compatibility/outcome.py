@@ -24,6 +24,10 @@ VOLATILE = re.compile(
     r"|^kes_(http_request_failure|snapshot_timestamp_seconds)"
 )
 
+# Keys of JSON objects that are generated IDs in hex, such as node IDs. They differ between runs, so all of them count
+# as one field named `*`, whose values are compared like the items of a list.
+GENERATED_ID = re.compile(r"[0-9a-f]{16,}")
+
 
 @dataclass
 class Outcome:
@@ -66,7 +70,7 @@ def json_fields(value: object, path: str) -> Iterator[str]:
         yield path
     if isinstance(value, dict):
         for name, member in value.items():
-            yield from json_fields(member, f"{path}.{name}")
+            yield from json_fields(member, f"{path}.{'*' if GENERATED_ID.fullmatch(name) else name}")
     elif isinstance(value, list):
         for item in value:
             yield from json_fields(item, f"{path}[]")
