@@ -2,8 +2,6 @@
 """Checks that the requests and commands that succeed with a released program also succeed with a new one."""
 
 import argparse
-import lzma
-import os
 import re
 import sys
 import tempfile
@@ -16,7 +14,7 @@ from outcome import Outcome, differences
 from recording import Recording
 from routes import all_routes, uncovered
 from scenarios import SCENARIOS, Scenario, cluster
-from server import Credentials, Program
+from server import Credentials, Program, isolate, unpack
 
 # Number of scenarios that run at the same time. They mostly wait for servers.
 JOBS = 4
@@ -24,13 +22,6 @@ JOBS = 4
 # A scenario, the program that it starts with, and the program that it upgrades to.
 Run = tuple[Scenario, Program, Program]
 Results = dict[Run, dict[str, Outcome]]
-
-
-def unpack(archive: Path, directory: Path) -> Program:
-    path = directory / archive.parent.name
-    path.write_bytes(lzma.decompress(archive.read_bytes()))
-    path.chmod(0o700)
-    return Program(path.name, path)
 
 
 def title(run: Run) -> str:
@@ -105,9 +96,7 @@ def main() -> int:
     archives = sorted(arguments.released.glob("*/kes.xz"))
     if not archives:
         parser.error(f"{arguments.released} has no released programs")
-    if not os.environ.get("KES_ISOLATED"):
-        isolate = Path(__file__).resolve().parents[1] / "testing/isolate.sh"
-        os.execv(isolate, [str(isolate), "--loopback", sys.executable, *sys.argv])
+    isolate()
     with tempfile.TemporaryDirectory() as directory:
         return 0 if check(Program("new", arguments.kes.resolve()), archives, Path(directory), arguments.verbose) else 1
 

@@ -20,9 +20,14 @@ class Connection:
         self.https = http.client.HTTPSConnection("127.0.0.1", port, context=context, timeout=TIMEOUT)
 
     def send(self, route: str, body: bytes | None, headers: dict[str, str]) -> Outcome:
+        """Sends a request, and reconnects if the server has closed the connection since the previous request."""
+        is_reused = self.https.sock is not None
+        outcome = self.send_once(route, body, headers)
+        return self.send_once(route, body, headers) if is_reused and outcome.status == 0 else outcome
+
+    def send_once(self, route: str, body: bytes | None, headers: dict[str, str]) -> Outcome:
         """Sends a request. The status is 0 if the server is unreachable."""
         method, path = route.split()
-        is_reused = self.https.sock is not None
         try:
             self.https.request(method, path, body, headers)
             with self.https.getresponse() as response:
@@ -32,8 +37,7 @@ class Connection:
                 return Outcome(response.status < 300, response.status, response.read(), route)
         except (OSError, http.client.HTTPException) as error:
             self.close()
-            # The server may have closed the connection since the previous request.
-            return self.send(route, body, headers) if is_reused else Outcome(False, 0, repr(error).encode(), route)
+            return Outcome(False, 0, repr(error).encode(), route)
 
     def close(self) -> None:
         self.https.close()

@@ -2,9 +2,12 @@
 
 import itertools
 import json
+import lzma
+import os
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -20,6 +23,13 @@ PORTS = itertools.count(20000)
 DIRECTORY_KEYSTORE = {"keystore": {"fs": {"path": "keys"}}}
 
 T = TypeVar("T")
+
+
+def isolate(*options: str) -> None:
+    """Restarts this script with its own network and a read-only file system, unless it is already isolated."""
+    if not os.environ.get("KES_ISOLATED"):
+        script = Path(__file__).resolve().parents[1] / "testing/isolate.sh"
+        os.execv(script, [str(script), "--loopback", *options, sys.executable, *sys.argv])
 
 
 def repeat(attempt: Callable[[], T], is_final: Callable[[T], bool]) -> T:
@@ -47,6 +57,14 @@ class Program:
         """Runs a command that needs no server and must succeed."""
         arguments = [str(self.path), *command.split()]
         return subprocess.check_output(arguments, cwd=directory, env={}, text=True, timeout=TIMEOUT)
+
+
+def unpack(archive: Path, directory: Path) -> Program:
+    """Decompresses the program NAME/kes.xz into `directory`."""
+    path = directory / archive.parent.name
+    path.write_bytes(lzma.decompress(archive.read_bytes()))
+    path.chmod(0o700)
+    return Program(path.name, path)
 
 
 class Credentials:

@@ -1,0 +1,154 @@
+"""Checks that a program serves everything that a release has stored, as expect.json describes it.
+
+Functions that return a number return how many ciphertexts they have checked.
+"""
+
+import hashlib
+import json
+import shutil
+from pathlib import Path
+
+import released_make as stored
+from deployment import MEMBERS, SINGLE_SERVERS, Node, running
+from outcome import Json
+from server import Program, wait_for
+
+
+def check(program: Program, directory: Path) -> str:
+    expected = json.loads((directory / "expect.json").read_bytes())
+    cluster, count = expected["stores"]["cluster"], 0
+    for name in SINGLE_SERVERS:
+        with running(program, directory, name) as (node,):
+            count += verify_store(node, expected["stores"][name])
+            undo_states(node, expected["stores"][name])
+
+    with running(program, directory, *MEMBERS) as nodes:
+        for node in nodes:
+            count += verify_store(node, cluster)
+            if "imports" in cluster:
+                node.require(node.send("DELETE /v1/key/delete/essential").status == 409, "the key is no longer essential")
+        undo_states(nodes[-1], cluster)
+
+    for name in MEMBERS:
+        shutil.rmtree(directory / f"data-{name}")
+    with running(program, directory, *MEMBERS) as (first, _, last):
+        if "aws_kms" in (directory / f"{first.name}.yml").read_text():
+            # A new cluster creates this key after it has become ready. The restore must not race with that change.
+            wait_for("the key of AWS clients", lambda: first.send("GET /v1/key/describe/aws-kms-clients").ok)
+        first.command("cluster snapshot restore backup.kes")
+        last.wait_until_ready()
+        count += verify_store(last, cluster)
+        undo_states(last, cluster)
+
+    rotated = sorted(path.name for path in directory.glob("audit/audit.jsonl?*") if path.suffix not in (".key", ".head"))
+    program.output(directory / "audit", f"audit verify {' '.join(rotated)} audit.jsonl")
+    return f"{count} ciphertexts of {expected['version']} checked, snapshot restored, audit log verified"
+
+
+def verify_store(node: Node, store: Json) -> int:
+    """Checks all kinds of data that `store` has. Single servers and older releases have fewer kinds."""
+    count = verify_keys(node, store)
+    count += sum(verify_state(node, key, expected) for key, expected in store.get("states", {}).items())
+    if "policy" in store:
+        verify_policy(node, store["policy"], store["identity"])
+    if "attributes" in store:
+        count += verify_attributes(node, store["attributes"])
+    if "imports" in store:
+        count += verify_imports(node, store["imports"])
+    return count
+
+
+def verify_ciphertexts(node: Node, key: str, uses: list[list[str]]) -> int:
+    for plaintext, context, ciphertext in uses:
+        response = node.call(f"PUT /v1/key/decrypt/{key}", {"ciphertext": ciphertext, "context": context})
+        node.require(response["plaintext"] == plaintext, f"{key} returns a wrong plaintext")
+    return len(uses)
+
+
+def verify_key(node: Node, key: str, expected: Json) -> int:
+    response = node.call(f"PUT /v1/key/hmac/{key}", stored.HMAC_REQUEST)
+    node.require(response["hmac"] == expected["hmac"], f"{key} returns a wrong HMAC")
+    return verify_ciphertexts(node, key, expected["uses"])
+
+
+def verify_listed(node: Node, keys: set[str]) -> None:
+    missing, pattern = set(keys), "*"
+    while pattern:
+        page = node.call(f"GET /v1/key/list/{pattern}")
+        missing -= set(page["names"])
+        pattern = page.get("continue_at")
+    node.require(not missing, f"keys are not listed: {sorted(missing)}")
+
+
+def verify_keys(node: Node, store: Json) -> int:
+    verify_listed(node, set(store["keys"]))
+    for key in store["gone"]:
+        node.require(node.send(f"GET /v1/key/describe/{key}").status == 404, f"{key} is no longer deleted")
+    return sum(verify_key(node, key, expected) for key, expected in store["keys"].items())
+
+
+def verify_state(node: Node, key: str, expected: Json) -> int:
+    """Checks that a key named PREFIX-STATE is still in that state."""
+    state = key.partition("-")[2]
+    if state in ("versions", "added", "scheduled"):
+        verify_key(node, key, expected)
+    else:
+        for _, context, ciphertext in expected["uses"]:
+            status = node.send(f"PUT /v1/key/decrypt/{key}", {"ciphertext": ciphertext, "context": context}).status
+            node.require(400 <= status < 500, f"{key} must reject its first ciphertexts, but returns {status}")
+    if state == "scheduled":
+        hours = node.call(f"GET /v1/key/describe/{key}?versions").get("rotate_every_hours")
+        node.require(hours == stored.ROTATION_HOURS, f"{key} has a wrong schedule: {hours}")
+    return len(expected["uses"]) + verify_ciphertexts(node, key, expected.get("later", []))
+
+
+def undo_states(node: Node, store: Json) -> None:
+    """Restores and enables the removed and disabled keys and versions, and checks that they work again."""
+    for key, expected in store.get("states", {}).items():
+        match key.partition("-")[2]:
+            case "disabled":
+                node.call(f"PUT /v1/key/enable/{key}")
+            case "removed":
+                node.call(f"PUT /v1/key/restore/{key}", {"id": node.call(f"GET /v1/key/deleted/{key}")["keys"][0]["id"]})
+            case "disabled-version":
+                node.call(f"PUT /v1/key/enable/{key}", {"version": 1})
+            case "removed-version":
+                node.call(f"PUT /v1/key/restore/{key}", {"version": 1})
+                node.call(f"PUT /v1/key/enable/{key}", {"version": 1})
+        verify_key(node, key, expected)
+
+
+def verify_policy(node: Node, name: str, identity: str) -> None:
+    policy = node.call(f"GET /v1/policy/read/{name}")
+    for kind, rules in stored.POLICY.items():
+        node.require(list(policy.get(kind, [])) == rules, f"the {kind} rules of the policy have changed")
+    node.require(node.call(f"GET /v1/identity/describe/{identity}").get("policy") == name, "the identity has lost its policy")
+
+
+def verify_attributes(node: Node, expected: Json) -> int:
+    current = expected["current"]
+    request = {"KeyId": "alias/prod", "CiphertextBlob": expected["blob"], "EncryptionContext": stored.AWS_CONTEXT}
+    plaintext = node.aws(current, "Decrypt", **request).get("Plaintext")
+    node.require(plaintext == expected["plain"], "the alias or the current AWS secret is lost")
+    node.require(node.aws(expected["revoked"], "Decrypt", **request).status in (400, 403), "the AWS secret is no longer revoked")
+    description = node.aws(current, "DescribeKey", KeyId="alias/prod").get("KeyMetadata", "Description")
+    node.require(description == stored.DESCRIPTION, "the description is lost")
+    tag = node.aws(current, "ListResourceTags", KeyId="labelled").get("Tags", 0, "TagValue")
+    node.require(tag == stored.TAG_VALUE, "the tag is lost")
+    node.require(node.send("DELETE /v1/key/delete/labelled").status == 409, "the key is no longer protected")
+    dotted = {"plaintext": stored.TRANSIT_PLAINTEXT, "context": stored.TRANSIT_CONTEXT, "ciphertext": expected["dotted"]}
+    return 1 + verify_transit(node, "my.bucket", [dotted])
+
+
+def verify_transit(node: Node, key: str, items: list[Json]) -> int:
+    for item in items:
+        request = {field: value for field, value in item.items() if value and field != "plaintext"}
+        response = node.call(f"POST /v1/transit/decrypt/{key}", request)
+        node.require(response["data"]["plaintext"] == item["plaintext"], f"{key} returns a wrong plaintext")
+    return len(items)
+
+
+def verify_imports(node: Node, expected: Json) -> int:
+    digest = hashlib.sha256(node.command("file decrypt file.age").encode()).hexdigest()
+    node.require(digest == expected["file"], "the encrypted file has a wrong plaintext")
+    return sum(verify_transit(node, key, items) for key, items in expected["imported"].items())
