@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
+use crate::harness::machine::proxy::LinkMode;
 use crate::harness::server::free_port;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 
@@ -32,6 +33,7 @@ async fn assert_creates(cluster: &Cluster, index: usize, key: &str) {
 
 /// One of three nodes is down, and the operator tries to remove the wrong one. The two running nodes keep serving.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_removal_that_leaves_no_majority_is_refused() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -58,6 +60,23 @@ async fn a_removal_that_leaves_no_majority_is_refused() {
     }
     assert_eq!(voters(&cluster, leader).await, [names[leader].clone()]);
     assert_creates(&cluster, leader, "after-removals").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_serves_nothing_even_if_no_follower_confirms_the_removal() {
+    let (cluster, network) = Cluster::start_with_proxies(1).await;
+    cluster.nodes[0].kes_ok("cluster upgrade");
+    let leader = cluster.leader().await;
+    let (removed, follower) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (node, path) = (&cluster.nodes[removed], "/v1/key/generate/predefined-key");
+    node.until_key_exists("predefined-key").await;
+    assert_eq!(node.call("PUT", path).await.status, 200);
+    network.set_both(removed, follower, LinkMode::Reset);
+
+    cluster.nodes[leader].kes_ok(&format!("cluster remove {}", node.name));
+    let response = node.call("PUT", path).await;
+    assert_eq!(response.status, 503, "{}", response.text());
+    node.until_phase("removed");
 }
 
 /// A forced removal stays pending until the missing node is back.
@@ -98,6 +117,7 @@ async fn a_forced_removal_ends_when_the_missing_node_is_back() {
 
 /// Two voters are less available than one. The operator gets a warning and can undo the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn adding_a_second_voter_warns_and_can_be_undone() {
     let mut cluster = Cluster::start(1).await;
     let port = free_port();
@@ -121,6 +141,7 @@ async fn adding_a_second_voter_warns_and_can_be_undone() {
 
 /// A dead learner must not be promoted: it would raise the quorum without contributing to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn an_unreachable_learner_is_not_promoted() {
     let mut cluster = Cluster::start(1).await;
     let port = free_port();
@@ -258,6 +279,7 @@ async fn a_cluster_recovers_after_all_addresses_change() {
 /// The second of two voters was destroyed without being removed. A node with the same ID and an empty disk can take its
 /// place, so that it can be removed. This is safe because the first voter has every acknowledged entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_lost_second_voter_can_be_replaced_by_an_empty_node() {
     let mut cluster = Cluster::start(1).await;
     let port = free_port();
@@ -306,6 +328,7 @@ async fn a_lost_second_voter_can_be_replaced_by_an_empty_node() {
 /// `kes cluster leave`. The test uses learners, because a learner remembers its last leader and can still send the
 /// request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_node_that_was_replaced_does_not_remove_its_successor() {
     let mut cluster = Cluster::start(1).await;
     for index in [1, 2] {

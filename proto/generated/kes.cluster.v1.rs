@@ -1654,7 +1654,7 @@ pub mod control_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Makes the called node ask the voters whether it was removed. Sent by the leader that has removed it. Older nodes
+        /// Makes the called node stop serving clients. Sent by the leader that has committed its removal. Older nodes
         /// don't implement this call.
         pub async fn notify_removal(
             &mut self,
@@ -1836,7 +1836,7 @@ pub mod control_service_server {
             tonic::Response<super::RequestRootKeyResponse>,
             tonic::Status,
         >;
-        /// Makes the called node ask the voters whether it was removed. Sent by the leader that has removed it. Older nodes
+        /// Makes the called node stop serving clients. Sent by the leader that has committed its removal. Older nodes
         /// don't implement this call.
         async fn notify_removal(
             &self,

@@ -163,7 +163,7 @@ pub(crate) trait PeerClient: Send + Sync + 'static {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>>;
 
-    /// Notifies `node` that it was removed from the cluster, and waits until it has verified that.
+    /// Notifies `node` that it was removed from the cluster, and waits until it has handled the notification.
     fn notify_removal<'a>(
         &'a self,
         node: NodeId,

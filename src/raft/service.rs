@@ -128,8 +128,8 @@ impl ControlRpc for RaftHandle {
         Box::pin(async move { self.membership().remove_as_leader(&removal).await })
     }
 
-    fn check_own_removal(&self) -> RpcFuture<'_, ()> {
-        Box::pin(self.recovery().detect_removal())
+    fn handle_removal_notification(&self, sender: NodeId) -> RpcFuture<'_, ()> {
+        Box::pin(self.recovery().handle_removal_notification(sender))
     }
 
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>> {

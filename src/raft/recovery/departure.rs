@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use keswick_base::log_throttle::LogThrottle;
-use keswick_storage::Departure;
+use keswick_storage::{Departure, NodeId};
 use tokio::time::Instant;
 
 use crate::error::ClusterError;
@@ -25,7 +25,7 @@ const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Recovery {
-    /// Returns whether a majority of the other voters has reported that this node is not a member.
+    /// Returns whether the leader or a majority of the other voters has reported that this node is not a member.
     pub fn is_removed(&self) -> bool {
         self.is_removed.load(Ordering::Relaxed)
     }
@@ -39,7 +39,7 @@ impl Recovery {
     /// has received the notification.
     pub(crate) async fn notify_of_removal(&self, member: &MemberView) -> bool {
         if member.id == self.local.view().node_id {
-            self.detect_removal().await;
+            self.record_removal("it has committed its own removal");
             return false;
         }
         let peers = &self.dialer;
@@ -49,15 +49,35 @@ impl Recovery {
             .is_ok()
     }
 
+    /// Handles the notification of `sender` that it has committed the removal of this node.
+    ///
+    /// A voter or the leader is trusted without a poll: the other voters may not know of the removal yet, or be unreachable.
+    /// Any other sender may be a former member, which must not be able to stop this node.
+    pub(crate) async fn handle_removal_notification(&self, sender: NodeId) {
+        let view = self.local.view();
+        let is_leader = view.leader.as_ref().is_some_and(|(id, _)| *id == sender);
+        if is_leader || view.voters().any(|voter| voter.id == sender) {
+            self.record_removal("the leader has reported its removal");
+        } else {
+            self.detect_removal().await;
+        }
+    }
+
     /// Asks the other voters whether this node was removed, and records it if a majority says so.
-    pub(crate) async fn detect_removal(&self) {
-        if self.query_removal().await && !self.is_removed.swap(true, Ordering::Relaxed) {
+    async fn detect_removal(&self) {
+        if self.query_removal().await {
+            self.record_removal("a majority of the other members does not list it");
+        }
+    }
+
+    /// Stops this node from serving clients, and logs that once with `evidence`.
+    fn record_removal(&self, evidence: &str) {
+        if !self.is_removed.swap(true, Ordering::Relaxed) {
             self.removal_found.notify_one();
             tracing::error!(
-                "this node was removed from the cluster: a majority of the other members does not list it. To add it \
-                 again, stop it, move its data directory aside with `kes cluster reset`, start it, and run `kes \
-                 cluster join`. If nobody removed it, keep its data directory: the other members may run on older \
-                 copies of theirs"
+                "this node was removed from the cluster: {evidence}. To add it again, stop it, move its data directory \
+                 aside with `kes cluster reset`, start it, and run `kes cluster join`. If nobody removed it, keep its \
+                 data directory: the other members may run on older copies of theirs"
             );
         }
     }

@@ -90,8 +90,8 @@ pub(crate) trait ControlRpc: Send + Sync + 'static {
     fn transfer_leadership(&self, name: String) -> RpcFuture<'_, Result<(), MembershipError>>;
     /// Removes a member. Fails unless this node is the leader.
     fn remove(&self, removal: RemovalRequest) -> RpcFuture<'_, Result<LogId, MembershipError>>;
-    /// Asks the voters whether this node was removed, and stops serving if it was.
-    fn check_own_removal(&self) -> RpcFuture<'_, ()>;
+    /// Handles the notification of `sender` that this node was removed, and stops serving if it was.
+    fn handle_removal_notification(&self, sender: NodeId) -> RpcFuture<'_, ()>;
     /// Makes this node campaign immediately.
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>>;
 }

@@ -287,8 +287,8 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::NotifyRemovalRequest>,
     ) -> Result<Response<proto::NotifyRemovalResponse>, Status> {
-        self.caller(&request)?;
-        self.control.check_own_removal().await;
+        let sender = self.caller(&request)?;
+        self.control.handle_removal_notification(sender).await;
         Ok(Response::new(proto::NotifyRemovalResponse {}))
     }
 

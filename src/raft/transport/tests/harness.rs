@@ -180,7 +180,7 @@ impl ControlRpc for StubControlService {
         Box::pin(async { Err(ClusterError::Overloaded.into()) })
     }
 
-    fn check_own_removal(&self) -> RpcFuture<'_, ()> {
+    fn handle_removal_notification(&self, _sender: NodeId) -> RpcFuture<'_, ()> {
         Box::pin(async {})
     }
 
