@@ -189,7 +189,7 @@ impl Guard {
             let _ = answer.send(told);
             drop(unused);
         };
-        drop(task::spawn_on(
+        drop(task::spawn_unsupervised_on(
             &self.runtime,
             with_current_request(task.in_current_span()),
         ));

@@ -427,7 +427,7 @@ impl ClusterAdmin {
             return Err(RotationError::Busy);
         };
         let (raft, seals) = (self.raft.clone(), Arc::clone(&self.seals));
-        let rotation = task::spawn_on(
+        let rotation = task::spawn_unsupervised_on(
             &self.runtime,
             with_current_request(async move {
                 let _permit = permit;

@@ -111,7 +111,7 @@ impl Drop for ProofEntry {
     fn drop(&mut self) {
         if let (Some(store), Ok(runtime)) = (self.store.take(), Handle::try_current()) {
             let name = std::mem::take(&mut self.name);
-            drop(task::spawn_on(&runtime, async move {
+            drop(task::spawn_unsupervised_on(&runtime, async move {
                 remove_entry(&*store, &name).await;
             }));
         }

@@ -84,7 +84,7 @@ impl RemoteKeySet {
         }
         let set = Arc::clone(self);
         // Fetch in a task, so that a client that disconnects doesn't cancel the fetch for other clients.
-        let fetch = task::spawn(async move {
+        let fetch = task::spawn_unsupervised(async move {
             let began = Instant::now();
             if let Ok(keys) = set.client.record(set.fetch().await) {
                 set.keys.store(Some(Arc::new((keys, began))));

@@ -18,6 +18,7 @@ use keswick_api::{ConfigHealth, ConfigSummary, DrainSignal, PortApis, RouteSetti
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::tasks::published::Published;
+use keswick_base::tasks::supervision;
 use keswick_keys::cache::KeyCache;
 use keswick_keys::cache::actor::KeyCacheActor;
 use keswick_keys::cache::messages::ReplaceExpiry;
@@ -45,6 +46,8 @@ use super::startup::restarts::RestartRecord;
 pub(crate) enum FatalFailure {
     /// The actor with this name died.
     Actor(&'static str),
+    /// A background task or thread panicked.
+    Panic,
     /// The storage failed with this error message.
     Storage(String),
 }
@@ -303,22 +306,27 @@ impl Node {
     /// Waits until a component of the node dies. The node must then stop.
     pub(crate) async fn until_fatal_failure(&self) -> FatalFailure {
         let mut deaths = self.deaths.clone();
-        // Each actor holds a sender, so the channel closes only when all actors are gone.
-        let died = deaths.wait_for(Option::is_some).await;
-        let part = died.ok().and_then(|died| *died).unwrap_or("last");
+        let failure = tokio::select! {
+            biased;
+            () = supervision::until_panic() => FatalFailure::Panic,
+            // Each actor holds a sender, so the channel closes only when all actors are gone.
+            died = deaths.wait_for(Option::is_some) => {
+                FatalFailure::Actor(died.ok().and_then(|died| *died).unwrap_or("last"))
+            }
+        };
         // Prefer reporting a storage failure, because it makes several components die in no fixed order.
         let storage = self
             .cluster
             .as_ref()
             .and_then(RunningCluster::storage_failure);
-        storage.map_or(FatalFailure::Actor(part), FatalFailure::Storage)
+        storage.map_or(failure, FatalFailure::Storage)
     }
 
     /// Shuts the node down: stops accepting connections, gives active requests time to finish, closes the keystore and
     /// flushes the logs.
     pub(crate) async fn shut_down(self) {
         self.draining.begin();
-        let has_failed = self.deaths.borrow().is_some();
+        let has_failed = self.deaths.borrow().is_some() || supervision::has_panicked();
         let (reply, drained) = oneshot::channel();
         if self.ingress.try_send(Drain { reply }).is_ok() {
             let limit = SHUTDOWN_GRACE + Duration::from_secs(1);

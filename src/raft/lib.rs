@@ -27,6 +27,8 @@ pub mod transport;
 mod view;
 mod view_updates;
 
+#[cfg(debug_assertions)]
+pub use election::planted_panic::plant_election_panic;
 pub use error::RespondingVoterCount;
 pub use error::{ClusterError, ProposeError};
 pub use handle::RaftHandle;

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use keswick_base::tasks::supervision::supervise;
 use keswick_base::tasks::{background, task};
 use tokio::sync::oneshot;
 
@@ -77,7 +78,7 @@ impl DiskExecutor for ThreadExecutor {
 
 fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let builder = std::thread::Builder::new().name(name.to_owned());
-    builder.spawn(work).map(drop)
+    builder.spawn(|| supervise(work)).map(drop)
 }
 
 /// Handle for running blocking jobs and waiting for their results. The default runs them on threads.

@@ -1,4 +1,4 @@
-//! The runtime that openraft uses: tokio, with longer timeouts.
+//! The runtime that openraft uses: tokio, with longer timeouts, and with tasks whose panics stop the server.
 //!
 //! openraft 0.9 cancels a call with log entries after one heartbeat interval, and a request for a vote within the
 //! leader's lease. Over a slow link, or with a slow disk, no call would ever complete. Neither limit can be configured
@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use keswick_base::limits::RAFT_CALL_TIMEOUT;
+use keswick_base::tasks::supervision::supervise_future;
 use openraft::{AsyncRuntime, TokioRuntime};
 
 /// Shortest timeout that openraft gets. It exceeds [`RAFT_CALL_TIMEOUT`], so that the transport ends each call.
@@ -47,7 +48,7 @@ impl AsyncRuntime for RaftRuntime {
         T: Future + Send + 'static,
         T::Output: Send + 'static,
     {
-        TokioRuntime::spawn(future)
+        TokioRuntime::spawn(supervise_future(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use keswick_base::clock::Timestamp;
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::os::os_error;
+use keswick_base::tasks::supervision::supervise;
 use keswick_telemetry::audit::AuditMetrics;
 use rustix::io::Errno;
 
@@ -78,7 +79,7 @@ impl Syslog {
         let (syslog, courier) = Self::new(settings, node, figures, SenderTiming::DEFAULT);
         std::thread::Builder::new()
             .name("audit-syslog".to_owned())
-            .spawn(move || courier.run())
+            .spawn(move || supervise(|| courier.run()))
             .map_err(AuditLogError::Thread)?;
         Ok(syslog)
     }

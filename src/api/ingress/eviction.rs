@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::{AbortHandle, Abortable};
 use keswick_base::limits::KEEP_ALIVE;
 use keswick_base::log_throttle::LogThrottle;
+use keswick_base::tasks::supervision::supervise_future;
 
 use super::request_handler::{Connection, RequestHandler};
 
@@ -68,7 +69,10 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
         let mut open = all.open.borrow_mut();
         open.insert(id, OpenConnection { state, task });
         if open.len() >= limit && !all.is_searching.replace(true) {
-            tokio::task::spawn_local(free_connections(Rc::clone(handler), limit));
+            tokio::task::spawn_local(supervise_future(free_connections(
+                Rc::clone(handler),
+                limit,
+            )));
         }
         Registration(id)
     });

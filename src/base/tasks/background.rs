@@ -2,10 +2,12 @@
 
 use std::io;
 
+use super::supervision::supervise;
+
 /// The `nice` value of background threads.
 const BACKGROUND_NICENESS: i32 = 10;
 
-/// Runs `work` on a new thread with low CPU priority.
+/// Runs `work` on a new thread with low CPU priority. A panic in `work` stops the server.
 ///
 /// # Errors
 ///
@@ -17,7 +19,7 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()>
             // On Linux, `nice` affects only the calling thread. Ignore the error: the work then runs at normal
             // priority.
             let _ = rustix::process::nice(BACKGROUND_NICENESS);
-            work();
+            supervise(work);
         })
         .map(drop)
 }

@@ -5,4 +5,5 @@ pub mod backoff;
 pub mod exit;
 pub mod published;
 pub mod pulse;
+pub mod supervision;
 pub mod task;

@@ -9,7 +9,9 @@ use std::pin::Pin;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// Runs `future` as a task of the current runtime.
+use super::supervision::supervise_future;
+
+/// Runs `future` as a task of the current runtime. A panic in the task stops the server.
 ///
 /// # Panics
 ///
@@ -18,8 +20,29 @@ pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static
     spawn_on(&Handle::current(), future)
 }
 
-/// Runs `future` as a task of `runtime`.
+/// Runs `future` as a task of `runtime`. A panic in the task stops the server.
 pub fn spawn_on<T: Send + 'static>(
+    runtime: &Handle,
+    future: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    let future: Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(future);
+    spawn_unsupervised_on(runtime, supervise_future(future))
+}
+
+/// Runs `future` as a task of the current runtime. A panic ends only this task. Use it for the work of a single request or
+/// keystore call, whose input must not be able to stop the server.
+///
+/// # Panics
+///
+/// If it is called outside a runtime.
+pub fn spawn_unsupervised<T: Send + 'static>(
+    future: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    spawn_unsupervised_on(&Handle::current(), future)
+}
+
+/// Runs `future` like [`spawn_unsupervised`], as a task of `runtime`.
+pub fn spawn_unsupervised_on<T: Send + 'static>(
     runtime: &Handle,
     future: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {

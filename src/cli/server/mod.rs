@@ -14,6 +14,7 @@ use keswick_api::Reloader;
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::tasks::supervision;
 use keswick_base::text::redaction::redact_keys;
 use keswick_crypto::api_key::ApiKey;
 use keswick_providers::rejected_credentials;
@@ -37,9 +38,9 @@ use crate::node::{
 /// Lowest acceptable open file limit. Enough for the server's and the cluster's files, plus a few connections.
 const OPEN_FILES_MIN: u64 = 64;
 
-/// Exit code used when an actor (a long-running server task) dies. MinIO KES doesn't use this code, so orchestrators
+/// Exit code used when an actor dies or a background task panics. MinIO KES doesn't use this code, so orchestrators
 /// can recognize the cause.
-const EXIT_ACTOR_DIED: u8 = 70;
+const EXIT_INTERNAL_ERROR: u8 = 70;
 
 /// Exit code used when a cluster node's disk fails. This is `EX_TEMPFAIL`, because the operator can repair the disk and
 /// no acknowledged write is lost.
@@ -48,7 +49,7 @@ const EXIT_STORAGE_FAILED: u8 = 75;
 /// Signal that a process receives when it writes beyond its file size limit.
 const FILE_SIZE_LIMIT_SIGNAL: rustix::process::Signal = rustix::process::Signal::XFSZ;
 
-/// Runs the server until a signal stops it, an actor dies or its storage fails.
+/// Runs the server until a signal stops it, an actor dies, a background task panics or its storage fails.
 pub(super) fn run(args: &ServerArgs) -> ExitCode {
     #[cfg(debug_assertions)]
     apply_test_overrides();
@@ -75,8 +76,11 @@ pub(super) fn run(args: &ServerArgs) -> ExitCode {
             let (what, code) = match death {
                 FatalFailure::Actor(actor) => (
                     format!("the {actor} actor stopped unexpectedly"),
-                    EXIT_ACTOR_DIED,
+                    EXIT_INTERNAL_ERROR,
                 ),
+                FatalFailure::Panic => {
+                    ("a background task panicked".to_owned(), EXIT_INTERNAL_ERROR)
+                }
                 FatalFailure::Storage(reason) => (
                     format!("the storage of this node failed ({reason})"),
                     EXIT_STORAGE_FAILED,
@@ -129,9 +133,12 @@ impl OutputStreams {
 }
 
 /// Applies test overrides from environment variables. Tests can change the feature level to simulate a mixed-version
-/// cluster, and speed up the cluster clock.
+/// cluster, speed up the cluster clock, and make the election task panic.
 #[cfg(debug_assertions)]
 fn apply_test_overrides() {
+    if let Some(file) = std::env::var_os("KES_TEST_PANIC_FILE") {
+        keswick_raft::plant_election_panic(file.into());
+    }
     let level = std::env::var("KES_TEST_LEVEL").ok();
     if let Some(level) = level.and_then(|level| level.parse().ok()) {
         keswick_machine::level::override_supported(level);
@@ -195,6 +202,7 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
                 tokio::select! {
                     node = &mut starting => break node?,
                     () = signals.stop() => return Ok(StopReason::Signal),
+                    () = supervision::until_panic() => return Ok(StopReason::Died(FatalFailure::Panic)),
                     () = reloads.postpone_signal() => {
                         consoles.print_stderr("SIGHUP signal received. The configuration is reloaded when the server has started. If the start needs a corrected configuration, restart the server.\n");
                     }

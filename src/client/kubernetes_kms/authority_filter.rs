@@ -37,7 +37,7 @@ const PRIORITY_BYTES: usize = 5;
 /// Returns the server's end of the filtered `connection`. A task forwards both directions until one side closes it.
 pub(super) fn filtered(connection: UnixStream) -> DuplexStream {
     let (server_end, filter_end) = tokio::io::duplex(PAYLOAD_BYTES_MAX);
-    drop(task::spawn(async move {
+    drop(task::spawn_unsupervised(async move {
         let (from_client, mut to_client) = connection.into_split();
         let (mut from_server, to_server) = tokio::io::split(filter_end);
         // Ignore errors: both ends see that the connection is closed.

@@ -280,7 +280,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             return;
         };
         // Verify in a task, because a slow keystore needs more time than any caller waits.
-        let verification = task::spawn(async move {
+        let verification = task::spawn_unsupervised(async move {
             this.record_verification(this.probe_keys_and_entry().await);
             drop(turn);
         });
@@ -393,7 +393,9 @@ impl<M: MemberProber> SharedKeyStore<M> {
             files.remove_marker(mark).await;
         }
         if let Some(entry) = entry {
-            let _ = tokio::time::timeout(ENTRY_REMOVAL_WAIT, task::spawn(entry.remove())).await;
+            let _ =
+                tokio::time::timeout(ENTRY_REMOVAL_WAIT, task::spawn_unsupervised(entry.remove()))
+                    .await;
         }
         answers
     }
@@ -441,7 +443,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             let asked_at = self.state().asked_at;
             // Hold a weak reference, so that a keystore that is replaced in the meantime can be dropped.
             let doubted = Arc::downgrade(&self);
-            drop(task::spawn(async move {
+            drop(task::spawn_unsupervised(async move {
                 if let Some(at) = asked_at {
                     tokio::time::sleep_until(at + KEYSTORE_REVERIFY_INTERVAL).await;
                 }

@@ -176,7 +176,7 @@ impl RestoreCoordinator {
             tracing::info!("snapshot upload superseded by a newer one");
         }
         let watched = Arc::downgrade(&self.upload);
-        drop(task::spawn_on(
+        drop(task::spawn_unsupervised_on(
             &self.runtime,
             discard_upload_when_idle(watched, id),
         ));

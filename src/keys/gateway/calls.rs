@@ -179,7 +179,7 @@ impl KeystoreHandle {
     ) -> Result<T, StoreError> {
         let gateway = self.clone();
         let call = async move { gateway.run(operation, &health, span, call).await };
-        let ended = task::spawn_on(self.runtime(), with_current_request(call)).await;
+        let ended = task::spawn_unsupervised_on(self.runtime(), with_current_request(call)).await;
         ended.unwrap_or_else(|cancelled| Err(failed(cancelled)))
     }
 

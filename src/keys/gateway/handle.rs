@@ -101,7 +101,7 @@ impl Drop for CurrentStore {
     fn drop(&mut self) {
         if !self.closed.load(Ordering::Acquire) {
             // Does nothing if the runtime has shut down, in which case the keystore's tasks have ended too.
-            drop(task::spawn_on(
+            drop(task::spawn_unsupervised_on(
                 &self.runtime,
                 close(Arc::clone(&self.store)),
             ));
@@ -316,7 +316,7 @@ impl KeystoreHandle {
                 None => false,
             }
         };
-        if task::spawn_on(&self.shared.runtime, look)
+        if task::spawn_unsupervised_on(&self.shared.runtime, look)
             .await
             .unwrap_or(false)
         {

@@ -93,7 +93,7 @@ impl KesStore {
             && let Ok(request) = self.readiness_request()
         {
             let shared = Arc::clone(&self.shared);
-            drop(task::spawn(async move {
+            drop(task::spawn_unsupervised(async move {
                 shared.client.fail_back(&request, is_ready).await;
             }));
         }

@@ -38,7 +38,9 @@ impl KesStore {
         if self.shared.client.addresses().len() > 1 {
             let store = self.clone();
             // Don't delay the start, because some central servers may not respond.
-            drop(task::spawn(async move { store.compare_clusters().await }));
+            drop(task::spawn_unsupervised(async move {
+                store.compare_clusters().await
+            }));
         }
         Ok(())
     }

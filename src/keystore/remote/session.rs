@@ -359,7 +359,7 @@ impl<L: Authenticator> SessionInner<L> {
         let token = self.log_in(&mut gate).await?;
         drop(gate);
         // Revoke the old token, because it may still be valid for a long time.
-        task::spawn(self.revoke(Arc::clone(refused)));
+        task::spawn_unsupervised(self.revoke(Arc::clone(refused)));
         Ok(Some(token))
     }
 

@@ -5,6 +5,8 @@ pub(crate) mod disk_space;
 pub(crate) mod leadership_loss;
 pub(crate) mod leadership_transfer;
 pub(crate) mod log_loss;
+#[cfg(debug_assertions)]
+pub(crate) mod planted_panic;
 pub(crate) mod pre_vote;
 pub(crate) mod unreachable_leader;
 

@@ -118,7 +118,7 @@ impl KeyCache {
             landing.complete(&loaded);
             outcome.send_replace(Some(loaded));
         };
-        drop(task::spawn_on(
+        drop(task::spawn_unsupervised_on(
             self.shared.gateway.runtime(),
             with_current_request(load.instrument(span)),
         ));

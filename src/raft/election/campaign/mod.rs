@@ -249,6 +249,8 @@ impl CampaignController {
         let lease = self.0.timing.lease;
         let (mut refusals, mut led_since, mut last_vote) = (0, None, None);
         loop {
+            #[cfg(debug_assertions)]
+            super::planted_panic::panic_if_triggered();
             let metrics = self.0.raft.metrics().borrow().clone();
             if last_vote
                 .replace(metrics.vote)

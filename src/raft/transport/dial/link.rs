@@ -177,7 +177,7 @@ impl Link {
     fn start_attempt(&self) -> Attempt {
         let route = self.route.clone();
         let (pause, failures) = (Arc::clone(&self.pause), Arc::clone(&self.failures));
-        let task = task::spawn_on(&self.runtime, async move {
+        let task = task::spawn_unsupervised_on(&self.runtime, async move {
             let begin_at = lock(&pause).next(Instant::now());
             tokio::time::sleep_until(begin_at).await;
             let opened = route.open().await;
