@@ -14,15 +14,17 @@ COPY src src
 COPY scripts/packages/image-root.sh /usr/bin/
 # Shown by `kes --version` and `/version`.
 ARG KES_COMMIT
+# The cargo profile: `release` is optimized, and `trial` compiles quickly.
+ARG KES_PROFILE=release
 # Caches of the machine that builds: the crates that were fetched, and what was compiled of them. What
 # was compiled of another checkout must not be taken for this one, and cargo looks at times only.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/build/target \
     find src proto -exec touch {} + \
-    && cargo build --release --locked --bin kes \
+    && cargo build --profile "$KES_PROFILE" --locked --bin kes \
     && mkdir -p /image/etc/ssl/certs \
     && image-root.sh /image \
-    && strip -o /image/usr/bin/kes target/release/kes
+    && strip -o /image/usr/bin/kes "target/$KES_PROFILE/kes"
 # The libraries and the loader, at the paths where the program looks for them.
 RUN ldd /image/usr/bin/kes | grep -o '/[^ ]*' | xargs cp --dereference --parents -t /image \
     && cp /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/

@@ -12,7 +12,12 @@ start_docker() { # [OPTION...]
     retry 180 docker info
     tar -C /cache/base -c . | docker import -c 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin' - base >/dev/null
     docker tag base "$(grep -o 'debian:[^ ]*' scripts/Dockerfile)"
-    printf '#!/bin/sh\nmkdir -p target/release && cp /usr/local/bin/kes target/release/kes\n' >/data/bin/cargo
+    cat >/data/bin/cargo <<'END'
+#!/bin/sh -e
+[ "$1 $2" = "build --profile" ]
+grep -qxF "[profile.$3]" Cargo.toml
+install -D /usr/local/bin/kes "target/$3/kes"
+END
     chmod +x /data/bin/cargo
     stand_in "$(grep -o 'rust:[^ ]*' scripts/Dockerfile)" 'COPY cargo kes /usr/local/bin/'
 }
