@@ -4,7 +4,7 @@
 //! usable on every member, also after all nodes were killed. Until then, each failure must have a message for which
 //! `data/procedures/advice.toml` knows what to do.
 //!
-//! By default, the test plays one random case. `KES_PROCEDURES=TEXT` plays all cases whose names contain one of the
+//! By default, the test plays [`FIXED_CASES`]. `KES_PROCEDURES=TEXT` plays all cases whose names contain one of the
 //! comma-separated texts, so `/` selects every case.
 
 mod definition;
@@ -15,9 +15,19 @@ use std::sync::Mutex;
 
 use self::definition::Procedure;
 use self::operator::{Mistake, Operator};
-use crate::faults::number_from_env;
 use crate::harness::prerequisite::assert_isolated;
 use crate::harness::rng::Rng;
+use crate::harness::seed::fault_seed;
+
+/// Cases that are played by default: each kind of mistake, in the procedures that most easily lose keys.
+const FIXED_CASES: &[&str] = &[
+    "lost-majority/move-data/interrupted",
+    "replace-member/remove/repeated",
+    "restore-snapshot/copy-root-key/wrong-node",
+    "rotate-root-key/add-key/left-out",
+    "set-up-shares/create-root-key/interrupted",
+    "two-clusters/join/left-out",
+];
 
 /// Number of cases that are played at the same time.
 const THREADS: usize = 4;
@@ -64,12 +74,19 @@ fn all_cases(procedures: &[Procedure]) -> Vec<Case<'_>> {
 #[ignore = "needs a mount namespace"]
 fn a_mistake_in_a_procedure_loses_no_key() {
     assert_isolated();
-    let seed = number_from_env("KES_FAULT_SEED").unwrap_or_else(Rng::random_seed);
+    let seed = fault_seed();
     let procedures = Procedure::load_all();
     let mut cases = all_cases(&procedures);
     match std::env::var("KES_PROCEDURES") {
         Ok(texts) => cases.retain(|case| texts.split(',').any(|text| case.name().contains(text))),
-        Err(_) => cases = vec![*Rng::new(seed).pick(&cases)],
+        Err(_) => {
+            cases.retain(|case| FIXED_CASES.contains(&case.name().as_str()));
+            assert_eq!(
+                cases.len(),
+                FIXED_CASES.len(),
+                "a fixed case no longer exists"
+            );
+        }
     }
     assert!(!cases.is_empty(), "KES_PROCEDURES selects no case");
     let (waiting, failed) = (Mutex::new(cases.iter()), Mutex::new(Vec::new()));

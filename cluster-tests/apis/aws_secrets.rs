@@ -74,6 +74,7 @@ async fn replace_secrets(run: &TestDirectory, ports: &[u16]) -> (AwsClient, AwsC
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn all_nodes_of_a_cluster_follow_a_replacement() {
     let mut cluster = Cluster::prepare(3);
     cluster.add_cluster_setting("rotate_keys: 24h");
@@ -104,6 +105,7 @@ async fn all_nodes_of_a_cluster_follow_a_replacement() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn servers_on_one_directory_and_an_edge_server_follow_a_replacement() {
     let run = TestDirectory::new();
     let config = format!("{}\n{ENABLED}", recorded_config("http.yml"));

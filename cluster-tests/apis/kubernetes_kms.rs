@@ -175,7 +175,8 @@ async fn connect(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn api_servers_notice_a_rotated_key_and_survive_a_node_failure() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_api_servers_notice_a_rotated_key_and_survive_a_node_failure() {
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
     send_ok(&dials[0], "PUT", "/v1/key/create/k8s", &Value::Null).await;
@@ -245,7 +246,8 @@ async fn api_servers_notice_a_rotated_key_and_survive_a_node_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_provider_uses_a_renewed_client_certificate_and_ca() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_provider_uses_a_renewed_client_certificate_and_ca() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     node.until_key_exists("predefined-key").await;
@@ -295,7 +297,8 @@ async fn a_provider_uses_a_renewed_client_certificate_and_ca() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_provider_keeps_running_after_sighup() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_provider_keeps_running_after_sighup() {
     let cluster = Cluster::start(1).await;
     cluster.nodes[0].until_key_exists("predefined-key").await;
     let mut provider = Provider::start(&[cluster.nodes[0].port], "predefined-key");

@@ -35,6 +35,7 @@ fn outputs(cluster: &NewCluster) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn files_of_any_size_open_after_a_rotation() {
     let (cluster, _server) = NewCluster::running();
     cluster.succeeds("kes key create k");
@@ -64,6 +65,7 @@ fn files_of_any_size_open_after_a_rotation() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn a_damaged_or_foreign_file_leaves_no_output() {
     let (cluster, _server) = NewCluster::running();
     cluster.run.write("plain", content(3 * CHUNK));

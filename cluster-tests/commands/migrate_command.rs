@@ -1,8 +1,7 @@
 //! Tests the output and exit status of `kes migrate`, which scripts rely on before deleting the source.
 
-use std::time::Duration;
-
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
+use crate::harness::wait::WAIT_TIMEOUT;
 
 /// A script that continues with `&& rm -r` must stop if a key of the source is missing from the target.
 #[test]
@@ -17,7 +16,7 @@ fn an_incomplete_migration_has_a_distinct_exit_status() {
     }
     let migrate = |flag: &str| {
         let args = ["migrate", flag, "--from", "old.yml", "--to", "new.yml"];
-        let output = output_within(&mut run.command(&args), Duration::from_secs(60));
+        let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
         (output.status.code(), said)
     };

@@ -157,6 +157,7 @@ enum Fault {
 /// Kills, stops and pauses nodes under load, both leaders and followers. The remaining nodes must keep serving, and the
 /// responses must be consistent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: .ci/run runs it"]
 async fn nothing_acknowledged_is_lost_whichever_node_dies() {
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
@@ -201,7 +202,8 @@ async fn nothing_acknowledged_is_lost_whichever_node_dies() {
 
 /// Without a quorum, a node serves the keys that it knows. Other requests get 503, never a false 404.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_minority_serves_known_keys_and_never_reports_a_key_as_missing() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_minority_serves_known_keys_and_never_reports_a_key_as_missing() {
     let mut cluster = Cluster::start(3).await;
     for name in ["used", "unused", "doomed"] {
         let create = cluster.nodes[0]
@@ -333,6 +335,7 @@ async fn a_node_that_lost_its_disk_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_cluster_grows_to_five_and_shrinks_again() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..50 {
@@ -391,6 +394,7 @@ async fn a_cluster_grows_to_five_and_shrinks_again() {
 
 /// A host without the root key can't join.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_node_with_another_root_key_cannot_join() {
     let mut cluster = Cluster::start(3).await;
     let port = free_port();
@@ -454,6 +458,7 @@ pub(crate) async fn cluster_with_sealed_member(prepare: impl FnOnce(&mut Node)) 
 /// A member that lacks the root key has all entries, but can't decrypt them. The cluster status and the member's
 /// metrics show it as sealed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_member_without_the_root_key_is_shown_as_sealed() {
     let cluster = cluster_with_sealed_member(|_| {}).await;
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -487,6 +492,7 @@ async fn a_member_without_the_root_key_is_shown_as_sealed() {
 
 /// Rotates the root key as documented. No request fails, and no node needs the old key afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_root_key_of_three_nodes_is_rotated() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..100 {

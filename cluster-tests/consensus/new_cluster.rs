@@ -65,6 +65,7 @@ async fn a_restore_replaces_only_the_unused_key_for_aws_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn only_a_single_node_starts_with_a_wildcard_address_and_a_corrected_file_replaces_it() {
     let mut cluster = Cluster::prepare(1);
     cluster.add("node2", free_port(), "");

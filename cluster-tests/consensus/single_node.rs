@@ -359,6 +359,7 @@ async fn the_root_key_can_be_rotated_and_then_deleted() {
 /// If the root key file is lost without a copy, the server can still rotate to a new root key, using the old one in its
 /// memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_lost_root_key_file_is_reported_and_can_be_replaced() {
     let run = TestDirectory::new();
     let config = single_node_config(&run);

@@ -100,6 +100,7 @@ async fn the_voters_move_to_the_other_site_and_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns() {
     let mut cluster = start().await;
     let east = cluster.nodes[0].dial();

@@ -25,6 +25,7 @@ async fn with_paused_learner(keep_deleted: &str, stale_reads: &str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_key_is_kept_while_a_current_or_former_member_may_use_it() {
     for keep_deleted in ["0s", "1h"] {
         let mut cluster = with_paused_learner(keep_deleted, "7200h").await;
@@ -52,6 +53,7 @@ async fn a_key_is_kept_while_a_current_or_former_member_may_use_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_restarted_node_knows_when_an_absent_member_has_stopped_serving() {
     let voter = &with_paused_learner("7200h", "1s").await.nodes[0];
     voter.kes_ok("key rm --force k");
@@ -65,6 +67,7 @@ async fn a_restarted_node_knows_when_an_absent_member_has_stopped_serving() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_copy_of_a_member_is_reported_and_not_elected() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes[0].until_key_exists("predefined-key").await;
@@ -114,6 +117,7 @@ async fn members_that_have_exchanged_their_addresses_are_healthy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn joins_that_cannot_work_fail_and_the_lag_needs_a_quorum() {
     let mut cluster = Cluster::start(2).await;
     cluster.add_learner("").await;

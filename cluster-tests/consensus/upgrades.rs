@@ -8,6 +8,7 @@ use crate::harness::cluster::{Cluster, FEATURE_LEVEL as OWN, Node};
 use crate::harness::http::Response;
 use crate::harness::machine::volume::DiskCopy;
 use crate::harness::rng::Rng;
+use crate::harness::seed::fault_seed;
 use crate::harness::server::free_port;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::Load;
@@ -86,7 +87,7 @@ async fn a_new_cluster_has_the_highest_level_and_older_programs_cannot_use_its_d
 async fn a_rolling_upgrade_can_be_reverted_until_the_last_node_is_upgraded() {
     let mut cluster = start(3, OWN).await;
     until_level(&cluster, OWN).await;
-    let mut rng = Rng::new(u64::from(free_port()));
+    let mut rng = Rng::new(fault_seed());
     let load = Load::start(&cluster.dials(), "k", 4, &mut rng);
     let first = rng.below(3);
     let order = match rng.chance(50) {
@@ -132,6 +133,7 @@ async fn a_rolling_upgrade_can_be_reverted_until_the_last_node_is_upgraded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn an_outdated_node_cannot_join_and_a_newer_node_receives_all_data() {
     let mut cluster = start(1, NEWER_LEVEL).await;
     until_level(&cluster, NEWER_LEVEL).await;

@@ -164,6 +164,7 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn an_essential_key_is_kept_until_every_former_member_has_stopped() {
     let mut cluster = start(&[SETTING, "stale_reads: 1s"]).await;
     cluster.nodes[2].kill();

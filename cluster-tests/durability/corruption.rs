@@ -9,13 +9,10 @@ use crate::harness::cluster::{Cluster, Node};
 use crate::harness::files::files_below;
 use crate::harness::machine::volume::DiskCopy;
 use crate::harness::rng::Rng;
+use crate::harness::seed::{fault_seed, number_from_env};
 
 /// Number of keys. A debug build makes a Raft snapshot after 500 log entries.
 const KEYS: usize = 520;
-
-fn variable(name: &str) -> Option<u64> {
-    Some(std::env::var(name).ok()?.parse().expect("a number"))
-}
 
 /// Changes one byte below `data`, and returns a description of the place. Half of the time all bytes are equally
 /// likely, otherwise all files.
@@ -62,7 +59,7 @@ async fn assert_serves(node: &Node, before: &[(u16, Value)]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_node_loses_no_key_to_a_changed_byte() {
-    let seed = variable("KES_FAULT_SEED").unwrap_or_else(Rng::random_seed);
+    let seed = fault_seed();
     let mut rng = Rng::new(seed);
     let mut cluster = Cluster::prepare(1);
     cluster.remove_predefined_keys();
@@ -75,7 +72,7 @@ async fn a_single_node_loses_no_key_to_a_changed_byte() {
     let data = node.run.path("data");
     let intact = DiskCopy::of(&data);
 
-    for _ in 0..variable("KES_CORRUPTION_ROUNDS").unwrap_or(2) {
+    for _ in 0..number_from_env("KES_CORRUPTION_ROUNDS").unwrap_or(2) {
         let place = change_random_byte(&data, &mut rng);
         eprintln!("KES_FAULT_SEED={seed}: changed {place}");
         match node.try_start() {

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::faults::number_from_env;
 use crate::harness::http::{ClientSettings, Connection, Request};
+use crate::harness::seed::number_from_env;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::single_node::single_node_config;
 use crate::harness::wait::pace;

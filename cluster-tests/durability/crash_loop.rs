@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
-use crate::faults::number_from_env;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::history::{Call, CallResponse, History, OperationCounts};
 use crate::harness::rng::Rng;
+use crate::harness::seed::{fault_seed, number_from_env};
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::{Client, Load};
 
@@ -21,7 +21,7 @@ type AcknowledgedKeys = HashMap<String, CallResponse>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_acknowledged_key_is_lost_when_all_nodes_are_killed() {
-    let seed = number_from_env("KES_FAULT_SEED").unwrap_or_else(Rng::random_seed);
+    let seed = fault_seed();
     let rounds = number_from_env("KES_CRASH_ROUNDS").unwrap_or(ROUNDS);
     eprintln!("KES_FAULT_SEED={seed}");
     let mut rng = Rng::new(seed);

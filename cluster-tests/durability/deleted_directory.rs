@@ -5,6 +5,7 @@ use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 use crate::monitoring::diagnose::until_finding;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn no_change_is_acknowledged_and_a_snapshot_saves_the_keys() {
     for count in [1, 3] {
         let mut cluster = Cluster::start(count).await;

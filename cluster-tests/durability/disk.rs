@@ -135,6 +135,7 @@ async fn a_node_with_a_cluster_id_waits_for_its_volume_or_the_bootstrap_command(
 /// A node whose disk is rolled back can't know that it lost acknowledged entries. The leader detects and logs the loss,
 /// then transfers leadership. The new leader brings the node up to date.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn an_old_disk_is_noticed_and_brought_up_to_date() {
     let mut cluster = Cluster::prepare(3);
     // Use a long election timeout, so that a brief stall doesn't change the leader.

@@ -28,6 +28,7 @@ async fn excluded_majority() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn excluded_nodes_stay_excluded_until_the_operator_undoes_it() {
     let mut cluster = excluded_majority().await;
     let old = &mut cluster.nodes[..2];
@@ -96,6 +97,7 @@ async fn a_recovery_uses_the_configured_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn two_recovered_learners_notice_each_other() {
     let mut cluster = Cluster::start(1).await;
     cluster.add_learner("").await;
@@ -127,6 +129,7 @@ async fn no_cluster_is_founded_beside_a_former_data_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_leader_that_joined_the_old_cluster_later_is_excluded_too() {
     let mut cluster = Cluster::start(1).await;
     cluster.add_learner("").await;

@@ -148,6 +148,7 @@ async fn a_leader_on_an_old_disk_replaces_no_keys() {
 /// Restores ordinary volume backups that were taken one node at a time while the cluster served. The node with the
 /// newest backup becomes leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn restored_volume_backups_form_one_cluster_again() {
     let mut cluster = Cluster::start(3).await;
     let copies = DiskCopies::new();
@@ -248,6 +249,7 @@ async fn copy_data_to_all_nodes(cluster: &mut Cluster, newest: usize) {
 /// The only node with a current disk joins two nodes with old disks that already have a leader. It must not discard any
 /// data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_last_current_disk_survives_two_old_ones() {
     let mut cluster = Cluster::start(3).await;
     // Only a cluster with a raised feature level keeps deleted keys.
@@ -303,6 +305,7 @@ async fn the_last_current_disk_survives_two_old_ones() {
 
 /// The other nodes may have different keys under the same names.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_node_that_has_rejected_its_leader_does_not_decrypt_without_a_quorum_after_a_restart() {
     let mut cluster = Cluster::prepare(3);
     cluster.add_cluster_setting(crate::consensus::without_quorum::SETTING);
@@ -335,6 +338,7 @@ async fn a_node_that_has_rejected_its_leader_does_not_decrypt_without_a_quorum_a
 /// A node that rejects its leader could still read keys from the external keystore, but it would miss deletions and
 /// policy changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_node_that_refuses_its_leader_serves_nothing_of_a_shared_keystore_either() {
     let mut cluster = Cluster::prepare(3);
     cluster.share_directory();
@@ -413,6 +417,7 @@ async fn a_second_election_in_the_same_term_replaces_no_keys() {
 /// The leader runs on an old disk and reuses log indexes that the node with the current disk has already applied. That
 /// node can send requests to the leader, but receives no heartbeats, so it doesn't reject the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_node_trusts_no_result_from_a_leader_on_an_old_disk() {
     let mut cluster = Cluster::prepare(3);
     // The third node must not campaign when its leader is silent.

@@ -71,6 +71,7 @@ pub(crate) async fn until_excluded(node: &mut Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_last_node_is_recovered_and_former_members_are_excluded() {
     let mut cluster = Cluster::prepare(3);
     cluster.remove_predefined_keys();
@@ -431,6 +432,7 @@ async fn until_duplicate(node: &Node, member: Option<&str>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn two_recovered_nodes_create_no_keys_until_one_is_stopped() {
     let mut cluster = Cluster::prepare(3);
     cluster.remove_predefined_keys();

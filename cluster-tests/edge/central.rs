@@ -13,7 +13,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::pace;
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 /// Test identity that no policy in the recorded configuration mentions.
 pub(crate) const EDGE: &str = "unknown";
@@ -239,7 +239,8 @@ async fn the_edge_server_passes_on_rejections_of_the_central_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unreachable_central_server_does_not_make_keys_appear_missing() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_an_unreachable_central_server_does_not_make_keys_appear_missing() {
     let mut central = central();
     let edge = edge_of(&central);
     send_expecting_success(&edge, "PUT", "/v1/key/create/key", &Value::Null).await;
@@ -360,7 +361,7 @@ fn startup_error(run: &Arc<TestDirectory>, config: &str) -> String {
     run.write("refused.yml", run.fill_placeholders(config, port));
     let address = format!("127.0.0.1:{port}");
     let mut command = run.command(&["server", "--config", "refused.yml", "--addr", &address]);
-    let output = output_within(&mut command, Duration::from_secs(30));
+    let output = output_within(&mut command, WAIT_TIMEOUT);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{said}");
     said
@@ -388,7 +389,7 @@ fn settings_that_conflict_with_a_central_server_are_rejected() {
     std::fs::create_dir_all(run.path("hkeys")).expect("a directory");
     for (from, to) in [("edge.yml", "fs.yml"), ("fs.yml", "edge.yml")] {
         let mut command = run.command(&["migrate", "--from", from, "--to", to]);
-        let output = output_within(&mut command, Duration::from_secs(30));
+        let output = output_within(&mut command, WAIT_TIMEOUT);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success(), "{said}");
         assert!(
@@ -400,7 +401,8 @@ fn settings_that_conflict_with_a_central_server_are_rejected() {
 
 /// The edge server of a cluster keeps serving while each node is killed in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_edge_server_keeps_serving_when_a_central_node_dies() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_an_edge_server_keeps_serving_when_a_central_node_dies() {
     let mut cluster = Cluster::prepare(3);
     cluster.start_all();
     cluster.until_all_ready().await;

@@ -51,6 +51,7 @@ async fn race(dials: &[ClientSettings], name: &str) -> Vec<DataKey> {
 /// The fake Key Vault adds a version if the secret exists. Exactly one creation must succeed per name, the vault must
 /// have only that version, and every node must decrypt what any node has encrypted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: .ci/run runs it"]
 async fn nodes_that_race_for_a_name_have_one_key() {
     let vault = RunningFake::<azure::State>::start();
     let mut cluster = Cluster::prepare(3);

@@ -17,7 +17,7 @@ use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::otlp::{Receiver, Span};
-use crate::harness::wait::pace;
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::security::audit::requests;
 
 /// A faked keystore service and its configuration.
@@ -177,7 +177,7 @@ async fn list_keys(server: &Server) -> Value {
 /// response must never be 404.
 async fn assert_outage_status(server: &Server, service: &FakeServer, fault: &Fault, status: u16) {
     service.inject(fault, 10_000);
-    let deadline = std::time::Instant::now() + Duration::from_secs(30);
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
         let answer = send_request(server, "PUT", "/v1/key/generate/cold").await;
         assert!([502, 503].contains(&answer.status), "{}", answer.text());
@@ -233,7 +233,7 @@ async fn run_lifecycle(case: &Case) {
         assert_outage_status(&server, service, fault, status).await;
         // Cached keys were not affected, and uncached keys are available again soon.
         assert_decrypts(&server, "first", &data_key).await;
-        assert_recovers(&server, &["cold".to_owned()]).await;
+        assert_recovers(&server, &["cold".to_owned()], WAIT_TIMEOUT).await;
         server.reload();
     }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use self::site::{Keystore, Site};
-use crate::faults::number_from_env;
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::rng::Rng;
+use crate::harness::seed::{fault_seed, number_from_env};
 use crate::harness::wait::pace;
 
 /// Number of mishaps and migrations in a round.
@@ -156,7 +156,7 @@ async fn play_migration(site: &mut Site<'_>, rng: &mut Rng) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn no_name_has_two_values_and_no_key_is_lost() {
-    let first = number_from_env("KES_FAULT_SEED").unwrap_or_else(|| Rng::random_seed() >> 32);
+    let first = fault_seed();
     let mut keystore = Keystore::start(&mut Rng::new(first));
     for seed in first..first + number_from_env("KES_MISHAP_ROUNDS").unwrap_or(1) {
         eprintln!("KES_FAULT_SEED={seed}");

@@ -9,14 +9,14 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::openbao::{
-    assert_recovers, config, create, create_cached_key, create_uncached_keys, send_request,
-    startup_error, witness,
+    RECOVERY, assert_recovers, config, create, create_cached_key, create_uncached_keys,
+    send_request, startup_error, witness,
 };
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::moto::Moto;
-use crate::harness::wait::pace;
+use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 /// Returns the documented configuration, pointed at `moto`.
 fn documented_config(moto: &Moto) -> String {
@@ -102,7 +102,7 @@ async fn stored_keys_are_compatible_with_minio_kes() {
 /// A stopped moto still accepts connections but never responds, like a half-open connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs moto (KES_TEST_MOTO)"]
-async fn the_server_recovers_after_moto_is_paused() {
+async fn timed_the_server_recovers_after_moto_is_paused() {
     let moto = Moto::start();
     let server = Server::with_config(
         &TestDirectory::new(),
@@ -118,7 +118,7 @@ async fn the_server_recovers_after_moto_is_paused() {
     let created = send_request(&server, "PUT", "/v1/key/create/new").await;
     assert!(created.status >= 500, "{}", created.text());
     moto.signal(Signal::CONT);
-    assert_recovers(&server, &cold).await;
+    assert_recovers(&server, &cold, RECOVERY).await;
     hot.assert_served("cached while it was stopped", Duration::from_secs(2))
         .await;
 }
@@ -151,7 +151,7 @@ async fn credentials_of_the_environment_are_found_and_replaced_in_time() {
         if called() >= at_start + 2 {
             break;
         }
-        assert!(began.elapsed() < Duration::from_secs(40), "never replaced");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "never replaced");
         pace(Duration::from_millis(100)).await;
     }
 }

@@ -19,7 +19,7 @@ use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::server::config_check::check;
 
 /// Time within which requests must be served again after the keystore returns.
-const RECOVERY: Duration = Duration::from_secs(20);
+pub(super) const RECOVERY: Duration = Duration::from_secs(20);
 
 /// Returns the first code block in `language` from the documentation section on Vault.
 pub(super) fn documented_block(language: &str) -> &'static str {
@@ -124,8 +124,8 @@ async fn assert_no_key_reported_missing(server: &Server, names: &[String], time:
     );
 }
 
-/// Asserts that all keys in `names` are served within `RECOVERY`.
-pub(super) async fn assert_recovers(server: &Server, names: &[String]) {
+/// Asserts that all keys in `names` are served within `limit`.
+pub(super) async fn assert_recovers(server: &Server, names: &[String], limit: Duration) {
     let began = Instant::now();
     for name in names {
         loop {
@@ -134,12 +134,12 @@ pub(super) async fn assert_recovers(server: &Server, names: &[String]) {
                 break;
             }
             assert_ne!(answer.status, 404, "{name}");
-            assert!(began.elapsed() < RECOVERY, "{name}: {}", answer.text());
+            assert!(began.elapsed() < limit, "{name}: {}", answer.text());
             pace(Duration::from_millis(20)).await;
         }
     }
     eprintln!("served again after {:?}", began.elapsed());
-    assert!(began.elapsed() < RECOVERY, "{:?}", began.elapsed());
+    assert!(began.elapsed() < limit, "{:?}", began.elapsed());
 }
 
 /// Returns a duration of `usual` seconds, unless the environment variable `variable` overrides it.
@@ -152,7 +152,7 @@ fn seconds(variable: &str, usual: u64) -> Duration {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
-async fn the_server_recovers_after_openbao_is_sealed() {
+async fn timed_the_server_recovers_after_openbao_is_sealed() {
     let (run, bao, config) = set_up(&short_lived_token_role());
     let server = Server::with_config(&run, "server.yml", &config);
     let cold = create_uncached_keys(&server, 40).await;
@@ -162,14 +162,14 @@ async fn the_server_recovers_after_openbao_is_sealed() {
     let sealed = seconds("KES_TEST_SEALED_SECONDS", 8);
     assert_no_key_reported_missing(&server, &cold[..4], sealed).await;
     bao.unseal();
-    assert_recovers(&server, &cold).await;
+    assert_recovers(&server, &cold, RECOVERY).await;
     hot.assert_served("cached while sealed", Duration::from_secs(2))
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
-async fn the_server_recovers_after_openbao_is_killed() {
+async fn timed_the_server_recovers_after_openbao_is_killed() {
     let (run, mut bao, config) = set_up(&usual_role());
     let server = Server::with_config(&run, "server.yml", &config);
     let cold = create_uncached_keys(&server, 40).await;
@@ -179,7 +179,7 @@ async fn the_server_recovers_after_openbao_is_killed() {
     assert_no_key_reported_missing(&server, &cold[..4], Duration::from_secs(4)).await;
     bao.launch();
     bao.unseal();
-    assert_recovers(&server, &cold).await;
+    assert_recovers(&server, &cold, RECOVERY).await;
     hot.assert_served("cached while it was away", Duration::from_secs(2))
         .await;
 }
@@ -187,7 +187,7 @@ async fn the_server_recovers_after_openbao_is_killed() {
 /// A stopped OpenBao still accepts connections but never responds, like a half-open connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
-async fn the_server_recovers_after_openbao_is_paused() {
+async fn timed_the_server_recovers_after_openbao_is_paused() {
     let (run, bao, config) = set_up(&usual_role());
     let server = Server::with_config(&run, "server.yml", &config);
     let cold = create_uncached_keys(&server, 40).await;
@@ -197,7 +197,7 @@ async fn the_server_recovers_after_openbao_is_paused() {
     let waiting = send_request(&server, "PUT", "/v1/key/generate/cold-0").await;
     assert!([502, 503].contains(&waiting.status), "{}", waiting.text());
     bao.signal(Signal::CONT);
-    assert_recovers(&server, &cold).await;
+    assert_recovers(&server, &cold, RECOVERY).await;
     hot.assert_served("cached while it was stopped", Duration::from_secs(2))
         .await;
 }
@@ -414,7 +414,7 @@ async fn keys_migrate_to_openbao_and_back_unchanged() {
     run.write("back.yml", run.fill_placeholders(&back, free_port()));
     for (from, to) in [("files.yml", "vault.yml"), ("vault.yml", "back.yml")] {
         let mut command = run.command(&["migrate", "--from", from, "--to", to]);
-        let output = output_within(&mut command, Duration::from_secs(60));
+        let output = output_within(&mut command, WAIT_TIMEOUT);
         assert!(output.status.success(), "{from} to {to}: {output:?}");
     }
     for name in ["moved", "predefined-key"] {
@@ -460,7 +460,7 @@ pub(super) fn startup_error(run: &Arc<TestDirectory>, config: &str) -> String {
     run.write("refused.yml", run.fill_placeholders(config, port));
     let address = format!("127.0.0.1:{port}");
     let mut command = run.command(&["server", "--config", "refused.yml", "--addr", &address]);
-    let output = output_within(&mut command, Duration::from_secs(30));
+    let output = output_within(&mut command, WAIT_TIMEOUT);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{said}");
     said
@@ -468,7 +468,7 @@ pub(super) fn startup_error(run: &Arc<TestDirectory>, config: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
-async fn wrong_settings_are_reported_at_startup_or_reload() {
+async fn timed_wrong_settings_are_reported_at_startup_or_reload() {
     let (run, bao, config) = set_up(&usual_role());
     bao.mount("kv1", "1");
     let cases = [

@@ -1,11 +1,11 @@
 //! Tests that a server uses renewed certificates for its connection to OpenBao, without a signal.
 
-use std::time::Duration;
-
 use super::openbao::{assert_recovers, create_uncached_keys, set_up, usual_role, witness};
 use crate::harness::certs::{client_pem, server_pem};
+use crate::harness::clients::load::BLOCKED_THRESHOLD;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::bao::Bao;
+use crate::harness::wait::WAIT_TIMEOUT;
 
 /// Replaces the certificate of OpenBao, and the client certificate with the first of `clients`.
 ///
@@ -48,11 +48,11 @@ async fn a_renewed_client_certificate_and_ca_are_used() {
     for (next, names) in (1..).zip(uncached.chunks(2)) {
         let witness = witness(&server, "predefined-key");
         renew_certificates(&run, &clients[next..]);
-        assert_recovers(&server, &names[..1]).await;
+        assert_recovers(&server, &names[..1], WAIT_TIMEOUT).await;
         witness
-            .assert_served("during a renewal", Duration::from_secs(10))
+            .assert_served("during a renewal", BLOCKED_THRESHOLD)
             .await;
         restart(&mut bao);
-        assert_recovers(&server, &names[1..]).await;
+        assert_recovers(&server, &names[1..], WAIT_TIMEOUT).await;
     }
 }

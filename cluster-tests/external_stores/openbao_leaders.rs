@@ -9,13 +9,13 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::openbao::{config, documented_block, documented_store};
-use crate::faults::number_from_env;
 use crate::harness::access::{Access, CallOutcome, Endpoints};
 use crate::harness::cluster_limit::ClusterPermit;
 use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::http_access::{NodeHttpConnections, interpret_response, request};
 use crate::harness::rng::Rng;
+use crate::harness::seed::{fault_seed, number_from_env};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::bao::Bao;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
@@ -249,7 +249,7 @@ async fn killing_active_nodes_loses_no_key_and_locks_out_no_role() {
         .map(|server| ClientSettings::named(server.port, "admin"));
     let endpoints = Servers(dials.to_vec());
 
-    let seed = number_from_env("KES_FAULT_SEED").unwrap_or_else(Rng::random_seed);
+    let seed = fault_seed();
     eprintln!("KES_FAULT_SEED={seed}");
     let mut rng = Rng::new(seed);
     let stop = Arc::new(AtomicBool::new(false));

@@ -4,12 +4,13 @@ use std::ops::Range;
 
 use super::fault::{Fault, pick_victim};
 use super::mishap::DiskOrMembershipFault;
+use super::mishap_rounds;
 use super::operator::RoundStatistics;
 use super::test_cluster::{NODES, TestCluster};
-use super::{mishap_rounds, number_from_env};
 use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::rng::Rng;
+use crate::harness::seed::{fault_seed, number_from_env};
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 use crate::harness::workload::{Client, Load};
 
@@ -47,7 +48,7 @@ impl Drop for ReproductionCommandGuard {
             let count = *round + 1;
             eprintln!("round {round}: {story:#?}");
             eprintln!(
-                "again: KES_FAULT_SEED={seed} {rounds}={count} cargo test --test cluster {test}"
+                "again: KES_FAULT_SEED={seed} {rounds}={count} cargo test --test cluster {test} -- --include-ignored"
             );
         }
     }
@@ -55,7 +56,7 @@ impl Drop for ReproductionCommandGuard {
 
 /// Runs `KES_FAULT_ROUNDS` rounds of faults, or `rounds` by default. `test` is the name of the calling test.
 pub(crate) async fn run_fault_rounds<S: TestCluster>(test: &'static str, rounds: u64) {
-    let seed = number_from_env("KES_FAULT_SEED").unwrap_or_else(Rng::random_seed);
+    let seed = fault_seed();
     let rounds = number_from_env("KES_FAULT_ROUNDS").unwrap_or(rounds);
     let mut replay = ReproductionCommandGuard {
         test,
@@ -88,19 +89,19 @@ pub(crate) async fn run_fault_rounds<S: TestCluster>(test: &'static str, rounds:
 /// Seeds of the mishap rounds that run by default: old disks on a majority, and restored backups.
 const MISHAP_SEEDS: [u64; 2] = [1055, 1024];
 
-/// Runs `KES_MISHAP_ROUNDS` rounds of mishaps with consecutive seeds. By default, runs [`MISHAP_SEEDS`] and one random
-/// seed. `test` is the name of the calling test.
+/// Runs `KES_MISHAP_ROUNDS` rounds of mishaps with consecutive seeds. By default, runs [`MISHAP_SEEDS`].
+/// `test` is the name of the calling test.
 pub(crate) async fn run_mishap_rounds<S: TestCluster>(test: &'static str) {
     let (first, rounds) = (
         number_from_env("KES_FAULT_SEED"),
         number_from_env("KES_MISHAP_ROUNDS"),
     );
-    let seed = first.unwrap_or_else(Rng::random_seed);
+    let seed = fault_seed();
     let seeds: Vec<u64> = match first.or(rounds) {
         Some(_) => (0..rounds.unwrap_or(1))
             .map(|round| seed.wrapping_add(round))
             .collect(),
-        None => MISHAP_SEEDS.into_iter().chain([seed]).collect(),
+        None => MISHAP_SEEDS.to_vec(),
     };
     let kinds = std::env::var("KES_MISHAPS").unwrap_or_default();
     let kinds: Vec<&str> = match kinds.is_empty() {

@@ -165,7 +165,7 @@ impl Node {
         self.server = None;
     }
 
-    /// Asserts that no task has panicked. A panicking task doesn't necessarily terminate the process.
+    /// Asserts that no task has panicked. A panic in the task of a request doesn't stop the server.
     #[track_caller]
     pub(crate) fn assert_no_panic(&mut self) {
         let stderr = self.server().stderr();

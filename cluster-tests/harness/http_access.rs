@@ -1,5 +1,6 @@
 //! Implements `Access` for real processes over HTTPS, and interprets their responses.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::json;
@@ -9,7 +10,6 @@ use super::access::{Access, CallOutcome, Endpoints};
 use super::certs::encode_base64;
 use super::history::{Call, CallResponse};
 use super::http::{ClientSettings, Connection, Request, Response};
-use super::rng::Rng;
 
 /// Keeps one connection open to each node.
 pub(crate) struct NodeHttpConnections {
@@ -120,10 +120,9 @@ pub(crate) fn request(call: Call, name: &str) -> Request {
     match call {
         Call::Create => Request::new("PUT", &format!("/v1/key/create/{name}")),
         Call::Import => {
-            // Use a random key, so that the checker can tell two imports apart.
-            let key: String = (0..2)
-                .map(|_| format!("{:016x}", Rng::random_seed()))
-                .collect();
+            // Use a new key each time, so that the checker can tell two imports apart.
+            static IMPORTS: AtomicU64 = AtomicU64::new(1);
+            let key = format!("{:032x}", IMPORTS.fetch_add(1, Ordering::Relaxed));
             let key = encode_base64(key.as_bytes());
             let body = format!(r#"{{"key":"{key}","cipher":"AES256"}}"#);
             Request::new("PUT", &format!("/v1/key/import/{name}")).body(body)

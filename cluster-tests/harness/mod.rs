@@ -22,6 +22,7 @@ pub(crate) mod ports;
 pub(crate) mod prerequisite;
 pub(crate) mod pty;
 pub(crate) mod rng;
+pub(crate) mod seed;
 pub(crate) mod server;
 pub(crate) mod services;
 pub(crate) mod single_node;

@@ -1,6 +1,5 @@
 //! Reproducible random numbers from a seed.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -11,11 +10,6 @@ pub(crate) struct Rng(u64);
 impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
-    }
-
-    /// Returns a random seed.
-    pub(crate) fn random_seed() -> u64 {
-        RandomState::new().hash_one(std::process::id())
     }
 
     /// Derives an independent generator, for use by another task.

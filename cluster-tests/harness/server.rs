@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fmt::Display;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -122,7 +121,7 @@ impl TestDirectory {
         command
             .env("MINIO_KES_SERVER", format!("127.0.0.1:{port}"))
             .env("MINIO_KES_API_KEY", api_key);
-        output_within(&mut command, Duration::from_secs(30))
+        output_within(&mut command, WAIT_TIMEOUT)
     }
 }
 
@@ -143,63 +142,6 @@ pub(crate) fn output_within(command: &mut Command, limit: Duration) -> Output {
         panic!("{name} did not end within {limit:?}; output so far: {output:?}");
     }
     waiter.join().expect("waiter")
-}
-
-/// Slightly less than the time that a stopping server gives active requests (`SHUTDOWN_GRACE`).
-const GRACE: Duration = Duration::from_millis(900);
-
-/// Slightly less than the time that a stopping server gives idle connections (`IDLE_GRACE`).
-const IDLE_GRACE: Duration = Duration::from_millis(300);
-
-/// A server that is shutting down.
-pub(crate) struct StoppingServer {
-    since: Instant,
-}
-
-impl StoppingServer {
-    /// Unwraps the result of a request that was active during shutdown.
-    ///
-    /// Returns `None` if the request failed after the grace period, which only means that the machine was too slow.
-    /// Panics if it failed earlier.
-    #[track_caller]
-    pub(crate) fn unwrap_within_grace<T, E: Display>(&self, answer: Result<T, E>) -> Option<T> {
-        self.within(GRACE, answer)
-    }
-
-    /// Unwraps the result of a request on a connection that was idle at shutdown. Returns `None` if it failed after the
-    /// idle grace period, and panics if it failed earlier.
-    #[track_caller]
-    pub(crate) fn unwrap_within_idle_grace<T, E: Display>(
-        &self,
-        answer: Result<T, E>,
-    ) -> Option<T> {
-        self.within(IDLE_GRACE, answer)
-    }
-
-    /// Returns `Some` if less than `limit` has passed since SIGTERM was sent.
-    pub(crate) fn ended_within(&self, limit: Duration) -> Option<()> {
-        (self.since.elapsed() < limit).then_some(())
-    }
-
-    #[track_caller]
-    fn within<T, E: Display>(&self, grace: Duration, answer: Result<T, E>) -> Option<T> {
-        let asked = self.since.elapsed();
-        match answer {
-            Ok(answer) => Some(answer),
-            Err(_) if asked > grace => None,
-            Err(error) => panic!("{error}, {asked:?} after the signal"),
-        }
-    }
-}
-
-/// Runs `attempt` up to five times, retrying while it returns `None` because the machine was too slow.
-pub(crate) async fn retry_if_too_slow(attempt: impl AsyncFn() -> Option<()>) {
-    for _ in 0..5 {
-        if attempt().await.is_some() {
-            return;
-        }
-    }
-    panic!("this machine is too slow");
 }
 
 /// A running server. Killed when dropped.
@@ -391,7 +333,7 @@ impl Server {
 
     /// Sends SIGTERM and waits until the server refuses connections. All later responses come from a server that is
     /// shutting down.
-    pub(crate) async fn begin_stop(&self) -> StoppingServer {
+    pub(crate) async fn begin_stop(&self) {
         let since = Instant::now();
         self.signal(Signal::TERM);
         while TcpStream::connect(self.address()).is_ok() {
@@ -401,7 +343,6 @@ impl Server {
             );
             pace(Duration::from_millis(2)).await;
         }
-        StoppingServer { since }
     }
 
     pub(crate) fn pid(&self) -> u32 {

@@ -1,13 +1,12 @@
 //! A single-node cluster: a server that stores its keys itself.
 
-use std::time::Duration;
-
 use crate::harness::server::{TestDirectory, free_port, output_within, recorded_config};
+use crate::harness::wait::WAIT_TIMEOUT;
 
 /// Generates a root key and writes it to `file` in the directory of `run`.
 pub(crate) fn generate_root_key(run: &TestDirectory, file: &str) {
     let mut command = run.command(&["cluster", "root-key", "new", "--out", file]);
-    let drawn = output_within(&mut command, Duration::from_secs(30));
+    let drawn = output_within(&mut command, WAIT_TIMEOUT);
     assert!(drawn.status.success(), "{drawn:?}");
 }
 

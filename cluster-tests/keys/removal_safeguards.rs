@@ -61,7 +61,8 @@ async fn a_final_removal_needs_a_confirmation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_use_of_a_key_is_known_within_seconds() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_the_first_use_of_a_key_is_known_within_seconds() {
     let run = TestDirectory::new();
     let (server, dial) = start_with_key(&run, "").await;
     encrypt(&dial, "k").await;
@@ -205,6 +206,7 @@ async fn a_partitioned_node_does_not_reject_the_data_of_a_newer_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_purge_waits_for_the_stale_reads_of_a_missing_member() {
     let mut cluster = Cluster::prepare(3);
     cluster.add_cluster_setting("stale_reads: 5s");

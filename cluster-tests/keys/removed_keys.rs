@@ -186,6 +186,7 @@ async fn a_purged_key_is_gone_from_the_disk() {
 /// A partitioned node doesn't know that a key or version was removed. Its clients still encrypt with that key, so a
 /// purge would lose their data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn nothing_is_purged_while_a_member_may_encrypt_with_it() {
     let (mut cluster, network) = Cluster::start_with_proxies(3).await;
     let dials = cluster.dials();

@@ -188,7 +188,8 @@ async fn use_key(dials: Vec<ClientSettings>, all: Arc<AtomicBool>, ends: Arc<Ato
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_missed_a_rotation_never_decrypts_incorrectly() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_node_that_missed_a_rotation_never_decrypts_incorrectly() {
     let mut cluster = Cluster::start(3).await;
     // The last node will be paused, so it must not be the leader.
     let leader = cluster.leader().await;

@@ -228,6 +228,7 @@ impl StandaloneMigration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: .ci/run runs it"]
 async fn keys_move_to_another_keystore_and_are_moved_back_while_they_are_used() {
     let run = TestDirectory::new();
     run.write("master.key", [7; 32]);
@@ -259,6 +260,7 @@ async fn keys_move_to_another_keystore_and_are_moved_back_while_they_are_used() 
 /// Rolls back to the old keystore before the cut-over, both during and after copying. The old keystore has all keys
 /// that were created in the meantime, and none that were deleted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_migration_is_rolled_back_before_the_cut_over_while_keys_are_used() {
     let run = TestDirectory::new();
     let old = "keystore:\n  fs:\n    path: {RUN}/old\n";
@@ -296,6 +298,7 @@ async fn a_migration_is_rolled_back_before_the_cut_over_while_keys_are_used() {
 /// A conflicting key in the new keystore is reported, and neither replaced nor deleted. The cut-over is refused until
 /// the conflict is resolved.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_conflicting_key_blocks_the_cut_over() {
     let run = TestDirectory::new();
     let port = free_port();
@@ -372,6 +375,7 @@ fn refused_start(run: &Arc<TestDirectory>, config: &str) -> String {
 /// If the configuration is premature, mistyped, swapped or outdated, the server refuses it instead of serving a
 /// keystore that lacks keys. This holds for both reload and startup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn configurations_that_would_serve_an_incomplete_keystore_are_refused() {
     let run = TestDirectory::new();
     let store = |path: &str| format!("keystore:\n  fs:\n    path: {{RUN}}/{path}\n");
@@ -427,6 +431,7 @@ async fn configurations_that_would_serve_an_incomplete_keystore_are_refused() {
 
 /// A restart can also finish a complete migration, for deployments that never reload the configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_complete_migration_can_end_with_a_restart() {
     let run = TestDirectory::new();
     let store = |path: &str| format!("keystore:\n  fs:\n    path: {{RUN}}/{path}\n");

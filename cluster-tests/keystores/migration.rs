@@ -196,6 +196,7 @@ pub(crate) fn stored_key_names(directory: &Path) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: .ci/run runs it"]
 async fn keys_move_into_the_cluster_and_out_of_it_while_they_are_used() {
     let folder = tempfile::tempdir().expect("a folder");
     let plain = folder.path().join("plain");

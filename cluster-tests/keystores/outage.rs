@@ -61,7 +61,8 @@ async fn status_code(admin: &ClientSettings, request: &Request) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_keystore_outage_is_reported_and_cached_keys_serve_for_the_configured_time() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_keystore_outage_is_reported_and_cached_keys_serve_for_the_configured_time() {
     let run = TestDirectory::new();
     let server = Server::with_config(&run, "server.yml", &config());
     let admin = ClientSettings::named(server.port, "admin");

@@ -195,7 +195,8 @@ async fn undecryptable_stored_keys_are_not_client_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_that_another_server_replaced_is_not_used_any_more() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_key_that_another_server_replaced_is_not_used_any_more() {
     let run = TestDirectory::new();
     let servers = [(); 2].map(|()| start(&run, &fs("{RUN}/keys")).expect("a server"));
     let [first, second] = servers

@@ -105,6 +105,7 @@ async fn until_response_count(history: &History, count: usize) {
 /// Nodes race to create the same names while nodes are killed and paused. Each name gets exactly one key, and every
 /// node decrypts what any node encrypted with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: .ci/run runs it"]
 async fn concurrent_creates_of_a_name_produce_one_key() {
     let (mut cluster, directory) = start().await;
     let history = Arc::new(History::default());

@@ -68,6 +68,7 @@ async fn put(server: &Server, client: &str, path: &str, body: &Value) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn failing_members_are_named_until_the_quorum_is_lost() {
     let mut cluster = Cluster::prepare(3);
     for node in &mut cluster.nodes {

@@ -9,7 +9,7 @@ use crate::harness::certs::api_key;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Connection, ConnectionEnd, Request, Response};
 use crate::harness::pty::Terminal;
-use crate::harness::server::{Server, TestDirectory, recorded_config, retry_if_too_slow};
+use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::keystores::outage::metric;
 
@@ -57,7 +57,8 @@ async fn until_leaderless(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_reports_its_phase_through_startup_quorum_loss_and_recovery() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_cluster_reports_its_phase_through_startup_quorum_loss_and_recovery() {
     let mut cluster = Cluster::prepare(3);
     cluster.nodes[0].start();
     until_not_ready(&cluster.nodes[0], "server is starting", &["starting"]).await;
@@ -197,11 +198,8 @@ async fn a_node_without_a_quorum_for_too_long_is_stale() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_draining_node_reports_its_phase_and_finishes_requests_in_progress() {
-    retry_if_too_slow(check_draining).await;
-}
-
-async fn check_draining() -> Option<()> {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_draining_node_reports_its_phase_and_finishes_requests_in_progress() {
     let mut server = Server::with_recorded_config("http.yml");
     let dial = ClientSettings::named(server.port, "admin");
     // During shutdown, each open connection gets one more response, with `Connection: close`.
@@ -215,14 +213,18 @@ async fn check_draining() -> Option<()> {
     let head =
         "PUT /v1/key/generate/my-key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n";
     busy.send(head.as_bytes()).await;
-    let stopping = server.begin_stop().await;
+    server.begin_stop().await;
     let status = Request::new("GET", "/v1/status");
-    let status = stopping
-        .unwrap_within_idle_grace(asking.exchange(&status).await)?
+    let status = asking
+        .exchange(&status)
+        .await
+        .expect("a response during the shutdown")
         .json();
     assert_eq!(status["phase"], "draining", "{status}");
     assert_ne!(status["keystore_unavailable"], true, "{status}");
-    let ready = stopping.unwrap_within_idle_grace(request_readiness(&mut open).await)?;
+    let ready = request_readiness(&mut open)
+        .await
+        .expect("a response during the shutdown");
     assert_eq!(ready.status, 503);
     assert!(
         ready.text().contains("server is shutting down"),
@@ -233,14 +235,13 @@ async fn check_draining() -> Option<()> {
     let answer = busy
         .read_head(tokio::time::Instant::now() + WAIT_TIMEOUT)
         .await;
-    assert_eq!(stopping.unwrap_within_grace(answer)?.status, 200);
+    assert_eq!(answer.expect("a response during the shutdown").status, 200);
     assert_eq!(
         server.wait_for_exit(WAIT_TIMEOUT).code(),
         Some(0),
         "{}",
         server.stderr()
     );
-    Some(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -68,6 +68,7 @@ fn is_swap_warning(text: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn an_idle_cluster_logs_nothing_beyond_its_start() {
     let mut cluster = Cluster::prepare(3);
     cluster.enable_json_logs();
@@ -113,6 +114,7 @@ async fn an_idle_cluster_logs_nothing_beyond_its_start() {
 
 /// Requests to a node that is still waiting for its cluster are not logged as failures of the node or its keystore.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_node_that_waits_for_its_cluster_logs_no_failure() {
     let mut cluster = Cluster::prepare(3);
     cluster.enable_json_logs();

@@ -2,7 +2,6 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
@@ -19,9 +18,7 @@ async fn subscribe(dial: &ClientSettings, path: &str) -> Connection {
     stream
         .send(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes())
         .await;
-    let head = stream
-        .read_head(Instant::now() + Duration::from_secs(3))
-        .await;
+    let head = stream.read_head(Instant::now() + WAIT_TIMEOUT).await;
     let head = head.unwrap_or_else(|end| panic!("{path}: no head without an event: {end}"));
     assert_eq!(head.status, 200, "{path}");
     assert_eq!(
@@ -208,7 +205,7 @@ async fn a_stream_over_http2_begins_at_once_and_carries_events() {
         .body(())
         .expect("request");
     let (answer, _) = client.send_request(request, true).expect("send");
-    let answer = timeout(Duration::from_secs(3), answer)
+    let answer = timeout(WAIT_TIMEOUT, answer)
         .await
         .expect("head at once")
         .expect("head");

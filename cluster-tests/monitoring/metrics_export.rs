@@ -154,7 +154,8 @@ async fn metrics_are_exported_over_tls_in_both_protocols_and_at_shutdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_exports_are_counted_logged_once_and_block_nothing() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_failed_exports_are_counted_logged_once_and_block_nothing() {
     // This listener accepts connections but never responds.
     let hanging = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
     let hanging = hanging.local_addr().expect("an address").port();

@@ -355,7 +355,8 @@ async fn a_self_signed_receiver_is_trusted_only_if_configured() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_receiver_does_not_delay_requests() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_slow_receiver_does_not_delay_requests() {
     for protocol in ["grpc", "http"] {
         let receiver = Receiver::slow(EXPORT_DELAY).serve(protocol, None).await;
         let endpoint = format!("http://127.0.0.1:{}", receiver.port);
@@ -372,7 +373,8 @@ async fn a_slow_receiver_does_not_delay_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unreachable_receiver_only_causes_dropped_spans() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_an_unreachable_receiver_only_causes_dropped_spans() {
     let endpoint = format!("http://127.0.0.1:{}", free_port());
     let more = format!("    protocol: grpc\n    timeout: {EXPORT_DELAY:?}\n");
     let mut traced = TracedServer::start(&endpoint, &more);
@@ -389,7 +391,8 @@ async fn an_unreachable_receiver_only_causes_dropped_spans() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hanging_receiver_only_causes_dropped_spans() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_hanging_receiver_only_causes_dropped_spans() {
     // This listener accepts connections but never responds.
     let socket = TcpSocket::new_v4().expect("a socket");
     socket

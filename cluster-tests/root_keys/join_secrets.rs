@@ -47,6 +47,7 @@ async fn reload_with(cluster: &mut Cluster, secrets: &str, step: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn nodes_change_from_the_root_key_to_a_join_secret_and_to_another_one() {
     let mut cluster = Cluster::start(3).await;
     let dials = cluster.dials();
@@ -92,6 +93,7 @@ async fn nodes_change_from_the_root_key_to_a_join_secret_and_to_another_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_lost_join_secret_is_reported_before_the_next_restart() {
     let mut cluster = Cluster::start(1).await;
     let secret = new_secret(&cluster.nodes[0].run);

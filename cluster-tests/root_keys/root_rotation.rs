@@ -90,6 +90,7 @@ async fn a_lagging_follower_accepts_the_removal_of_the_old_root_key() {
 /// All nodes get outdated root key files again (step 2 of the manual). A node that joined later, and never used the old
 /// key, learns from the other nodes that the key was replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_replaced_root_key_is_used_again_only_on_request() {
     let mut cluster = Cluster::start(1).await;
     let (old, new) = old_and_new_root_key(&cluster);

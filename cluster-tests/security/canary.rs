@@ -211,6 +211,7 @@ async fn fetch_metrics(node: &Node) -> Vec<ClusterOutput> {
 
 /// The cluster starts with a single node, so that it writes its first Raft snapshot sooner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: .ci/run runs it"]
 async fn planted_keys_are_found_nowhere() {
     let mut cluster = Cluster::prepare(1);
     for name in ["node2", "node3"] {

@@ -1,10 +1,8 @@
 //! Tests that servers use renewed certificates without a signal.
 
-use std::time::Duration;
-
 use crate::edge::central::{EDGE, central, edge_config, restart_central};
 use crate::harness::certs::{api_key, client_pem, server_pem};
-use crate::harness::clients::load::BackgroundClient;
+use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, output_within};
@@ -48,13 +46,13 @@ async fn an_edge_and_its_central_server_use_renewed_certificates() {
         use_identity(EDGE);
         for server in [&central, &edge] {
             renew_server_certificate(&server.run);
-            wait_for("the new certificate", Duration::from_secs(30), || {
+            wait_for("the new certificate", WAIT_TIMEOUT, || {
                 lists_keys(server).then_some(())
             });
         }
     }
     client
-        .assert_served("during renewals", Duration::from_secs(10))
+        .assert_served("during renewals", BLOCKED_THRESHOLD)
         .await;
 
     // A restart of the central server ends the connections that were made with the former files.
@@ -62,13 +60,14 @@ async fn an_edge_and_its_central_server_use_renewed_certificates() {
         use_identity(identity);
         central.kill();
         central = restart_central(&central.run, central.port);
-        wait_for("a new connection", Duration::from_secs(30), || {
+        wait_for("a new connection", WAIT_TIMEOUT, || {
             (lists_keys(&edge) == is_allowed).then_some(())
         });
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_waiting_node_trusts_the_renewed_certificate_of_each_kind_of_unseal_service() {
     let mut services = cluster_with_all_apis().await;
     let service = &mut services.nodes[0];

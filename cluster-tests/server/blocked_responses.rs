@@ -13,6 +13,7 @@ use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 /// A client sends requests but never reads, so the responses fill its socket buffers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_client_that_reads_no_responses_is_disconnected() {
     let server = Server::with_recorded_config("http.yml");
     let mut deaf = ClientSettings::named(server.port, "admin")

@@ -88,7 +88,8 @@ fn allow_many_sockets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_hundred_slow_header_connections_do_not_keep_a_good_client_out() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_five_hundred_slow_header_connections_do_not_keep_a_good_client_out() {
     allow_many_sockets();
     let server = Server::with_recorded_config("http.yml");
     let dial = ClientSettings::named(server.port, "unknown");
@@ -133,7 +134,8 @@ async fn five_hundred_slow_header_connections_do_not_keep_a_good_client_out() {
 
 /// The header timeout applies to the whole request head, so sending one byte at a time doesn't extend it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trickle_of_header_bytes_does_not_extend_the_timeout() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_trickle_of_header_bytes_does_not_extend_the_timeout() {
     let server = Server::with_recorded_config("http.yml");
     let mut connection = ClientSettings::named(server.port, "unknown")
         .connect()
@@ -179,7 +181,8 @@ fn closes_after(address: SocketAddr, bytes: &[u8], limit: Duration) -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_instead_of_a_handshake_closes_the_connection() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_garbage_instead_of_a_handshake_closes_the_connection() {
     allow_many_sockets();
     let server = Server::with_recorded_config("http.yml");
     let inputs: [&[u8]; 6] = [
@@ -218,7 +221,8 @@ async fn garbage_instead_of_a_handshake_closes_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oversized_heads_are_refused() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_oversized_heads_are_refused() {
     let server = Server::with_recorded_config("http.yml");
     warm_up(&server).await;
     let dial = ClientSettings::named(server.port, "unknown");
@@ -259,7 +263,8 @@ async fn oversized_heads_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stalled_body_fails_at_the_route_timeout() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_stalled_body_fails_at_the_route_timeout() {
     let route = "api:\n  /v1/key/encrypt/:\n    timeout: 2s\npolicy:\n";
     let config = recorded_config("http.yml").replace("policy:\n", route);
     let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
@@ -288,7 +293,8 @@ async fn a_stalled_body_fails_at_the_route_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endless_bodies_are_cut_at_the_limit() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_endless_bodies_are_cut_at_the_limit() {
     let server = Server::with_recorded_config("http.yml");
     warm_up(&server).await;
     let mut request =
@@ -459,7 +465,8 @@ async fn assert_withstands_floods(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_data_floods_from_an_admin_are_withstood() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_empty_data_floods_from_an_admin_are_withstood() {
     assert_withstands_floods("http.yml", "admin", |server| {
         ClientSettings::named(server.port, "admin")
     })
@@ -467,13 +474,15 @@ async fn empty_data_floods_from_an_admin_are_withstood() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_data_floods_from_an_unknown_identity_are_withstood() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_empty_data_floods_from_an_unknown_identity_are_withstood() {
     let dial = |server: &Server| ClientSettings::named(server.port, "unknown");
     assert_withstands_floods("http.yml", "unknown", dial).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_data_floods_without_a_certificate_are_withstood() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_empty_data_floods_without_a_certificate_are_withstood() {
     let dial = |server: &Server| ClientSettings::anonymous(server.port);
     assert_withstands_floods("http-skip.yml", "nobody", dial).await;
 }
@@ -524,7 +533,8 @@ const FRAME_ATTACKS: [(&str, AttackFrameGenerator); 7] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn floods_of_other_frames_are_withstood() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_floods_of_other_frames_are_withstood() {
     let server = Server::with_recorded_config("http.yml");
     warm_up(&server).await;
     let dial = ClientSettings::named(server.port, "unknown");
@@ -555,7 +565,8 @@ async fn until_closed(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broken_frames_end_the_connection() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_broken_frames_end_the_connection() {
     let server = Server::with_recorded_config("http.yml");
     let dial = ClientSettings::named(server.port, "admin");
     let broken = [

@@ -7,18 +7,14 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
+use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, ConnectionEnd, Request};
-use crate::harness::server::{
-    Server, TestDirectory, output_within, recorded_config, retry_if_too_slow,
-};
+use crate::harness::server::{Server, TestDirectory, output_within, recorded_config};
 use crate::harness::wait::WAIT_TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_in_flight_is_finished_before_the_server_stops() {
-    retry_if_too_slow(check_request_in_flight_finishes).await;
-}
-
-async fn check_request_in_flight_finishes() -> Option<()> {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_request_in_flight_is_finished_before_the_server_stops() {
     let mut server = Server::with_recorded_config("http.yml");
     let dial = ClientSettings::named(server.port, "admin");
     let mut busy = dial.connect().await.expect("connect");
@@ -29,7 +25,7 @@ async fn check_request_in_flight_finishes() -> Option<()> {
     )
     .await;
     let interim = busy
-        .read_head(Instant::now() + Duration::from_secs(5))
+        .read_head(Instant::now() + WAIT_TIMEOUT)
         .await
         .expect("100");
     assert_eq!(interim.status, 100);
@@ -40,11 +36,17 @@ async fn check_request_in_flight_finishes() -> Option<()> {
         .expect("ready");
     assert_eq!(ready.status, 200);
 
-    let stopping = server.begin_stop().await;
+    server.begin_stop().await;
     busy.send(b"{}").await;
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    let head = stopping.unwrap_within_grace(busy.read_head(deadline).await)?;
-    let answer = stopping.unwrap_within_grace(busy.read_body(head, false, deadline).await)?;
+    let head = busy
+        .read_head(deadline)
+        .await
+        .expect("a response during the shutdown");
+    let answer = busy
+        .read_body(head, false, deadline)
+        .await
+        .expect("a response during the shutdown");
     assert_eq!(answer.status, 200, "{}", answer.text());
     let status = server.wait_for_exit(WAIT_TIMEOUT);
     assert_eq!(status.code(), Some(0), "{status:?}\n{}", server.stderr());
@@ -55,26 +57,29 @@ async fn check_request_in_flight_finishes() -> Option<()> {
         "{}",
         server.stdout()
     );
-    Some(())
 }
 
 /// Shutdown waits for active clients, but not for idle ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_clients_do_not_delay_shutdown() {
-    retry_if_too_slow(async || {
-        let mut server = Server::with_recorded_config("http.yml");
-        let mut idle = ClientSettings::named(server.port, "admin")
-            .connect()
-            .await
-            .expect("connect");
-        let ready = idle.exchange(&Request::new("GET", "/v1/ready")).await;
-        assert_eq!(ready.expect("ready").status, 200);
-        let stopping = server.begin_stop().await;
-        let status = server.wait_for_exit(WAIT_TIMEOUT);
-        assert_eq!(status.code(), Some(0), "{}", server.stderr());
-        stopping.ended_within(Duration::from_millis(900))
-    })
-    .await;
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_idle_clients_do_not_delay_shutdown() {
+    let mut server = Server::with_recorded_config("http.yml");
+    let mut idle = ClientSettings::named(server.port, "admin")
+        .connect()
+        .await
+        .expect("connect");
+    let ready = idle.exchange(&Request::new("GET", "/v1/ready")).await;
+    assert_eq!(ready.expect("ready").status, 200);
+    let began = Instant::now();
+    server.signal(Signal::TERM);
+    let status = server.wait_for_exit(WAIT_TIMEOUT);
+    assert_eq!(status.code(), Some(0), "{}", server.stderr());
+    // Active requests would get a second.
+    assert!(
+        began.elapsed() < Duration::from_millis(900),
+        "{:?}",
+        began.elapsed()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -194,23 +199,20 @@ fn a_development_server_ends_at_sighup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_server_starts_quickly_and_is_small_when_idle() {
-    // Repeat the start until it is fast, because other tests compete for the processors.
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    let server = loop {
-        let server = Server::with_recorded_config("http.yml");
-        let began = Instant::now();
-        let ready = ClientSettings::named(server.port, "admin")
-            .get("/v1/ready")
-            .await
-            .expect("ready");
-        assert_eq!(ready.status, 200);
-        let took = server.started_in + began.elapsed();
-        if took < Duration::from_millis(1500) {
-            break server;
-        }
-        assert!(Instant::now() < deadline, "ready only after {took:?}");
-    };
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_the_server_starts_quickly_and_is_small_when_idle() {
+    let server = Server::with_recorded_config("http.yml");
+    let began = Instant::now();
+    let ready = ClientSettings::named(server.port, "admin")
+        .get("/v1/ready")
+        .await
+        .expect("ready");
+    assert_eq!(ready.status, 200);
+    let took = server.started_in + began.elapsed();
+    assert!(
+        took < Duration::from_millis(1500),
+        "ready only after {took:?}"
+    );
     // Don't count the pages of the program, which is several times larger in a debug build.
     let allocated = server.anonymous_bytes();
     eprintln!("{} KiB allocated when idle", allocated / 1024);
@@ -284,4 +286,33 @@ async fn a_file_size_limit_fails_the_write_without_killing_the_server() {
     assert_eq!(refused.status, 502, "{}", refused.text());
     let known = dial.get("/v1/key/describe/predefined-key").await;
     assert_eq!(known.expect("an answer").status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_panic_in_the_election_task_stops_the_node_with_exit_code_70() {
+    let mut cluster = Cluster::prepare(1);
+    let node = &mut cluster.nodes[0];
+    node.run.set_variable("KES_TEST_PANIC_FILE", "panic");
+    node.start();
+    node.until_ready().await;
+    node.kes_ok("key create kept");
+
+    node.run.write("panic", "");
+    let status = node.server().wait_for_exit(WAIT_TIMEOUT);
+    let stderr = node.server().stderr();
+    assert_eq!(status.code(), Some(70), "{stderr}");
+    assert!(
+        stderr.contains("planted panic in the election task"),
+        "{stderr}"
+    );
+    assert!(stderr.contains("a background task panicked"), "{stderr}");
+
+    // The file still exists, so the task now panics while the node starts.
+    let mut start = node.run.command(&["server", "--config", "server.yml"]);
+    let output = output_within(&mut start, WAIT_TIMEOUT);
+    assert_eq!(output.status.code(), Some(70), "{output:?}");
+
+    std::fs::remove_file(node.run.path("panic")).expect("the file exists");
+    node.start();
+    node.until_key_exists("kept").await;
 }

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 use crate::harness::certs::{api_key, expired_server_pem, identity, server_pem};
-use crate::harness::clients::load::BackgroundClient;
+use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
@@ -142,7 +142,7 @@ async fn only_fully_valid_configurations_are_applied_under_load() {
 
     for witness in load {
         witness
-            .assert_served("load during reloads", Duration::from_secs(15))
+            .assert_served("load during reloads", BLOCKED_THRESHOLD)
             .await;
     }
 }

@@ -23,7 +23,8 @@ use crate::security::audit::config_at;
 /// Opens more silent sockets than a worker's limit of concurrent handshakes (256 in actix-tls). They must not block
 /// other clients' handshakes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_sockets_do_not_block_other_handshakes() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_silent_sockets_do_not_block_other_handshakes() {
     let server = Server::with_recorded_config("http.yml");
     let silent: Vec<TcpStream> = (0..700)
         .map(|_| TcpStream::connect(server.address()).expect("connect"))
@@ -133,6 +134,7 @@ async fn idle_connections_are_closed_when_new_clients_need_their_slots() {
 
 /// A client without a policy must not be able to hold a connection slot by requesting `/version` once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn idle_connections_of_unknown_clients_are_closed_sooner() {
     let config = format!("{}\n{OTHER_APIS}", recorded_config("http.yml"));
     let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);

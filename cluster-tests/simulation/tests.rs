@@ -1,12 +1,14 @@
-//! The runs that `cargo test` plays. `.ci/run` also searches fixed and new seeds for a minute.
+//! The runs that `cargo test` plays. `.ci/run` plays more fixed seeds, and `.ci/search` new ones.
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::harness::rng::Rng;
 use crate::launch::Run;
 use crate::plan::{FINAL_SCENARIOS, Scenario, StepKind};
 use crate::run::plan_of;
 use crate::shrink::explain;
+
+/// Seed of the tests for which any seed will do.
+const SEED: u64 = 2;
 
 /// Regression tests: each seed fails if a past fault is reintroduced. The comments name the faults in
 /// `scripts/simulation/planted.toml`, and `plant.py` prints their current seeds.
@@ -40,8 +42,8 @@ const PAST_FAILURES: &[(&str, u64)] = &[
 
 pub(crate) fn all() -> Vec<Trial> {
     let mut trials = vec![
-        Trial::test("a_new_seed_violates_no_invariant", || {
-            passes(Run::of(new_seed()))
+        Trial::test("an_ordinary_seed_violates_no_invariant", || {
+            passes(Run::of(SEED))
         }),
         Trial::test(
             "a_seed_always_produces_the_same_trace",
@@ -51,14 +53,24 @@ pub(crate) fn all() -> Vec<Trial> {
     trials.extend(
         PAST_FAILURES
             .iter()
-            .map(|(name, seed)| Trial::test(*name, || passes(Run::of(*seed)))),
+            .map(|(name, seed)| slow_trial(*name, || passes(Run::of(*seed)))),
     );
     trials.extend(FINAL_SCENARIOS.iter().map(|scenario| {
-        Trial::test(format!("final_scenario::{scenario:?}"), || {
+        slow_trial(format!("final_scenario::{scenario:?}"), || {
             passes_alone(*scenario)
         })
     }));
     trials
+}
+
+/// Creates a test that plain `cargo test` ignores. The output shows the kind of a test, so the kind gives the reason.
+fn slow_trial(
+    name: impl Into<String>,
+    run: impl FnOnce() -> Result<(), Failed> + Send + 'static,
+) -> Trial {
+    Trial::test(name, run)
+        .with_kind("slow: .ci/run runs it")
+        .with_ignored_flag(true)
 }
 
 /// Plays only the last step of the first three seeds that end with `scenario`.
@@ -77,11 +89,6 @@ fn passes_alone(scenario: Scenario) -> Result<(), Failed> {
     runs.take(3).try_for_each(passes)
 }
 
-/// Returns a random seed that is short enough to type.
-fn new_seed() -> u64 {
-    Rng::random_seed() >> 16
-}
-
 fn passes(run: Run) -> Result<(), Failed> {
     match run.play().violation {
         Some(violation) => Err(explain(run, violation).into()),
@@ -92,7 +99,7 @@ fn passes(run: Run) -> Result<(), Failed> {
 fn a_seed_always_produces_the_same_trace() -> Result<(), Failed> {
     let run = Run {
         steps: Some((0..12).collect()),
-        ..Run::of(new_seed())
+        ..Run::of(SEED)
     };
     let other = Run {
         seed: run.seed + 1,

@@ -343,7 +343,8 @@ async fn http_key_store_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn http_raw_requests() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_http_raw_requests() {
     replay("raw").await;
 }
 

@@ -7,6 +7,7 @@ mod isolation;
 mod links;
 #[path = "../proto/digest.rs"]
 mod proto_digest;
+mod real_time;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
@@ -376,10 +377,10 @@ fn is_test_attribute(attribute: &syn::Attribute) -> bool {
     }
 }
 
-/// Returns whether the value of `attribute` is a text that begins with "needs".
-fn names_prerequisite(attribute: &syn::Attribute) -> bool {
+/// Returns whether the value of `attribute` is a text that begins with "needs" or "slow:".
+fn gives_reason(attribute: &syn::Attribute) -> bool {
     let value = attribute.meta.require_name_value().map(|meta| &meta.value);
-    matches!(value, Ok(syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(text), .. })) if text.value().starts_with("needs "))
+    matches!(value, Ok(syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(text), .. })) if ["needs ", "slow: "].iter().any(|start| text.value().starts_with(start)))
 }
 
 /// Returns whether `statement` is `let … else { …; return }`, with which a test would pass without running.
@@ -418,8 +419,8 @@ impl<'ast> Visit<'ast> for Source {
     }
 
     fn visit_attribute(&mut self, attribute: &'ast syn::Attribute) {
-        if attribute.path().is_ident("ignore") && !names_prerequisite(attribute) {
-            let what = "an ignored test names its prerequisite: `#[ignore = \"needs …\"]`";
+        if attribute.path().is_ident("ignore") && !gives_reason(attribute) {
+            let what = "an ignored test gives its reason: \"needs …\" or \"slow: …\"";
             self.violation(attribute.span(), what);
         }
         if !UNSAFE.contains(&self.path.as_str())

@@ -398,7 +398,8 @@ async fn a_rotation_skips_servers_that_are_not_ready_and_is_sent_once() {
 }
 
 #[tokio::test]
-async fn a_frozen_server_is_skipped_while_connecting() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_frozen_server_is_skipped_while_connecting() {
     // The kernel accepts connections for this socket, but no handshake follows. `localhost` makes it the preferred server.
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let server = Server::start(|_, _| json(200, "{\"version\":2}")).await;

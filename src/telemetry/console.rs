@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use keswick_base::clock::Timestamp;
+use keswick_base::tasks::supervision::supervise;
 
 use crate::slog::{Format, Record, Severity};
 
@@ -47,7 +48,7 @@ impl Console {
         let thread_shared = Arc::clone(&shared);
         std::thread::Builder::new()
             .name(format!("console-{name}"))
-            .spawn(move || write_lines(&lines, out, &thread_shared))?;
+            .spawn(move || supervise(|| write_lines(&lines, out, &thread_shared)))?;
         Ok(Self { queue, shared })
     }
 
@@ -183,7 +184,7 @@ mod tests {
                 console.write_line("{}".to_owned());
             }
             drop(held);
-            let deadline = Instant::now() + Duration::from_secs(10);
+            let deadline = Instant::now() + polling::WAIT_TIMEOUT;
             let told = loop {
                 let written = sink.0.lock().expect("lock").clone();
                 let written = String::from_utf8_lossy(&written).into_owned();

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use h2::client::SendRequest;
 use keswick_access::audit::actor::{AuditActor, AuditConsoleSettings};
@@ -143,7 +143,7 @@ impl RunningServer {
     }
 
     async fn wait_until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + polling::WAIT_TIMEOUT;
         while !is_so(self) {
             assert!(Instant::now() < deadline, "in vain waited for: {what}");
             polling::pause().await;

@@ -4,4 +4,5 @@
 
 pub mod cpu_time;
 pub mod disk_reads;
+pub mod paused_clock;
 pub mod polling;

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// Timeout for events that must eventually happen. A passing test never waits that long, even on a busy machine.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// Polling interval. Polling without a pause would take CPU time from the threads that the test waits for.
 const PAUSE: Duration = Duration::from_millis(2);
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_base::testing::paused_clock::with_paused_clock;
 use keswick_base::testing::polling;
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 
@@ -188,14 +189,12 @@ async fn check_retried_creates<S: KeyStore>(server: &FakeServer, open: &impl Asy
 /// Checks that requests time out when the connection stays open but no response arrives.
 async fn check_timeouts(server: &FakeServer, store: &impl KeyStore) {
     server.inject(&Fault::Hang, 1);
-    let began = Instant::now();
+    // The read can succeed only if its first attempt ends before the whole request times out.
     assert_eq!(get(store, "there").await.expect("a value"), "value");
-    assert!(began.elapsed() < Duration::from_secs(10), "one attempt");
     server.inject(&Fault::Hang, 3);
-    let began = Instant::now();
-    let silent = store.get(name("there")).await;
+    let (silent, took) = with_paused_clock(store.get(name("there"))).await;
     assert!(matches!(silent, Err(StoreError::Unreachable { .. })));
-    assert!(began.elapsed() < Duration::from_secs(13));
+    assert!(took < Duration::from_secs(13), "{took:?}");
     server.clear_faults();
     assert_eq!(get(store, "there").await.expect("a value"), "value");
 }

@@ -43,6 +43,7 @@ async fn stored_values_match_minio_kes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn faults_are_classified_correctly() {
     let control = FakeKeyControl::start();
     let odd = [
@@ -181,7 +182,8 @@ async fn a_rejected_token_is_replaced_once() {
 
 /// Unlike MinIO KES, the session must recover after both a renewal and a login have failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_session_is_renewed_and_survives_failed_renewals() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_the_session_is_renewed_and_survives_failed_renewals() {
     let control = FakeKeyControl::start();
     control.state().token_life = Duration::from_secs(3);
     let store = control.open().await;

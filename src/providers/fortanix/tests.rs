@@ -67,6 +67,7 @@ async fn created_objects_match_minio_kes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn faults_are_classified_correctly() {
     let sdkms = FakeSdkms::start();
     let odd = [

@@ -63,6 +63,7 @@ async fn secrets_and_logins_match_minio_kes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn faults_are_classified_correctly() {
     let manager = FakeManager::start();
     let odd = [
@@ -201,7 +202,8 @@ async fn a_rejected_token_is_replaced_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn short_lived_tokens_are_replaced_before_they_expire() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_short_lived_tokens_are_replaced_before_they_expire() {
     let manager = FakeManager::start();
     manager.state().token_life = Duration::from_secs(2);
     let store = manager.open().await;

@@ -288,7 +288,7 @@ async fn startup_errors_name_the_wrong_setting() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
-async fn tokens_of_every_kind_are_replaced_in_time() {
+async fn timed_tokens_of_every_kind_are_replaced_in_time() {
     let bao = Bao::start().await;
     let roles = [
         (

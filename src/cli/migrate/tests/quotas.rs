@@ -161,21 +161,25 @@ async fn check(start: fn() -> Service, method: Method) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_command_migrates_to_and_from_azure() {
     check(Service::azure, Method::Command).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/run runs it"]
 async fn the_command_migrates_to_and_from_gcp() {
     check(Service::gcp, Method::Command).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_server_migrates_to_and_from_azure() {
     check(Service::azure, Method::Live).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_server_migrates_to_and_from_gcp() {
     check(Service::gcp, Method::Live).await;
 }

@@ -436,7 +436,7 @@ async fn a_claim_survives_a_rotation_of_the_root_key() {
     assert_eq!(found.expose(), b"value");
 }
 
-/// Number of random schedules to run, fewer than for cheap property tests. `scripts/suites/random-rounds.sh protocol` runs
+/// Number of random schedules to run, fewer than for cheap property tests. `.ci/search` runs
 /// more.
 fn cases() -> u32 {
     ProptestConfig::default().cases / 3

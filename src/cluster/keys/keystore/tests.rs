@@ -11,6 +11,7 @@ use keswick_base::secret::Key256;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
+use keswick_base::testing::polling;
 use keswick_crypto::at_rest::{Keyring, RootKey};
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
@@ -302,7 +303,7 @@ async fn create_until(
     what: &str,
     is_it: impl Fn(&Result<(), StoreError>) -> bool,
 ) {
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + polling::WAIT_TIMEOUT;
     for number in 0.. {
         let name = format!("{what}-{number}");
         let name = KeyName::parse(&name).expect("a name");
@@ -343,7 +344,8 @@ async fn a_full_disk_rejects_changes_and_serves_reads_until_space_is_freed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_slow_disk_causes_no_timeouts_and_does_not_delay_reads() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_slow_disk_causes_no_timeouts_and_does_not_delay_reads() {
     let root = tempfile::tempdir().expect("a directory");
     let disk = Arc::new(BadDisk::default());
     let store = Arc::new(SingleNodeCluster::open_on(

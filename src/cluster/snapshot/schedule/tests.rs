@@ -236,6 +236,7 @@ impl Site {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
     for (seed, directories) in [(1, 3), (2, 1)] {
         let (mut site, mut rng, mut names) = (

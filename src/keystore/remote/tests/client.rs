@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
+use keswick_base::testing::paused_clock::with_paused_clock;
 use keswick_base::testing::polling;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
 use tokio::time::Instant;
@@ -155,10 +156,10 @@ async fn a_request_ends_within_its_timeout() {
     let limit = settings.attempt_timeout;
     let client = HttpClient::new(settings).expect("a client");
     server.inject(&Fault::Hang, 10);
-    let began = Instant::now();
-    let error = client.send(&get("/")).await.err().expect("no answer");
+    let (result, took) = with_paused_clock(client.send(&get("/"))).await;
+    let error = result.err().expect("no answer");
     assert!(matches!(error, RemoteError::TimedOut { .. }), "{error}");
-    assert!(began.elapsed() < limit, "{:?}", began.elapsed());
+    assert!(took < limit, "{took:?}");
 }
 
 #[tokio::test]
@@ -180,7 +181,8 @@ async fn requests_fail_over_to_another_address() {
 }
 
 #[tokio::test]
-async fn the_circuit_opens_during_an_outage_and_closes_after_recovery() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_the_circuit_opens_during_an_outage_and_closes_after_recovery() {
     let (_held, address) = FakeServer::reserve_address();
     let server = FakeServer::start_at(address, None, Arc::new(respond_ok));
     let client = client(&[&server]);

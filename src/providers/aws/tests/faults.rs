@@ -10,6 +10,7 @@ use super::{create, failure, get, name};
 use crate::aws::test_service::{FakeAws, error, is_for};
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn faults_are_classified_correctly() {
     let aws = FakeAws::start();
     let odd = [
@@ -28,7 +29,8 @@ async fn faults_are_classified_correctly() {
 }
 
 #[tokio::test]
-async fn a_failing_service_opens_the_circuit_breaker() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_failing_service_opens_the_circuit_breaker() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     fault_checks::check_circuit(&aws.server, &store, "aws: ").await;

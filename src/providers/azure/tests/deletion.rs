@@ -90,7 +90,7 @@ async fn a_slow_deletion_is_purged_in_the_background() {
     store.delete(name("key")).await.expect("under way");
     let began = tokio::time::Instant::now();
     while !vault.state().deleted.is_empty() {
-        assert!(began.elapsed() < Duration::from_secs(20), "not purged");
+        assert!(began.elapsed() < polling::WAIT_TIMEOUT, "not purged");
         polling::pause().await;
     }
     assert!(vault.state().secrets.is_empty());

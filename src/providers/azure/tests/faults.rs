@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keswick_base::testing::paused_clock::with_paused_clock;
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, Fault};
 use serde_json::json;
@@ -97,10 +98,9 @@ async fn an_unresponsive_vault_times_out_as_unreachable() {
     vault.add("key", "1", 1_700_000_000, "value");
     let store = vault.open().await;
     vault.server.inject(&Fault::Hang, 3);
-    let began = std::time::Instant::now();
-    let silent = get(&store, "key").await;
+    let (silent, took) = with_paused_clock(get(&store, "key")).await;
     assert!(matches!(silent, Err(StoreError::Unreachable { .. })));
-    assert!(began.elapsed() < Duration::from_secs(12));
+    assert!(took < Duration::from_secs(12), "{took:?}");
     vault.server.clear_faults();
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
 }

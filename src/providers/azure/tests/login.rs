@@ -84,7 +84,8 @@ async fn startup_waits_for_an_update_of_the_metadata_service() {
 
 /// App Service reports a token's expiry time instead of its lifetime.
 #[tokio::test]
-async fn a_token_with_an_expiry_time_is_renewed_before_it_expires() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_token_with_an_expiry_time_is_renewed_before_it_expires() {
     let vault = FakeVault::start();
     vault.state().token_life = Duration::from_secs(2);
     let url = vault.server.url();
@@ -240,7 +241,8 @@ async fn an_endpoint_that_is_not_a_vault_is_reported_at_startup() {
 }
 
 #[tokio::test]
-async fn an_unreachable_vault_does_not_prevent_startup_and_is_found_later() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_an_unreachable_vault_does_not_prevent_startup_and_is_found_later() {
     let vault = FakeVault::start();
     let (_held, address) = FakeServer::reserve_address();
     let url = format!("http://localhost:{}", address.port());
@@ -277,7 +279,8 @@ async fn a_rejected_token_is_renewed_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn short_lived_tokens_are_renewed_in_time() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_short_lived_tokens_are_renewed_in_time() {
     let vault = FakeVault::start();
     vault.state().token_life = Duration::from_secs(2);
     let store = vault.open().await;

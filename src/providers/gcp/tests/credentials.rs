@@ -351,7 +351,8 @@ async fn a_token_that_is_refused_is_replaced() {
 
 /// A token is replaced before it expires, without interrupting requests.
 #[tokio::test]
-async fn a_token_is_replaced_before_it_expires() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_token_is_replaced_before_it_expires() {
     let gcp = FakeGcp::start();
     gcp.state().token_life = 1;
     let store = gcp.open().await;

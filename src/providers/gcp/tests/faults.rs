@@ -11,6 +11,7 @@ use crate::gcp::test_service::{FakeGcp, adds_version, creates_secret, error, is_
 const CONNECTION_FAULTS: [Fault; 3] = [Fault::ResetAfter, Fault::Truncate, Fault::Reset];
 
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn faults_are_classified_correctly() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
@@ -40,7 +41,8 @@ async fn a_version_without_a_payload_is_an_error_and_not_a_missing_key() {
 }
 
 #[tokio::test]
-async fn repeated_failures_open_the_circuit_breaker() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_repeated_failures_open_the_circuit_breaker() {
     let gcp = FakeGcp::start();
     let store = gcp.open().await;
     fault_checks::check_circuit(&gcp.server, &store, "gcp: ").await;

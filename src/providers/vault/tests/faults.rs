@@ -122,7 +122,8 @@ async fn no_fault_is_reported_as_a_missing_key() {
 }
 
 #[tokio::test]
-async fn a_sealed_server_is_unavailable_until_it_is_unsealed() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_sealed_server_is_unavailable_until_it_is_unsealed() {
     let vault = FakeVault::start();
     let store = vault.open("v2").await;
     create(&store, "key", "value").await.expect("created");

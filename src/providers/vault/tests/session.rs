@@ -93,13 +93,14 @@ async fn a_needlessly_replaced_token_is_revoked() {
     assert_eq!(vault.state().log_ins, 2);
     let began = tokio::time::Instant::now();
     while vault.state().tokens.len() > 1 {
-        assert!(began.elapsed() < Duration::from_secs(20), "a token is left");
+        assert!(began.elapsed() < polling::WAIT_TIMEOUT, "a token is left");
         polling::pause().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn short_lived_tokens_are_replaced_before_they_expire() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_short_lived_tokens_are_replaced_before_they_expire() {
     for renewable in [true, false] {
         let vault = FakeVault::start();
         vault.state().token_life = 1;
@@ -177,7 +178,8 @@ async fn closing_the_keystore_revokes_its_token() {
 }
 
 #[tokio::test]
-async fn closing_neither_hangs_nor_fails_if_the_server_is_down() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_closing_neither_hangs_nor_fails_if_the_server_is_down() {
     let denied = FakeResponse::json(403, &serde_json::json!({ "errors": ["denied"] }));
     for fault in [Fault::Answer(denied), Fault::Reset, Fault::Hang] {
         let vault = FakeVault::start();

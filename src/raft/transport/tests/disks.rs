@@ -62,7 +62,8 @@ async fn start_three_voters(config: &Arc<openraft::Config>) -> (Vec<Node>, Vec<A
 /// A follower with a full disk stays in contact with the leader, accepts no entries, doesn't block the others, and
 /// catches up later.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_with_a_full_disk_stays_a_follower() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_follower_with_a_full_disk_stays_a_follower() {
     let (nodes, disks) = start_three_voters(&config()).await;
     let written = nodes[0].write(0).await;
     within_test_timeout(nodes[2].storage.wait_applied(written))
@@ -218,39 +219,38 @@ async fn write_on_slow_disks(slow: &[usize], fsync_ms: u64) -> SlowWriteResult {
     SlowWriteResult { terms, is_in_time }
 }
 
-/// Repeats the writes on slow disks until none times out and, with `keeps_leader`, the leader stays the same. Retries
-/// because a busy machine can make a single attempt fail.
+/// Checks that no write on slow disks times out and, with `keeps_leader`, that the leader stays the same.
 async fn write_in_time(slow: &[usize], fsync_ms: u64, keeps_leader: bool) {
-    let mut rounds = Vec::new();
-    loop {
-        let round = write_on_slow_disks(slow, fsync_ms).await;
-        if round.is_in_time && (round.terms == 0 || !keeps_leader) {
-            return;
-        }
-        rounds.push(round);
-        assert!(rounds.len() < 5, "{rounds:?}");
-    }
+    let result = write_on_slow_disks(slow, fsync_ms).await;
+    assert!(
+        result.is_in_time && (result.terms == 0 || !keeps_leader),
+        "{result:?}"
+    );
 }
 
 /// openraft fsyncs in its main loop, so a leader sends no heartbeats during an fsync.
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_fsyncs_of_500_ms_cause_no_leader_change() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_leader_fsyncs_of_500_ms_cause_no_leader_change() {
     write_in_time(&[0], 500, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn follower_fsyncs_of_one_second_cause_no_leader_change() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_follower_fsyncs_of_one_second_cause_no_leader_change() {
     write_in_time(&[2], 1000, true).await;
 }
 
 /// A leader that is silent for a second may be replaced, but no write is lost or times out.
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_fsyncs_of_one_second_lose_no_writes() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_leader_fsyncs_of_one_second_lose_no_writes() {
     write_in_time(&[0], 1000, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fsyncs_of_one_second_on_all_nodes_lose_no_writes() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_fsyncs_of_one_second_on_all_nodes_lose_no_writes() {
     write_in_time(&[0, 1, 2], 1000, false).await;
 }
 

@@ -137,7 +137,8 @@ async fn unknown_clients_do_not_block_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hanging_calls_end_when_the_server_stops() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_hanging_calls_end_when_the_server_stops() {
     for kill in [false, true] {
         let (one, mut two) = (Node::start("one").await, Node::start("two").await);
         let (dialer, id, member) = (one.dialer.clone(), two.id, two.member.clone());

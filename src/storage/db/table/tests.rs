@@ -92,7 +92,8 @@ fn a_missing_part_is_reported_as_corruption() {
 
 /// sled has one lock for all databases of the process.
 #[test]
-fn non_atomic_changes_do_not_block_other_databases() {
+#[ignore = "needs an idle machine, because it bounds real time"]
+fn timed_non_atomic_changes_do_not_block_other_databases() {
     let (_folder, _db, large) = table();
     let (_other_folder, _other_db, small) = table();
     let mut batch = Batch::default();

@@ -16,7 +16,7 @@ fn value(text: &str) -> SecretBytes {
 
 /// Rotates `key`, retrying until the cluster has reached the required feature level after its first start.
 async fn rotate(store: &SingleNodeCluster, key: &str, text: &str) -> u32 {
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + polling::WAIT_TIMEOUT;
     loop {
         match store.store.rotate(name(key), value(text)).await {
             Ok(number) => return number,
