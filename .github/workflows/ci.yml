@@ -29,6 +29,9 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       # As root, because the script installs packages and some tests mount file systems.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run

@@ -27,7 +27,7 @@ for release in "$root"/scripts/compatibility/releases/*/; do
         # The releases share their compiled dependencies. New file times make cargo compile each release's own code.
         git -C "$root" archive "$commit" | tar -x --touch -C "$work/$commit"
         env -C "$work/$commit" KES_COMMIT="$commit" CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false CARGO_PROFILE_DEV_DEBUG=false \
-            cargo build --locked --quiet --bin kes --target-dir "$work/target"
+            CARGO_PROFILE_DEV_OPT_LEVEL=0 cargo build --locked --quiet --bin kes --target-dir "$work/target"
         xz -0 <"$work/target/debug/kes" >"$program.tmp"
     fi
     mv "$program.tmp" "$program"

@@ -22,6 +22,7 @@ check() { # KEY SETTING=VALUE...
 }
 check objects type=openbao address="$second" token="$KES_API_KEY" transit_path=transit ca_cert="$SSL_CERT_FILE"
 $kill_node
+wait_for "$kes" key rotate objects >/dev/null
 credentials=$(aws_credentials)
 for key in alias/objects arn:aws:kms:eu-west-2:111122223333:key/objects; do
     check "$key" type=aws endpoint="$second" region=us-east-1 \

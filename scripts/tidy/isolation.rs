@@ -21,7 +21,9 @@ fn unprotected_lines(script: &str) -> Vec<usize> {
 #[test]
 fn scripts_remove_and_mount_files_only_in_a_namespace() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut files = vec![root.join(".ci/run"), root.join(".ci/lint")];
+    let mut files = Vec::from(
+        ["lint", "run", "search", "setup", "suites"].map(|name| root.join(".ci").join(name)),
+    );
     super::files_with(&["sh"], &root.join("scripts"), &mut files);
     files.retain(|file| !file.ends_with("scripts/testing/isolate.sh"));
     let mut violations = Vec::new();

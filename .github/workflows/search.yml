@@ -1,0 +1,34 @@
+name: Search
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  search:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    # ci.yml explains these settings.
+    env:
+      KES_TEST_OWN_DOCKER: "1"
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The released programs are built from their commits.
+          fetch-depth: 0
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      # As root, because the script installs packages and some tests mount file systems.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/search 180
