@@ -159,6 +159,13 @@ impl Request {
         self.headers.get(name).map(HeaderValue::as_bytes)
     }
 
+    /// Returns the names and values of the headers that are ASCII text, for request signing.
+    pub fn text_headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.headers
+            .iter()
+            .filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)))
+    }
+
     /// Returns the body, for request signing.
     pub fn body_bytes(&self) -> &[u8] {
         self.body.as_deref().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! A folder in an S3 bucket. Requests use path-style URLs, which every S3-compatible store supports.
+//! A folder in an S3 bucket. Requests use path-style URLs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,7 +126,13 @@ impl S3Bucket {
                 let credentials = Credentials::unpack(token.expose())?;
                 let scope = (S3, self.settings.region.as_str());
                 let body = request.body_bytes();
-                for (name, value) in sign((method, url), scope, &credentials, &[], body)? {
+                // AWS rejects an unsigned `Content-MD5`. The length is left out, because a proxy may change the framing.
+                let headers = Vec::from_iter(
+                    request
+                        .text_headers()
+                        .filter(|(name, _)| *name != CONTENT_LENGTH),
+                );
+                for (name, value) in sign((method, url), scope, &credentials, &headers, body)? {
                     request = request.secret_header(name, &value)?;
                 }
                 client.send(&request).await

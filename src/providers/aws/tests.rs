@@ -1,5 +1,6 @@
 //! Tests of the AWS keystore against a fake service: contract, faults, credentials and unusual secrets.
 
+mod bucket;
 mod faults;
 mod start;
 mod values;
