@@ -196,3 +196,27 @@ fn a_terminal_gets_progress_and_no_binary_data() {
     finish(terminal);
     assert_eq!(cluster.succeeds("kes file decrypt a.age"), "a\n");
 }
+
+#[test]
+fn output_that_is_redirected_to_the_input_is_refused() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(
+        "kes key create k; echo text >plain; kes file encrypt -o good k plain; cp good copy",
+    );
+    for command in [
+        "kes file decrypt copy >>copy",
+        "kes file encrypt k <copy >>copy",
+        "kes file encrypt k plain >plain",
+    ] {
+        cluster.fails(command, "the output is redirected to the input file");
+    }
+    cluster.succeeds("cmp good copy");
+}
+
+#[test]
+fn a_disabled_version_is_named_as_a_possible_cause() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds("kes key create k; echo text | kes file encrypt -o old k; kes key rotate k");
+    cluster.succeeds("kes key version disable k 1");
+    cluster.fails("kes file decrypt old", "version of the key is disabled");
+}

@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal as _, Read, Write};
 use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -105,6 +106,13 @@ pub(super) async fn run(
         None => io::stdout().as_fd().try_clone_to_owned().map(File::from),
     };
     let writer = writer.map_err(write_failure)?;
+    if is_same_regular_file(&input.file, &writer).map_err(write_failure)? {
+        return Err(Failure::Refused(format!(
+            "the output is redirected to the input file ({}). With '>', the shell has already emptied that file. To \
+             replace a file, use '--force --out FILE'",
+            input.name.display()
+        )));
+    }
     let (name, details) = (input.name.clone(), progress_details(&input));
     // Don't use the blocking pool: after a signal, the runtime would wait for its threads.
     let (sender, result) = oneshot::channel();
@@ -142,6 +150,12 @@ pub(super) async fn run(
         Err(StreamError::Write(error)) => Err(write_failure(error)),
         Err(StreamError::Read(error)) => Err(failed("read", &name)(error).into()),
     }
+}
+
+/// Returns whether both handles refer to one regular file. A terminal or a socket can safely be input and output.
+fn is_same_regular_file(one: &File, other: &File) -> io::Result<bool> {
+    let (one, other) = (one.metadata()?, other.metadata()?);
+    Ok(one.is_file() && (one.dev(), one.ino()) == (other.dev(), other.ino()))
 }
 
 /// Calls `write`, and makes `file` durable. A second thread already syncs during the call, so that the disk and the cipher
