@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::time::{Instant, timeout};
 
 use crate::harness::clients::frames::{
     END_HEADERS, END_STREAM, Frame, HEADERS, RST_STREAM, RawH2, SETTINGS, frame, request_block,
@@ -24,7 +25,7 @@ async fn a_client_that_reads_no_responses_is_disconnected() {
     let requests = "GET /v1/metrics HTTP/1.1\r\nHost: x\r\n\r\n".repeat(5_000);
     let pour = async {
         // The write blocks when the server stops reading, and fails when the server closes the connection.
-        let _ = tokio::io::AsyncWriteExt::write_all(&mut deaf.stream, requests.as_bytes()).await;
+        let _ = deaf.stream.write_all(requests.as_bytes()).await;
         std::future::pending::<()>().await;
     };
     let gone = async {
@@ -40,6 +41,50 @@ async fn a_client_that_reads_no_responses_is_disconnected() {
         () = pour => {}
         () = gone => {}
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_the_server_reads_no_requests_until_the_client_reads_its_empty_responses() {
+    const BATCH: usize = 100;
+    let server = Server::with_recorded_config("http.yml");
+    let connection = ClientSettings::named(server.port, "unknown")
+        .connect()
+        .await;
+    let (reader, mut writer) = tokio::io::split(connection.expect("connect").stream);
+    // The padding lets fewer requests fill the socket buffers.
+    let request = format!(
+        "GET /v1/live HTTP/1.1\r\nHost: x\r\nX-Padding: {:0200}\r\n\r\n",
+        0
+    );
+    let (batch, before) = (request.repeat(BATCH), server.anonymous_bytes());
+    let mut sent = 0;
+    let unsent = loop {
+        let mut unsent = batch.as_bytes();
+        sent += BATCH;
+        match timeout(Duration::from_secs(5), writer.write_all_buf(&mut unsent)).await {
+            Ok(written) => written.expect("an open connection"),
+            Err(_elapsed) => break unsent,
+        }
+        let growth = server.anonymous_bytes().saturating_sub(before);
+        assert!(growth < 64 << 20, "{growth} bytes after {sent} requests");
+    };
+
+    let send_the_rest = async {
+        writer.write_all(unsent).await.expect("an open connection");
+        writer.flush().await.expect("an open connection");
+    };
+    let read_all_responses = async {
+        let (mut lines, mut received) = (BufReader::new(reader).lines(), 0);
+        while received < sent {
+            let line = lines.next_line().await.expect("an open connection");
+            received += usize::from(line.expect("more responses") == "HTTP/1.1 200 OK");
+        }
+    };
+    let finished = timeout(WAIT_TIMEOUT, async {
+        tokio::join!(send_the_rest, read_all_responses)
+    });
+    finished.await.expect("each request gets a response");
 }
 
 /// Returns whether the server's side of a connection is established, according to `/proc/net/tcp`.

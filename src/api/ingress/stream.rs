@@ -49,7 +49,10 @@ impl IdentifiedStream {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.write_stall = None;
+            if self.write_stall.take().is_some() {
+                // Resume reading: `poll_read` registers no waker while writes are blocked.
+                context.waker().wake_by_ref();
+            }
             return written;
         }
         self.connection.touch();
@@ -69,6 +72,11 @@ impl AsyncRead for IdentifiedStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        // Read no HTTP/1.1 requests while the peer reads no responses. actix-web would buffer any number of responses that
+        // have no body.
+        if self.write_stall.is_some() && self.head.is_some() {
+            return Poll::Pending;
+        }
         let before = buffer.filled().len();
         let Self {
             stream,
