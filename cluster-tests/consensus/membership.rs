@@ -79,6 +79,24 @@ async fn a_removed_node_serves_nothing_even_if_no_follower_confirms_the_removal(
     node.until_phase("removed");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_contacted_node_is_removed_last_and_an_unreachable_one_gets_a_warning() {
+    let mut cluster = Cluster::start(1).await;
+    for _ in 0..2 {
+        cluster.add_learner("").await;
+    }
+    cluster.nodes[1].kill();
+    let removed = cluster.nodes[2].kes(&["cluster", "remove", "-k", "node3", "node2"]);
+    assert!(removed.status.success(), "{removed:?}");
+    let warnings = error_output(&removed);
+    assert!(
+        warnings.contains("\"node2\" was removed, but it did not respond"),
+        "{warnings}"
+    );
+    assert!(!warnings.contains("node3"), "{warnings}");
+    cluster.nodes[2].until_phase("removed");
+}
+
 /// A forced removal stays pending until the missing node is back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_removal_ends_when_the_missing_node_is_back() {

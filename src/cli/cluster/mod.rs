@@ -19,7 +19,7 @@ mod status;
 use std::path::Path;
 
 use keswick_client::{Client, ClientError};
-use keswick_wire::cluster::JoinRequest;
+use keswick_wire::cluster::{JoinRequest, MemberStatus};
 
 use super::args::positional::Arguments;
 use super::args::{ConnectionFlags, DiagnoseArgs};
@@ -416,14 +416,39 @@ impl Request<'_> {
 
 /// Removes members one at a time, because each removal needs a majority of the remaining voters.
 async fn remove(client: &Client, removal: &MemberRemovalArgs<'_>) -> Result<(), Failure> {
-    for name in &removal.names {
-        let removed = client.remove_member(name, removal.force).await;
-        if removal.if_exists && matches!(removed, Err(ClientError::Api { status: 404, .. })) {
-            continue;
+    // Ignore the error: a removal must not depend on the status, and reports an unreachable server itself.
+    let status = client.cluster_status().await.unwrap_or_default();
+    // Remove the responding node last, because it accepts no further request afterwards.
+    let mut names = removal.names.clone();
+    names.sort_by_key(|name| *name == status.node);
+    for name in names {
+        match client.remove_member(name, removal.force).await {
+            Err(ClientError::Api { status: 404, .. }) if removal.if_exists => continue,
+            removed => removed.or_failure(&format!("failed to remove member {}: ", quote(name)))?,
         }
-        removed.or_failure(&format!("failed to remove member {}: ", quote(name)))?;
+        if let Some(member) = status.members.iter().find(|member| member.name == name) {
+            warn_if_still_serving(member);
+        }
     }
     Ok(())
+}
+
+/// Warns if a removed member may not have learned of its removal. `member` is its status before the removal.
+fn warn_if_still_serving(member: &MemberStatus) {
+    /// Feature level of the first release whose nodes stop serving when they are removed.
+    const STOPS_FROM_LEVEL: u64 = 3;
+    let reason = match member.reachable {
+        false => "it did not respond",
+        true if member.level < Some(STOPS_FROM_LEVEL) => "its release does not notice that",
+        true => return,
+    };
+    let name = quote(&member.name);
+    print_labeled_error(
+        "WARNING:",
+        &format!(
+            "member {name} was removed, but {reason}. If it is running, stop it: it may still serve keys"
+        ),
+    );
 }
 
 /// Warns on standard error if the cluster now has exactly two voters. Returns an empty string for standard output.

@@ -500,13 +500,13 @@ async fn members_are_removed_in_order_and_if_exists_skips_missing_ones() {
     let failure = run_and_capture("kes cluster remove n5 n4 n3", &server, &PIPE).await;
     let expected = "failed to remove member \"n4\": member 'n4' not found";
     assert_eq!(failure, Err(expected.to_owned()));
-    assert_eq!(server.request_lines(), lines(&["n5", "n4"]));
+    assert_eq!(server.request_lines()[1..], lines(&["n5", "n4"]));
     let line = "kes cluster remove --if-exists n5 n4 n3";
     assert_eq!(
         run_and_capture(line, &server, &PIPE).await.as_deref(),
         Ok("")
     );
-    assert_eq!(server.request_lines()[2..5], lines(&["n5", "n4", "n3"]));
+    assert_eq!(server.request_lines()[4..7], lines(&["n5", "n4", "n3"]));
 }
 
 /// Returns a status response with the given `health`. It lists the node of `directory` as a member if `is_member` is
