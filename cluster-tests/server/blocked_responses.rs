@@ -99,6 +99,7 @@ fn is_established(client: u16, server: u16) -> bool {
 
 /// If a closed HTTP/2 flow-control window blocks a response, the server resets the stream after a timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
 async fn a_closed_flow_control_window_resets_the_stream() {
     let server = Server::with_recorded_config("http.yml");
     let mut raw = RawH2::connect(&ClientSettings::named(server.port, "admin"))

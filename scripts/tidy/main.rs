@@ -57,6 +57,14 @@ const MAY_SLEEP: &[(&str, &str)] = &[
         "time is paused: a sleep only moves the clock",
     ),
     (
+        "src/api/ingress/http2.rs",
+        "time is paused: a sleep only moves the clock",
+    ),
+    (
+        "src/keys/cache/handle/tests.rs",
+        "time is paused: a sleep only moves the clock",
+    ),
+    (
         "src/keys/gateway/actor/tests.rs",
         "time is paused: a sleep only moves the clock",
     ),

@@ -88,7 +88,7 @@ pub(crate) async fn respond(
         Body::Complete(bytes) => bytes,
         Body::TooLarge | Body::Aborted => return call.error_reply(&ApiError::InvalidBody),
         Body::TimedOut => return call.error_reply(&ApiError::BodyTimedOut),
-        Body::Overloaded => return call.error_reply(&ApiError::Overloaded),
+        Body::Overloaded => return call.error_reply(&ApiError::MemoryLimit),
     };
     let Ok(fields) = serde_json::from_slice::<AwsRequest>(&bytes) else {
         return call.error_reply(&ApiError::InvalidBody);

@@ -127,7 +127,10 @@ async fn receive_all(
         };
         if total > TINY_BODY_BYTES_MAX {
             values += memchr::memchr_iter(b',', &chunk).count();
-            if !memory.cover_body(expected, values) {
+            let is_covered = memory.cover_body(expected, values)
+                || (expected > total
+                    && Box::pin(memory.wait_to_cover_body(expected, values)).await);
+            if !is_covered {
                 return Body::Overloaded;
             }
         }

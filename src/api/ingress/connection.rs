@@ -28,6 +28,11 @@ impl ClientChain {
         }
     }
 
+    /// Returns the memory of the certificates, including the copy in the TLS session.
+    pub(super) fn bytes(&self) -> usize {
+        self.certificates.iter().map(|der| 2 * der.len()).sum()
+    }
+
     /// Returns whether `tls` accepts the certificates. A client without a certificate has no rights to lose.
     ///
     /// Hot path: one comparison, unless the settings were reloaded.

@@ -1,8 +1,13 @@
-//! Closes idle connections when a worker thread has reached its limit. The worker accepts no connections until then, so
-//! new clients and health checks would wait for the idle timeout of other clients.
+//! Closes connections when a worker thread has too many of them, or when they hold too much memory.
+//!
+//! A worker at its limit accepts no connections, so new clients and health checks would otherwise wait for the idle timeout
+//! of other clients.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +16,7 @@ use keswick_base::limits::KEEP_ALIVE;
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::tasks::supervision::supervise_future;
 
+use super::connection_memory::GROWTH;
 use super::request_handler::{Connection, RequestHandler};
 
 /// Minimum time for which a connection is idle before it is closed. A new client needs some time for its first request.
@@ -21,6 +27,14 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// Minimum time between two warnings of one worker thread.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Limits for the connections of one worker thread, on all ports together.
+#[derive(Clone, Copy)]
+pub(super) struct WorkerLimits {
+    pub(super) connections: usize,
+    /// Bytes that the connections may hold outside their request handlers.
+    pub(super) memory: usize,
+}
 
 thread_local! {
     /// The connections of this worker thread. The limit applies to all its ports together.
@@ -55,13 +69,13 @@ impl Drop for Registration {
     }
 }
 
-/// Returns a future that runs `serve` until it ends, or until its connection is closed to accept another one. `limit` is
-/// the maximum number of connections of a worker thread.
+/// Returns a future that runs `serve` until it ends, or until its connection is closed because of the `limits`.
 pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) -> F>(
     handler: &Rc<RequestHandler>,
-    limit: usize,
+    limits: WorkerLimits,
     serve: S,
 ) -> impl Future<Output = ()> + use<F, S> {
+    let limit = limits.connections;
     let ((task, abort), state) = (AbortHandle::new_pair(), ConnectionSlot::default());
     let served = Abortable::new(serve(Rc::clone(&state)), abort);
     let registration = CONNECTIONS.with(|all| {
@@ -76,7 +90,16 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
         }
         Registration(id)
     });
+    let handler = Rc::clone(handler);
     async move {
+        let mut served = pin!(served);
+        let served = poll_fn(|context| {
+            // Check the memory here, because a separate task would only run after all other connections have grown too.
+            if GROWTH.get() > limits.memory / 8 {
+                CONNECTIONS.with(|all| all.limit_memory(&handler, limits.memory));
+            }
+            served.as_mut().poll(context)
+        });
         // Ignore the error: the connection was evicted.
         let _ = served.await;
         drop(registration);
@@ -92,6 +115,39 @@ async fn free_connections(handler: Rc<RequestHandler>, limit: usize) {
 }
 
 impl WorkerConnections {
+    /// Closes connections until the others hold at most `limit` bytes. Those of unknown clients are closed first, beginning
+    /// with the largest and the oldest.
+    #[cold]
+    fn limit_memory(&self, handler: &RequestHandler, limit: usize) {
+        GROWTH.set(0);
+        let mut open = self.open.borrow_mut();
+        let mut estimates = Vec::from_iter(open.iter().filter_map(|(id, connection)| {
+            let state = connection.state.get()?;
+            let is_known = handler.is_known_client(state);
+            Some((is_known, Reverse(state.memory.estimate(is_known)), *id))
+        }));
+        let mut total: usize = estimates.iter().map(|(_, Reverse(bytes), _)| bytes).sum();
+        if total <= limit {
+            return;
+        }
+        if self.warnings.allow(WARNING_INTERVAL) {
+            tracing::warn!(
+                "a worker thread closes connections, because their buffers exceed its limit of {} MiB: many clients have \
+                 no policy, or don't read their responses",
+                limit >> 20
+            );
+        }
+        estimates.sort_unstable();
+        for (_, Reverse(bytes), id) in estimates {
+            if total > limit
+                && let Some(connection) = open.remove(&id)
+            {
+                connection.task.abort();
+                total -= bytes;
+            }
+        }
+    }
+
     /// Closes the connections that have been idle longest, beginning with those of unknown clients. Returns whether the
     /// worker thread is below its limit afterwards.
     fn try_to_free(&self, handler: &RequestHandler, limit: usize) -> bool {

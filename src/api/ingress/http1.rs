@@ -175,14 +175,19 @@ async fn serve_request(
         .iter()
         .map(|(name, value)| header_bytes(name.as_str(), value.as_bytes()))
         .sum();
-    let mut body = Http1Body(payload);
+    let mut body = Http1Body {
+        payload,
+        connection,
+        remaining: usize::try_from(head.body_bytes.unwrap_or(0)).unwrap_or(usize::MAX),
+    };
     let answer = exchange
         .handle_request(connection, &head, headers, &mut body)
         .await;
     if !answer.body_is_finished {
+        connection.awaited_body.set(None);
         connection.ending.notify_one();
     }
-    to_response(answer, exchange.api.draining.has_begun())
+    to_response(answer, connection, exchange.api.draining.has_begun())
 }
 
 /// Returns the body length that the headers declare, or `None` if the body is chunked.
@@ -196,7 +201,11 @@ fn declared_length(request: &HttpRequest) -> Option<u64> {
     }
 }
 
-fn to_response(answer: HandledRequest, is_draining: bool) -> HttpResponse {
+fn to_response(
+    answer: HandledRequest,
+    connection: &Rc<Connection>,
+    is_draining: bool,
+) -> HttpResponse {
     let reply = answer.reply;
     let status = actix_web::http::StatusCode::from_u16(reply.status)
         .unwrap_or(actix_web::http::StatusCode::INTERNAL_SERVER_ERROR);
@@ -222,21 +231,44 @@ fn to_response(answer: HandledRequest, is_draining: bool) -> HttpResponse {
             response.body(SizedStream::new(length as u64, stream::iter(parts)))
         }
         // If the stream fails, the connection is closed without the terminating chunk.
-        ReplyBody::Stream(stream) => response.streaming(stream),
+        ReplyBody::Stream(stream) => {
+            let guard = StreamGuard(Rc::clone(connection));
+            response.streaming(stream.inspect(move |_| {
+                let _owned = &guard;
+            }))
+        }
     };
     // Some clients, such as the drivers of MongoDB, only recognize `Content-Length` in this spelling.
     response.head_mut().set_camel_case_headers(true);
     response
 }
 
-struct Http1Body(Payload);
+/// Records the end of a streamed response when it is dropped.
+struct StreamGuard(Rc<Connection>);
 
-impl BodySource for Http1Body {
+impl Drop for StreamGuard {
+    fn drop(&mut self) {
+        self.0.end_stream();
+    }
+}
+
+struct Http1Body<'a> {
+    payload: Payload,
+    connection: &'a Connection,
+    /// Number of bytes that have not arrived yet, or zero if the length is unknown.
+    remaining: usize,
+}
+
+impl BodySource for Http1Body<'_> {
     async fn next_chunk(&mut self) -> Option<Result<Bytes, BodyAborted>> {
-        match self.0.next().await? {
-            Ok(chunk) => Some(Ok(chunk)),
-            Err(_) => Some(Err(BodyAborted)),
-        }
+        self.connection.awaited_body.set(Some(self.remaining));
+        let chunk = self.payload.next().await;
+        self.connection.awaited_body.set(None);
+        let Ok(chunk) = chunk? else {
+            return Some(Err(BodyAborted));
+        };
+        self.remaining = self.remaining.saturating_sub(chunk.len());
+        Some(Ok(chunk))
     }
 }
 
@@ -257,6 +289,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
+    use crate::ingress::connection::{ClientChain, peer};
     use crate::{Reply, StreamAborted, StreamBody};
 
     /// Returns the raw response that a client receives for a body made of `pieces`.
@@ -272,7 +305,8 @@ mod tests {
                 body_is_finished: true,
                 reservation: None,
             };
-            let response = to_response(answer, true);
+            let connection = Rc::new(Connection::new(peer(None, &[]), ClientChain::default()));
+            let response = to_response(answer, &connection, true);
             std::future::ready(Ok::<_, actix_web::Error>(response))
         }));
         let service = service.new_service(()).await.expect("a service");

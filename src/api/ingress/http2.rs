@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{FutureExt as _, StreamExt};
 use h2::server::{Connection as H2Connection, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, DATE};
@@ -20,12 +20,11 @@ use keswick_base::trace::TRACEPARENT;
 use tokio::time::{sleep_until, timeout};
 
 use super::body::{BodyAborted, BodySource};
+use super::connection_memory::ConnectionMemory;
 use super::memory::header_bytes;
 use super::request_handler::{Connection, HandledRequest, RequestHandler};
 use super::stream::IdentifiedStream;
-use crate::limits::{
-    BODY_BYTES_MAX, H2_STREAMS_MAX, REQUEST_BODY_TIMEOUT, REQUEST_HEAD_TIMEOUT, WRITE_STALL_TIMEOUT,
-};
+use crate::limits::{BODY_BYTES_MAX, H2_STREAMS_MAX, REQUEST_HEAD_TIMEOUT, WRITE_STALL_TIMEOUT};
 use crate::request::deadline::with_lazy_timeout;
 use crate::{Headers, ReplyBody, RequestHead, StreamAborted, StreamBody};
 
@@ -35,8 +34,22 @@ const H2_HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
 /// Maximum number of empty DATA frames in one request body.
 const H2_EMPTY_FRAMES_MAX: usize = 1000;
 
-/// Maximum number of bytes that an HTTP/2 connection buffers for sending.
-const H2_SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of bytes that an HTTP/2 stream buffers for sending.
+const H2_SEND_BUFFER_BYTES_MAX: usize = 64 << 10;
+
+/// How long a streamed response waits for flow control. A client may store a part of a snapshot in that time.
+const STREAM_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Memory of the task of a request, without its head.
+const TASK_BYTES: usize = 8 << 10;
+
+/// Limit of [`UNSTARTED_BYTES`].
+const UNSTARTED_BYTES_MAX: usize = 4 << 20;
+
+thread_local! {
+    /// Memory of this thread's requests whose tasks have not run yet, and which therefore have no reservation.
+    static UNSTARTED_BYTES: Cell<usize> = const { Cell::new(0) };
+}
 
 /// Flow control window for one request body, in bytes.
 const STREAM_WINDOW: u32 = 256 << 10;
@@ -128,12 +141,23 @@ fn start(
     let exchange = Rc::clone(exchange);
     let connection = Rc::clone(connection);
     let active = ActiveStream::start(activity);
-    let answered = async move {
-        serve_request(&exchange, &connection, request, respond).await;
-        drop(active);
-    };
+    let headers = request.headers().iter();
+    let headers: usize = headers
+        .map(|(name, value)| header_bytes(name.as_str(), value.as_bytes()))
+        .sum();
+    let target = request.uri().path_and_query();
+    let bytes = TASK_BYTES + headers + target.map_or(0, |target| target.as_str().len());
+    UNSTARTED_BYTES.set(UNSTARTED_BYTES.get() + bytes);
     // Box the future, because the runtime moves it several times.
-    tokio::task::spawn_local(Box::pin(answered));
+    let mut answered = Box::pin(async move {
+        UNSTARTED_BYTES.set(UNSTARTED_BYTES.get() - bytes);
+        serve_request(&exchange, &connection, request, headers, respond).await;
+        drop(active);
+    });
+    // Above the limit, run the request right away until it has reserved its memory or was rejected.
+    if UNSTARTED_BYTES.get() <= UNSTARTED_BYTES_MAX || answered.as_mut().now_or_never().is_none() {
+        tokio::task::spawn_local(answered);
+    }
 }
 
 /// Tracks the number of active streams of a connection and when it became idle.
@@ -193,6 +217,7 @@ async fn serve_request(
     exchange: &RequestHandler,
     connection: &Connection,
     request: Request<RecvStream>,
+    header_bytes: usize,
     mut respond: SendResponse<Bytes>,
 ) {
     let received = Instant::now();
@@ -211,17 +236,12 @@ async fn serve_request(
         authority: parts.uri.authority().map(Authority::as_str),
         received,
     };
-    let headers = parts
-        .headers
-        .iter()
-        .map(|(name, value)| header_bytes(name.as_str(), value.as_bytes()))
-        .sum();
     let mut body = Http2Body {
         stream: body,
         empty_frames: 0,
     };
     let answer = {
-        let answering = pin!(exchange.handle_request(connection, &head, headers, &mut body));
+        let answering = pin!(exchange.handle_request(connection, &head, header_bytes, &mut body));
         tokio::select! {
             biased;
             answer = answering => answer,
@@ -234,7 +254,7 @@ async fn serve_request(
     // If the client is still sending, h2 resets the stream once the response is sent and all stream handles are
     // dropped. An explicit reset would overtake the response.
     drop(body);
-    send(answer, is_head, &mut respond).await;
+    send(answer, is_head, &connection.memory, &mut respond).await;
 }
 
 /// Returns the body length that the request declares, or `None` if it is unknown.
@@ -251,8 +271,14 @@ fn declared_length(headers: &HeaderMap, body: &RecvStream) -> Option<u64> {
         .ok()
 }
 
-async fn send(answer: HandledRequest, is_head: bool, respond: &mut SendResponse<Bytes>) {
+async fn send(
+    answer: HandledRequest,
+    is_head: bool,
+    memory: &ConnectionMemory,
+    respond: &mut SendResponse<Bytes>,
+) {
     let reply = answer.reply;
+    memory.record_response(reply.headers.iter().map(|(_, value)| value.len()).sum());
     let mut response = Response::new(());
     *response.status_mut() =
         StatusCode::from_u16(reply.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -281,9 +307,17 @@ async fn send(answer: HandledRequest, is_head: bool, respond: &mut SendResponse<
             };
             match &answer.reservation {
                 _ if is_end => {}
-                Some(_) => send_bytes(&mut stream, bytes).await,
+                Some(_) => drop(
+                    send_with_flow_control(&mut stream, bytes, true, WRITE_STALL_TIMEOUT).await,
+                ),
                 // Don't wait for flow control, because there is no memory for the task of this request.
-                None => drop(stream.send_data(bytes, true)),
+                None => {
+                    stream.reserve_capacity(bytes.len());
+                    if stream.capacity() < bytes.len() {
+                        memory.record_unreserved_response();
+                    }
+                    drop(stream.send_data(bytes, true));
+                }
             }
         }
         ReplyBody::Stream(body) => {
@@ -295,30 +329,19 @@ async fn send(answer: HandledRequest, is_head: bool, respond: &mut SendResponse<
     }
 }
 
-/// Sends a complete response body, waiting for flow control if necessary. The wait has a timeout, so that a client
-/// can't tie up memory by never opening its window.
-async fn send_bytes(stream: &mut SendStream<Bytes>, bytes: Bytes) {
-    if with_lazy_timeout(
-        REQUEST_BODY_TIMEOUT,
-        send_with_flow_control(stream, bytes, true),
-    )
-    .await
-    .is_none()
-    {
-        stream.send_reset(Reason::CANCEL);
-    }
-}
-
-/// Sends `bytes` as flow control allows. Returns `false` if the client is gone.
+/// Sends `bytes` as flow control allows. Returns `false` if the client has reset the stream, or has kept its window closed
+/// for `stall_timeout`.
 async fn send_with_flow_control(
     stream: &mut SendStream<Bytes>,
     mut bytes: Bytes,
     is_last: bool,
+    stall_timeout: Duration,
 ) -> bool {
     while !bytes.is_empty() {
         stream.reserve_capacity(bytes.len());
-        let capacity = poll_fn(|context| stream.poll_capacity(context)).await;
-        let Some(Ok(capacity)) = capacity else {
+        let capacity = poll_fn(|context| stream.poll_capacity(context));
+        let Some(Some(Ok(capacity))) = with_lazy_timeout(stall_timeout, capacity).await else {
+            stream.send_reset(Reason::CANCEL);
             return false;
         };
         let chunk = bytes.split_to(capacity.min(bytes.len()));
@@ -340,7 +363,7 @@ async fn send_stream(stream: &mut SendStream<Bytes>, mut body: StreamBody) {
         };
         match chunk {
             Some(Ok(chunk)) => {
-                if !send_with_flow_control(stream, chunk, false).await {
+                if !send_with_flow_control(stream, chunk, false, STREAM_STALL_TIMEOUT).await {
                     return;
                 }
             }
@@ -403,25 +426,30 @@ mod tests {
 
     use super::*;
     use crate::Reply;
+    use crate::ingress::memory::MemoryBudget;
 
-    /// Returns the bytes that a client receives for a body made of `pieces`, and the reset reason if there is one.
-    async fn received(pieces: Vec<Result<Bytes, StreamAborted>>) -> (Vec<u8>, Option<Reason>) {
+    /// Returns the bytes that a client receives for `body`, and the reset reason if there is one. The client waits for `pause`
+    /// after each frame.
+    async fn received(body: ReplyBody, pause: Duration) -> (Vec<u8>, Option<Reason>) {
         let (client, server) = duplex(1 << 16);
         let served = async move {
             let mut connection = h2::server::handshake(server).await.expect("a handshake");
             let accepted = connection.accept().await.expect("a request");
             let mut respond = accepted.expect("a stream").1;
             let reply = Reply {
-                body: ReplyBody::Stream(StreamBody::new(stream::iter(pieces))),
+                body,
                 ..Reply::empty()
             };
             let answer = HandledRequest {
                 reply,
                 body_is_finished: true,
-                reservation: None,
+                reservation: MemoryBudget::new().admit(0, || true),
             };
-            send(answer, false, &mut respond).await;
-            while connection.accept().await.is_some() {}
+            let memory = ConnectionMemory::default();
+            tokio::join!(
+                send(answer, false, &memory, &mut respond),
+                connection.accept()
+            );
         };
         let received = async move {
             let (mut send, connection) = h2::client::handshake(client).await.expect("HTTP/2");
@@ -435,7 +463,11 @@ mod tests {
             };
             while let Some(chunk) = body.data().await {
                 match chunk {
-                    Ok(chunk) => content.extend_from_slice(&chunk),
+                    Ok(chunk) => {
+                        content.extend_from_slice(&chunk);
+                        tokio::time::sleep(pause).await;
+                        drop(body.flow_control().release_capacity(chunk.len()));
+                    }
                     Err(error) => return (content, error.reason()),
                 }
             }
@@ -447,12 +479,30 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    fn streamed(pieces: Vec<Result<Bytes, StreamAborted>>) -> ReplyBody {
+        ReplyBody::Stream(StreamBody::new(stream::iter(pieces)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_reader_gets_its_whole_response_and_a_stalled_one_is_reset() {
+        let content = Bytes::from(vec![7; 1 << 20]);
+        for (seconds, expected) in [(2, None), (40, Some(Reason::CANCEL))] {
+            for body in [
+                ReplyBody::Bytes(content.clone()),
+                streamed(vec![Ok(content.clone())]),
+            ] {
+                let (bytes, end) = received(body, Duration::from_secs(seconds)).await;
+                assert_eq!((bytes == content, end), (expected.is_none(), expected));
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_stream_that_is_cut_off_is_reset() {
         let part = || Ok(Bytes::from_static(b"part"));
-        let (whole, end) = received(vec![part(), part()]).await;
+        let (whole, end) = received(streamed(vec![part(), part()]), Duration::ZERO).await;
         assert_eq!((&whole[..], end), (&b"partpart"[..], None));
-        let (_, end) = received(vec![part(), Err(StreamAborted)]).await;
+        let (_, end) = received(streamed(vec![part(), Err(StreamAborted)]), Duration::ZERO).await;
         assert_eq!(end, Some(Reason::INTERNAL_ERROR));
     }
 }

@@ -22,7 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::connection::{ClientChain, peer};
-use super::eviction::{ConnectionSlot, until_evicted};
+use super::eviction::{ConnectionSlot, WorkerLimits, until_evicted};
 use super::memory::MemoryBudget;
 use super::request_handler::{Connection, RequestHandler};
 use super::stream::IdentifiedStream;
@@ -33,6 +33,12 @@ use crate::{Api, PortApis};
 
 /// Maximum number of connections per worker thread.
 const CONNECTIONS_PER_WORKER_MAX: usize = 10_000;
+
+/// Memory that all connections may hold outside their request handlers.
+const CONNECTION_MEMORY: usize = 160 << 20;
+
+/// Smallest share of [`CONNECTION_MEMORY`] for a worker thread. It suffices for a dozen slow readers.
+const CONNECTION_MEMORY_PER_WORKER_MIN: usize = 8 << 20;
 
 /// Number of file descriptors reserved for key files, logs, the database and outgoing connections.
 const RESERVED_DESCRIPTORS: usize = 1024;
@@ -109,10 +115,13 @@ pub(super) fn server(
 ) -> io::Result<Server> {
     let memory = MemoryBudget::new();
     let files = getrlimit(Resource::Nofile).current;
-    let connections_max = connections_per_worker(workers, files);
+    let limits = WorkerLimits {
+        connections: connections_per_worker(workers, files),
+        memory: (CONNECTION_MEMORY / workers.max(1)).max(CONNECTION_MEMORY_PER_WORKER_MIN),
+    };
     let mut server = Server::build()
         .workers(workers)
-        .max_concurrent_connections(connections_max)
+        .max_concurrent_connections(limits.connections)
         .shutdown_timeout(SHUTDOWN_GRACE.as_secs())
         .disable_signals();
     for (listener, port) in [(listeners.main, PortApis::ALL)]
@@ -128,7 +137,7 @@ pub(super) fn server(
         };
         server = server.listen("kes", listener, move || WorkerFactory {
             exchange: exchange.clone(),
-            connections_max,
+            limits,
         })?;
     }
     Ok(server.run())
@@ -147,7 +156,7 @@ fn connections_per_worker(workers: usize, files: Option<u64>) -> usize {
 /// Creates the service of one worker thread.
 struct WorkerFactory {
     exchange: RequestHandler,
-    connections_max: usize,
+    limits: WorkerLimits,
 }
 
 /// Service of one worker thread, which serves accepted TCP connections.
@@ -158,8 +167,7 @@ struct Worker {
 struct WorkerShared {
     exchange: Rc<RequestHandler>,
     http1: http1::Connections,
-    /// Maximum number of connections of this thread, on all ports together.
-    connections_max: usize,
+    limits: WorkerLimits,
 }
 
 pub(super) type LocalFuture<T> = Pin<Box<dyn Future<Output = T>>>;
@@ -174,14 +182,14 @@ impl ServiceFactory<TcpStream> for WorkerFactory {
 
     fn new_service(&self, (): ()) -> Self::Future {
         let http1 = http1::Connections::new(self.exchange.clone());
-        let (exchange, connections_max) = (Rc::new(self.exchange.clone()), self.connections_max);
+        let (exchange, limits) = (Rc::new(self.exchange.clone()), self.limits);
         Box::pin(async move {
             let http1 = http1.await?;
             Ok(Worker {
                 shared: Rc::new(WorkerShared {
                     exchange,
                     http1,
-                    connections_max,
+                    limits,
                 }),
             })
         })
@@ -202,7 +210,7 @@ impl Service<TcpStream> for Worker {
         // Count the connection here, not in its task, because shutdown waits for all counted connections.
         let open = OpenConnectionGuard::count(&shared.exchange.api.metrics);
         let serve = |slot| Box::pin(serve_connection(shared, stream, slot));
-        let served = until_evicted(&self.shared.exchange, self.shared.connections_max, serve);
+        let served = until_evicted(&self.shared.exchange, self.shared.limits, serve);
         Box::pin(async move {
             served.await;
             drop(open);

@@ -1,13 +1,16 @@
 //! Limits the memory of all requests in flight: their heads, bodies, parsed forms and responses.
 //!
-//! Each request reserves an estimate. The limits leave a margin below 512 MiB for memory that the allocator has not yet
-//! returned. Large requests can't use all of the budget, so they never keep an object store from getting a data key.
+//! Each request reserves an estimate. The rest of 512 MiB is for the connections, and for memory that the allocator has not
+//! yet returned. Large requests can't use all of the budget, so they never keep an object store from getting a data key.
 //!
 //! Hot path: a small request changes one shared counter twice.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
 
 /// Reserved memory up to which large requests are accepted.
 const LARGE_REQUESTS_LIMIT: usize = 192 << 20;
@@ -36,9 +39,27 @@ const BYTES_PER_VALUE: usize = 512;
 /// Memory for each header, in addition to its text.
 const BYTES_PER_HEADER: usize = 128;
 
-/// Number of bytes that all requests of a server have reserved.
+/// Maximum number of large bodies that wait for memory. Each holds at most one flow control window in the meantime.
+const WAITING_BODIES_MAX: usize = 64;
+
+/// Largest reservation with which a body may wait for more.
+const WAITING_BODY_BYTES_MAX: usize = 1 << 20;
+
+/// How long a large body waits for memory. The time counts toward the timeout for the body.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Pause between two attempts of a waiting body. Polling spares other requests a notification when they end.
+const WAIT_PAUSE: Duration = Duration::from_millis(10);
+
+/// The memory for all requests of a server.
 #[derive(Clone, Copy)]
-pub(super) struct MemoryBudget(&'static AtomicUsize);
+pub(super) struct MemoryBudget(&'static BudgetState);
+
+struct BudgetState {
+    /// Number of bytes that the requests have reserved.
+    reserved: AtomicUsize,
+    waiting_bodies: Semaphore,
+}
 
 /// The part of the budget that one request holds until this value is dropped.
 pub(super) struct Reservation {
@@ -56,7 +77,10 @@ pub(super) fn header_bytes(name: &str, value: &[u8]) -> usize {
 impl MemoryBudget {
     pub(super) fn new() -> Self {
         // Leak the counter, so that requests need no reference count. A process creates at most two budgets.
-        Self(Box::leak(Box::default()))
+        Self(Box::leak(Box::new(BudgetState {
+            reserved: AtomicUsize::new(0),
+            waiting_bodies: Semaphore::new(WAITING_BODIES_MAX),
+        })))
     }
 
     /// Reserves memory for a request whose head takes `head_bytes`. Returns `None` if the server is overloaded.
@@ -79,6 +103,7 @@ impl MemoryBudget {
     fn take(self, bytes: usize, limit: usize) -> bool {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit);
         self.0
+            .reserved
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .is_ok()
     }
@@ -91,6 +116,25 @@ impl Reservation {
         // The only bodies with more values are those of the Vault transit API, whose parser keeps a limited number.
         let parsed = values.saturating_mul(BYTES_PER_VALUE).min(32 << 20);
         self.resize(bytes * BYTES_PER_BODY_BYTE + parsed)
+    }
+
+    /// Repeats [`Self::cover_body`] for a short time. Rejecting a large body is expensive, because it must be read anyway.
+    pub(super) async fn wait_to_cover_body(&mut self, bytes: usize, values: usize) -> bool {
+        // Requests that hold much memory would wait for each other.
+        if self.held > WAITING_BODY_BYTES_MAX {
+            return false;
+        }
+        let Ok(_place) = self.budget.0.waiting_bodies.try_acquire() else {
+            return false;
+        };
+        let deadline = Instant::now() + WAIT_MAX;
+        while Instant::now() < deadline {
+            sleep(WAIT_PAUSE).await;
+            if self.cover_body(bytes, values) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Sets the memory that the request holds in addition to its base. Returns `false` if the server is overloaded.
@@ -106,6 +150,7 @@ impl Reservation {
         if wanted < self.held {
             self.budget
                 .0
+                .reserved
                 .fetch_sub(self.held - wanted, Ordering::Relaxed);
         }
         self.held = wanted;
@@ -129,7 +174,10 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.budget.0.fetch_sub(self.held, Ordering::Relaxed);
+        self.budget
+            .0
+            .reserved
+            .fetch_sub(self.held, Ordering::Relaxed);
     }
 }
 
@@ -169,9 +217,25 @@ mod tests {
             fill(budget, 0, true),
         ];
         assert!(held[1].len() >= 3000 && held[2].len() >= 3000);
-        assert_eq!(budget.0.load(Ordering::Relaxed), KNOWN_CLIENTS_LIMIT);
+        assert_eq!(
+            budget.0.reserved.load(Ordering::Relaxed),
+            KNOWN_CLIENTS_LIMIT
+        );
         drop(held);
-        assert_eq!(budget.0.load(Ordering::Relaxed), 0);
+        assert_eq!(budget.0.reserved.load(Ordering::Relaxed), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_body_waits_briefly_for_memory() {
+        let budget = MemoryBudget::new();
+        let others = fill(budget, 1 << 20, true);
+        let mut request = budget.admit(0, || true).expect("admitted");
+        assert!(!request.wait_to_cover_body(1 << 20, 0).await);
+        let release = async {
+            sleep(WAIT_MAX / 2).await;
+            drop(others);
+        };
+        assert!(tokio::join!(request.wait_to_cover_body(1 << 20, 0), release).0);
     }
 
     #[test]
@@ -182,8 +246,8 @@ mod tests {
         assert!(request.resize(5000));
         let rest = request.transfer_to(vec![0; 5000].into()).split_off(4999);
         drop(request);
-        assert_eq!(budget.0.load(Ordering::Relaxed), 5000);
+        assert_eq!(budget.0.reserved.load(Ordering::Relaxed), 5000);
         drop(rest);
-        assert_eq!(budget.0.load(Ordering::Relaxed), 0);
+        assert_eq!(budget.0.reserved.load(Ordering::Relaxed), 0);
     }
 }

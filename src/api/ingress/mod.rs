@@ -8,6 +8,7 @@ pub mod actor;
 mod body;
 pub mod certificate_expiry;
 mod connection;
+mod connection_memory;
 mod date;
 mod eviction;
 mod handshake_log;
@@ -19,6 +20,7 @@ mod memory;
 pub mod messages;
 mod plain_http;
 mod proxy;
+mod read_ahead;
 mod request_handler;
 mod stream;
 #[cfg(test)]

@@ -12,8 +12,10 @@ use tokio::sync::Notify;
 
 use super::body::{BodySource, UnreadBody};
 use super::connection::ClientChain;
+use super::connection_memory::ConnectionMemory;
 use super::memory::{MemoryBudget, Reservation, TINY_BODY_BYTES_MAX};
 use super::proxy::forwarded_peer;
+use super::read_ahead::Expected;
 use super::tls::TlsState;
 use crate::limits::REQUEST_BODY_TIMEOUT;
 use crate::{
@@ -59,11 +61,17 @@ pub(super) struct Connection {
     active_at: Cell<Instant>,
     /// Whether the client has requested a streamed response, such as a log, which outlasts its request.
     has_stream: Cell<bool>,
+    /// Number of HTTP/1.1 body bytes that a handler is waiting for, which is zero if the length is unknown. `None` if no
+    /// handler is waiting.
+    pub(super) awaited_body: Cell<Option<usize>>,
+    pub(super) memory: ConnectionMemory,
 }
 
 impl Connection {
     pub(super) fn new(peer: Peer, chain: ClientChain) -> Self {
         Self {
+            awaited_body: Cell::new(None),
+            memory: ConnectionMemory::new(chain.bytes()),
             peer,
             chain,
             last_token: TokenIdentityCache::default(),
@@ -86,6 +94,21 @@ impl Connection {
     /// Returns whether a request is in progress.
     pub(super) fn is_active(&self) -> bool {
         self.active.get() > 0
+    }
+
+    /// Returns what an HTTP/1.1 connection is ready to receive.
+    pub(super) fn expected_input(&self) -> Expected {
+        match self.awaited_body.get() {
+            None if self.is_active() || self.has_stream.get() => Expected::Nothing,
+            None | Some(0) => Expected::Lines,
+            Some(bytes) => Expected::Data(bytes),
+        }
+    }
+
+    /// Records the end of the streamed response of an HTTP/1.1 connection.
+    pub(super) fn end_stream(&self) {
+        self.has_stream.set(false);
+        self.touch();
     }
 
     /// Returns when the connection became idle, or `None` if it has a request in progress or a streamed response.
@@ -121,6 +144,7 @@ pub(super) struct ActiveRequest<'a>(&'a Connection);
 impl Drop for ActiveRequest<'_> {
     fn drop(&mut self) {
         self.0.active.set(self.0.active.get().saturating_sub(1));
+        self.0.memory.record_handled();
         self.0.touch();
     }
 }
@@ -135,7 +159,7 @@ pub(super) struct HandledRequest {
 
 impl RequestHandler {
     /// Returns whether the client of `connection` appears in a policy or in the configuration.
-    fn is_known_client(&self, connection: &Connection) -> bool {
+    pub(super) fn is_known_client(&self, connection: &Connection) -> bool {
         connection.has_known_identity(|identity| {
             self.api.authorizer.is_known_identity(identity)
                 || self.tls.load().proxy.identities.contains(identity)

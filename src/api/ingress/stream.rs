@@ -1,5 +1,6 @@
 //! A TLS stream that carries the peer's identity and adds two timeouts that the HTTP libraries lack. The connection is
-//! closed if the peer stops reading a response or doesn't complete a request head.
+//! closed if the peer stops reading a response or doesn't complete a request head. The stream also limits reading ahead, and
+//! records what the connection's memory is estimated from.
 //!
 //! Hot path: a timer is only created when there is something to wait for.
 
@@ -7,14 +8,15 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 
 use super::head_timeout::RequestHeadTimer;
+use super::read_ahead::{Expected, ReadAhead};
 use super::request_handler::Connection;
 use crate::limits::WRITE_STALL_TIMEOUT;
 
@@ -26,6 +28,7 @@ pub(super) struct IdentifiedStream {
     write_stall: Option<Pin<Box<Sleep>>>,
     /// Timeout for incomplete request heads. Only set for HTTP/1.1.
     head: Option<RequestHeadTimer>,
+    read_ahead: ReadAhead,
 }
 
 impl IdentifiedStream {
@@ -38,8 +41,41 @@ impl IdentifiedStream {
             stream,
             connection,
             write_stall: None,
+            read_ahead: ReadAhead::default(),
             head: watches_heads.then(RequestHeadTimer::default),
         }
+    }
+
+    /// Reads as much as the limit for reading ahead allows.
+    fn read_allowed_bytes(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self {
+            stream,
+            connection,
+            head,
+            read_ahead,
+            ..
+        } = self;
+        let available = ready!(Pin::new(&mut *stream).poll_fill_buf(context))?;
+        let available = &available[..available.len().min(buffer.remaining())];
+        let count = ready!(read_ahead.poll_take(context, available, || match head {
+            Some(_) => connection.expected_input(),
+            None => Expected::Data(usize::MAX),
+        }));
+        if count > 0 {
+            buffer.put_slice(&available[..count]);
+            Pin::new(stream).consume(count);
+            connection
+                .memory
+                .record_input(count, head.is_some() && !connection.is_active());
+            if let Some(head) = head {
+                head.record_read(connection);
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Passes on the result of a write, or returns a timeout error if writing has been blocked for too long.
@@ -56,6 +92,7 @@ impl IdentifiedStream {
             return written;
         }
         self.connection.touch();
+        self.connection.memory.record_blocked();
         let timer = self
             .write_stall
             .get_or_insert_with(|| Box::pin(sleep(WRITE_STALL_TIMEOUT)));
@@ -77,21 +114,21 @@ impl AsyncRead for IdentifiedStream {
         if self.write_stall.is_some() && self.head.is_some() {
             return Poll::Pending;
         }
-        let before = buffer.filled().len();
+        let read = self.read_allowed_bytes(context, buffer);
         let Self {
-            stream,
             connection,
             head,
+            read_ahead,
             ..
         } = &mut *self;
-        let read = Pin::new(stream).poll_read(context, buffer);
-        let Some(head) = head else {
-            return read;
-        };
-        if buffer.filled().len() > before {
-            head.record_read(connection);
-        } else if read.is_pending() && head.is_overdue(connection, context) {
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        if read.is_pending() {
+            read_ahead.end_turn();
+            if head
+                .as_mut()
+                .is_some_and(|head| head.is_overdue(connection, context))
+            {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
         }
         read
     }
@@ -109,6 +146,14 @@ impl AsyncWrite for IdentifiedStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        // actix-web flushes after it has polled the handler and the response, so the connection may be ready for input now.
+        if flushed.is_ready() {
+            let has_backlog = self.read_ahead.has_backlog;
+            self.connection.memory.record_flushed(has_backlog);
+            if has_backlog && self.connection.expected_input() != Expected::Nothing {
+                context.waker().wake_by_ref();
+            }
+        }
         self.watch_write(flushed, context)
     }
 

@@ -83,6 +83,8 @@ pub enum ApiError {
     NotAvailable,
     /// A capacity limit is reached. The client may retry.
     Overloaded,
+    /// The memory for requests in flight is used up. The client may retry.
+    MemoryLimit,
     /// The request timed out.
     TimedOut,
     /// The body did not arrive in time.
@@ -135,7 +137,7 @@ impl ApiError {
             | Self::OutdatedConnection => Rejection::Identity,
             Self::WrongPort | Self::OtherCluster => Rejection::Route,
             Self::MethodNotAllowed { .. } => Rejection::Method,
-            Self::Overloaded => Rejection::Overload,
+            Self::Overloaded | Self::MemoryLimit => Rejection::Overload,
             Self::BodyTimedOut => Rejection::SlowBody,
             Self::TimedOut => Rejection::TimedOut,
             Self::NotReady(_) | Self::Sealed(_) => Rejection::NotServing,
@@ -167,6 +169,10 @@ impl ApiError {
             },
             Self::MetricsFailed => Some("failed to encode metrics".to_owned()),
             Self::Overloaded => KeyError::Overloaded.cause(),
+            Self::MemoryLimit => Some(
+                "overloaded: the memory for requests in flight is used up; see reference/limits.md"
+                    .to_owned(),
+            ),
             Self::TimedOut => Some("request timed out".to_owned()),
             _ => None,
         }

@@ -200,7 +200,7 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
         ApiError::PolicyNotChanged(error) => policy_change_error(error),
         ApiError::NotReachable => fixed(504, "key store is not reachable"),
         ApiError::NotAvailable => fixed(502, "key store is unavailable"),
-        ApiError::Overloaded => OVERLOADED,
+        ApiError::Overloaded | ApiError::MemoryLimit => OVERLOADED,
         ApiError::TimedOut => fixed(503, "timeout"),
         ApiError::BodyTimedOut => fixed(408, "request body not received in time"),
         ApiError::MetricsFailed => fixed(500, "failed to write metrics"),

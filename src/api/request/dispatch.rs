@@ -96,7 +96,7 @@ pub(crate) async fn dispatch(
         (Body::TimedOut, _) => Err(ApiError::BodyTimedOut),
         // An orchestrator must not restart a server because it is overloaded.
         (Body::Overloaded, _) if request.route.operation != Operation::Live => {
-            Err(ApiError::Overloaded)
+            Err(ApiError::MemoryLimit)
         }
         (_, Some(sealed)) if !call.is_served_while_sealed() => Err(ApiError::Sealed(sealed)),
         (body, _) => {
@@ -121,7 +121,7 @@ pub(crate) async fn dispatch(
         Ok(Reply {
             body: ReplyBody::Bytes(bytes),
             ..
-        }) if !receiver.reserve_response(bytes.len()) => Err(ApiError::Overloaded),
+        }) if !receiver.reserve_response(bytes.len()) => Err(ApiError::MemoryLimit),
         // If a mandatory audit record can't be written, the success turns into an error.
         Ok(reply) => match request.common.succeeded(reply.status).await {
             Ok(()) => Ok(reply),
@@ -192,9 +192,10 @@ pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
     let Some(cause) = error.cause() else { return };
     let is_logged = match error {
         // Rate-limit the logging of errors that can affect every request, so that they don't flood the log.
-        ApiError::Overloaded | ApiError::TimedOut | ApiError::NoClientsKey(_) => {
-            api.gateway.record_refusal(&cause)
-        }
+        ApiError::Overloaded
+        | ApiError::MemoryLimit
+        | ApiError::TimedOut
+        | ApiError::NoClientsKey(_) => api.gateway.record_refusal(&cause),
         ApiError::InvalidBody | ApiError::InvalidImportBody => {
             api.guard().record_invalid_body(request, &cause)
         }

@@ -17,6 +17,9 @@ use crate::version_mark::FIRST_VERSION;
 /// Highest version number of an imported key. All versions must fit into one Raft log entry.
 pub const IMPORTED_VERSIONS_MAX: u32 = 3000;
 
+/// Maximum number of JSON objects and arrays in a backup. It lists each version twice, and the rest is a generous margin.
+const BRACKETS_MAX: usize = 10 * IMPORTED_VERSIONS_MAX as usize;
+
 const NANOS_PER_HOUR: u64 = 3600 * 1_000_000_000;
 
 /// Why a backup can't be imported.
@@ -117,8 +120,13 @@ impl VaultBackup {
     /// [`BackupError`] if `text` is not a backup, or contradicts itself.
     pub fn parse(text: &str) -> Result<Self, BackupError> {
         let json = base64::decode(text.trim().as_bytes()).map_err(|_| BackupError::Malformed)?;
-        let mut backup: Self =
-            serde_json::from_slice(&Zeroizing::new(json)).map_err(|_| BackupError::Malformed)?;
+        let json = Zeroizing::new(json);
+        // Count first, because a parsed entry takes many times the size of its text. Every entry opens a bracket.
+        let brackets = json.iter().filter(|byte| matches!(byte, b'{' | b'['));
+        if brackets.count() > BRACKETS_MAX {
+            return Err(BackupError::TooManyVersions);
+        }
+        let mut backup: Self = serde_json::from_slice(&json).map_err(|_| BackupError::Malformed)?;
         // Prefer the entries that Vault uses, because the archived entry of an old key may lack its HMAC key.
         for (number, entry) in std::mem::take(&mut backup.policy.keys) {
             let archived = backup
@@ -275,5 +283,20 @@ impl VaultKey {
                 ..oldest.clone()
             },
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_counted_before_they_are_parsed() {
+        let truncated = format!(
+            r#"{{"archived_keys":{{"keys":[{}"#,
+            r#"["a","a","a"],"#.repeat(BRACKETS_MAX)
+        );
+        let parsed = VaultBackup::parse(&base64::encode(truncated.as_bytes()));
+        assert_eq!(parsed.err(), Some(BackupError::TooManyVersions));
     }
 }

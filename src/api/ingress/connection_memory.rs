@@ -1,0 +1,152 @@
+//! Estimates the memory that a connection holds outside its request handlers: buffers, incomplete heads and unsent responses.
+//!
+//! The HTTP libraries allocate this memory without a reservation. The module `eviction` therefore adds up the estimates, and
+//! closes connections if the sum is too high.
+//!
+//! Hot path: a small request only changes counters of its own connection.
+
+use std::cell::Cell;
+
+/// Memory of a connection that exchanges small requests and responses.
+const BASE_BYTES: usize = 64 << 10;
+
+/// Memory for each byte of input in the worst case, which is that of compressed headers.
+const BYTES_PER_INPUT_BYTE: usize = 128;
+
+/// Largest memory for input that has not reached a handler. It follows from the limits for heads and for reading ahead.
+const INPUT_BYTES_MAX: usize = 256 << 10;
+
+/// Size above which a request head is unusual, even with a token or a forwarded certificate.
+const USUAL_HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// Size of the full write buffers of HTTP and TLS.
+const WRITE_BUFFER_BYTES: usize = 192 << 10;
+
+/// Memory of a queued HTTP/2 response, without the text of its headers and a large body.
+const RESPONSE_BYTES: usize = 2 << 10;
+
+/// Largest memory of the responses that can wait for flow control on one connection without a reservation.
+const UNRESERVED_BYTES_MAX: usize = crate::limits::H2_STREAMS_MAX as usize * RESPONSE_BYTES;
+
+thread_local! {
+    /// Bytes by which the connections of this worker thread have grown since their estimates were last added up.
+    pub(super) static GROWTH: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The counters from which the memory of one connection is estimated.
+#[derive(Default)]
+pub(super) struct ConnectionMemory {
+    /// Size of the client's certificates.
+    certificates: usize,
+    /// Bytes that were read since the last request ended.
+    input: Cell<usize>,
+    /// Highest estimate for input so far. Buffers keep their capacity.
+    input_peak: Cell<usize>,
+    has_large_head: Cell<bool>,
+    /// Whether the client sends more than the server handles, or doesn't read its responses.
+    is_blocked: Cell<bool>,
+    /// Memory of the HTTP/2 responses since the connection was last flushed.
+    unflushed: Cell<usize>,
+    /// Memory of all HTTP/2 responses that had to wait for flow control without a reservation.
+    unreserved: Cell<usize>,
+}
+
+fn record_growth(bytes: usize) {
+    GROWTH.set(GROWTH.get() + bytes);
+}
+
+impl ConnectionMemory {
+    pub(super) fn new(certificates: usize) -> Self {
+        record_growth(BASE_BYTES + certificates);
+        Self {
+            certificates,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the estimate. The ordinary connections of a known client count as zero: only their number is limited.
+    pub(super) fn estimate(&self, is_known_client: bool) -> usize {
+        let is_blocked = self.is_blocked.get();
+        if is_known_client && !is_blocked && !self.has_large_head.get() {
+            return self.unreserved.get();
+        }
+        let output = usize::from(is_blocked) * WRITE_BUFFER_BYTES
+            + self.unflushed.get()
+            + self.unreserved.get();
+        BASE_BYTES + self.certificates + self.input_peak.get() + output
+    }
+
+    /// Records that `bytes` were read. `is_head` says whether they are certainly part of a request head.
+    pub(super) fn record_input(&self, bytes: usize, is_head: bool) {
+        let input = self.input.get().saturating_add(bytes);
+        self.input.set(input);
+        let estimate = input
+            .saturating_mul(BYTES_PER_INPUT_BYTE)
+            .min(INPUT_BYTES_MAX);
+        if estimate > self.input_peak.get() {
+            record_growth(estimate - self.input_peak.replace(estimate));
+        }
+        if is_head && input > USUAL_HEAD_BYTES_MAX && !self.has_large_head.replace(true) {
+            record_growth(INPUT_BYTES_MAX);
+        }
+    }
+
+    /// Records that a request has ended, so that earlier input has reached a handler.
+    pub(super) fn record_handled(&self) {
+        self.input.set(0);
+    }
+
+    pub(super) fn record_blocked(&self) {
+        if !self.is_blocked.replace(true) {
+            record_growth(self.estimate(false));
+        }
+    }
+
+    /// Records that all responses were written. `has_backlog` says whether input is still waiting.
+    pub(super) fn record_flushed(&self, has_backlog: bool) {
+        self.unflushed.set(0);
+        match has_backlog {
+            true => self.record_blocked(),
+            false => self.is_blocked.set(false),
+        }
+    }
+
+    /// Records a queued HTTP/2 response whose headers have `header_bytes`.
+    pub(super) fn record_response(&self, header_bytes: usize) {
+        let bytes = RESPONSE_BYTES + header_bytes;
+        self.unflushed.set(self.unflushed.get() + bytes);
+        if self.is_blocked.get() {
+            record_growth(bytes);
+        }
+    }
+
+    /// Records an HTTP/2 response that waits for flow control without a reservation.
+    pub(super) fn record_unreserved_response(&self) {
+        if self.unreserved.get() < UNRESERVED_BYTES_MAX {
+            self.unreserved.set(self.unreserved.get() + RESPONSE_BYTES);
+            record_growth(RESPONSE_BYTES);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_known_client_counts_only_while_it_is_blocked_or_after_a_large_head() {
+        let memory = ConnectionMemory::new(0);
+        memory.record_input(1 << 20, false);
+        memory.record_handled();
+        memory.record_input(300, true);
+        assert_eq!(memory.estimate(true), 0);
+        assert_eq!(memory.estimate(false), BASE_BYTES + INPUT_BYTES_MAX);
+        memory.record_blocked();
+        memory.record_response(1 << 20);
+        assert!(memory.estimate(true) > 1 << 20);
+        memory.record_flushed(false);
+        assert_eq!(memory.estimate(true), 0);
+        memory.record_input(USUAL_HEAD_BYTES_MAX, true);
+        assert_eq!(memory.estimate(true), memory.estimate(false));
+    }
+}

@@ -1,0 +1,142 @@
+//! Limits how far a connection reads ahead of its request handlers.
+//!
+//! actix-web reads until the stream returns `Pending`, and then parses everything into queued requests, which take up to a
+//! hundred times the size of their text. It also closes the connection if it responds while the body of a queued request is
+//! incomplete. Each such *turn* of reading therefore passes on at most one complete request head, and none while the
+//! connection is busy with an earlier request.
+//!
+//! A head ends with a blank line, so no parsing is needed. A blank line in a body only costs another turn.
+
+use std::task::{Context, Poll};
+
+/// Bytes per turn that may belong to a request head.
+const HEAD_BYTES_PER_TURN: usize = 8 << 10;
+
+/// Bytes per turn of a request body, or of HTTP/2 frames.
+const DATA_BYTES_PER_TURN: usize = 64 << 10;
+
+/// What a connection is ready to receive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expected {
+    /// The connection is busy with an earlier request.
+    Nothing,
+    /// A request head or a chunked body, both of which end with a blank line.
+    Lines,
+    /// This number of bytes, which are certainly not an HTTP/1.1 head.
+    Data(usize),
+}
+
+/// What one connection may still read in its current turn.
+#[derive(Default)]
+pub(super) struct ReadAhead {
+    is_in_turn: bool,
+    /// Whether the connection was busy when the turn began.
+    is_busy: bool,
+    bytes_left: usize,
+    /// Whether the bytes need no search for blank lines.
+    is_data: bool,
+    may_end_head: bool,
+    /// Length of the current line so far.
+    line_bytes: usize,
+    /// Whether the previous line has text, so that a blank line may end a head.
+    follows_text: bool,
+    /// Whether input is waiting for the connection to finish an earlier request.
+    pub(super) has_backlog: bool,
+}
+
+impl ReadAhead {
+    /// Returns how many of the `available` bytes may be passed on now, and counts them. `expected` is called once per turn.
+    ///
+    /// A busy connection registers no waker. The caller must wake the task when a connection with a backlog is no longer busy.
+    pub(super) fn poll_take(
+        &mut self,
+        context: &Context<'_>,
+        available: &[u8],
+        expected: impl FnOnce() -> Expected,
+    ) -> Poll<usize> {
+        if !self.is_in_turn {
+            self.begin_turn(expected());
+        }
+        let allowed = &available[..available.len().min(self.bytes_left)];
+        let count = match self.is_data {
+            true => allowed.len(),
+            false => self.take_lines(allowed),
+        };
+        self.bytes_left -= count;
+        if count > 0 || available.is_empty() {
+            return Poll::Ready(count);
+        }
+        self.has_backlog = self.is_busy;
+        if !self.is_busy {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Records that a read has returned `Pending`.
+    pub(super) fn end_turn(&mut self) {
+        self.is_in_turn = false;
+    }
+
+    fn begin_turn(&mut self, expected: Expected) {
+        (self.is_in_turn, self.has_backlog) = (true, false);
+        (self.is_busy, self.may_end_head) =
+            (expected == Expected::Nothing, expected == Expected::Lines);
+        (self.bytes_left, self.is_data) = match expected {
+            // Use up the rest, so that a stray line break doesn't hide that the client has disconnected.
+            Expected::Nothing => (self.bytes_left, false),
+            Expected::Lines => (HEAD_BYTES_PER_TURN, false),
+            Expected::Data(bytes) => (bytes.min(DATA_BYTES_PER_TURN), true),
+        };
+    }
+
+    /// Returns the length of `input` up to the line feed that would end one head too many.
+    fn take_lines(&mut self, input: &[u8]) -> usize {
+        let (mut start, mut end) = (0, input.len());
+        for at in memchr::memchr_iter(b'\n', input) {
+            // A blank line may have a carriage return.
+            let is_blank = self.line_bytes + (at - start) <= 1;
+            if is_blank && self.follows_text && !std::mem::take(&mut self.may_end_head) {
+                end = at;
+                break;
+            }
+            (self.follows_text, self.line_bytes, start) = (!is_blank, 0, at + 1);
+        }
+        self.line_bytes += end - start;
+        end
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[test]
+    fn a_turn_completes_at_most_one_head_however_the_input_is_split() {
+        let turns = [
+            (Expected::Lines, "\r\nGET /a\r\n\r\nPUT /b\r\n\r"),
+            (Expected::Nothing, ""),
+            (Expected::Lines, "\nbody\n"),
+            (Expected::Data(6), "\nxy\n\nz"),
+            (Expected::Nothing, ""),
+            (Expected::Lines, "GET /c\n\nGET /d\n"),
+        ];
+        let input = String::from_iter(turns.map(|(_, text)| text)) + "\n";
+        for read_size in 1..input.len() {
+            let (mut reader, mut rest) = (ReadAhead::default(), input.as_bytes());
+            for (expected, text) in turns {
+                let (before, context) = (rest.len(), Context::from_waker(Waker::noop()));
+                while let Poll::Ready(count @ 1..) =
+                    reader.poll_take(&context, &rest[..read_size.min(rest.len())], || expected)
+                {
+                    rest = &rest[count..];
+                }
+                reader.end_turn();
+                assert_eq!(before - rest.len(), text.len(), "{text:?}");
+                assert_eq!(reader.has_backlog, expected == Expected::Nothing);
+            }
+        }
+    }
+}
