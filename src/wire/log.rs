@@ -18,6 +18,9 @@ pub struct AuditEvent {
     /// The response.
     #[serde(default, deserialize_with = "or_default")]
     pub response: AuditResponse,
+    /// Number of events before this one that were dropped, because the client has read too slowly; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost: Option<u64>,
 }
 
 /// The request in an audit event.
@@ -63,6 +66,9 @@ pub struct ErrorEvent {
     /// One log record in the console's text format, without a line break.
     #[serde(deserialize_with = "or_default")]
     pub message: String,
+    /// Number of events before this one that were dropped, because the client has read too slowly; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost: Option<u64>,
 }
 
 impl AuditEvent {
@@ -78,6 +84,8 @@ impl AuditEvent {
             time: &'a str,
             request: Request<'a>,
             response: &'a AuditResponse,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            lost: Option<u64>,
         }
         #[derive(Serialize)]
         struct Request<'a> {
@@ -93,6 +101,7 @@ impl AuditEvent {
                 identity: &self.request.identity,
             },
             response: &self.response,
+            lost: self.lost,
         })
     }
 }
@@ -117,6 +126,7 @@ mod tests {
                 identity: "3ecf".to_owned(),
             },
             response: AuditResponse { code: 200, time: 3 },
+            lost: None,
         }
     }
 
@@ -152,6 +162,7 @@ mod tests {
     #[test]
     fn an_error_line_is_written_as_documented() {
         let event = ErrorEvent {
+            lost: None,
             message: "level=INFO msg=\"<x>\"".to_owned(),
         };
         let expected = b"{\"message\":\"level=INFO msg=\\\"\\u003cx\\u003e\\\"\"}\n";

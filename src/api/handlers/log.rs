@@ -1,6 +1,6 @@
 //! Handlers of `/v1/log/`. They stream new events until the client disconnects or the server shuts down.
 //!
-//! A slow subscriber loses the oldest events. It never slows down the server.
+//! A slow subscriber loses the oldest events, and the next event reports their number. It never slows down the server.
 
 use std::sync::Arc;
 
@@ -23,9 +23,10 @@ const STREAM_TYPE: &str = "application/x-ndjson";
 
 pub(crate) fn errors(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let lines = api.error_log.subscribe().ok_or(ApiError::Overloaded)?;
-    Ok(stream_reply(lines, api, request, |text: Arc<str>| {
+    Ok(stream_reply(lines, api, request, |text: Arc<str>, lost| {
         keswick_wire::log::ErrorEvent {
             message: text.to_string(),
+            lost,
         }
         .to_line()
     }))
@@ -37,9 +38,10 @@ pub(crate) fn audit(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, Api
         events,
         api,
         request,
-        |event: Arc<AuditEvent>| {
+        |event: Arc<AuditEvent>, lost| {
             let event = keswick_wire::log::AuditEvent {
                 time: event.time.to_rfc3339_local(),
+                lost,
                 request: keswick_wire::log::AuditRequest {
                     ip: event.ip.map(|ip| ip.to_string()).unwrap_or_default(),
                     path: event.path.clone(),
@@ -60,7 +62,7 @@ fn stream_reply<T: Clone + Send + 'static>(
     events: Receiver<T>,
     api: &Api,
     request: &RoutedRequest<'_>,
-    to_line: impl Fn(T) -> Vec<u8> + Send + 'static,
+    to_line: impl Fn(T, Option<u64>) -> Vec<u8> + Send + 'static,
 ) -> Reply {
     let chunks = until_drained(events, api.draining.clone(), to_line);
     let (guard, path) = (api.guard().clone(), request.route.path);
@@ -86,24 +88,46 @@ fn stream_reply<T: Clone + Send + 'static>(
 fn until_drained<T: Clone + Send + 'static>(
     events: Receiver<T>,
     draining: Draining,
-    to_line: impl Fn(T) -> Vec<u8> + Send + 'static,
+    to_line: impl Fn(T, Option<u64>) -> Vec<u8> + Send + 'static,
 ) -> impl Stream<Item = Result<Bytes, StreamAborted>> + Send {
     stream::unfold(
         (events, draining, to_line),
         |(mut events, draining, to_line)| async move {
+            let mut lost = None;
             loop {
                 tokio::select! {
                     () = draining.clone().wait_until_begun() => return None,
                     event = events.recv() => match event {
                         Ok(event) => {
-                            let line = Bytes::from(to_line(event));
+                            let line = Bytes::from(to_line(event, lost));
                             return Some((Ok(line), (events, draining, to_line)));
                         }
-                        Err(RecvError::Lagged(_)) => {}
+                        Err(RecvError::Lagged(count)) => *lost.get_or_insert(0) += count,
                         Err(RecvError::Closed) => return None,
                     },
                 }
             }
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::drain::drain_signal;
+
+    #[tokio::test]
+    async fn the_event_after_a_gap_has_the_number_of_lost_events() {
+        let ((sender, events), (_signal, draining)) =
+            (tokio::sync::broadcast::channel(2), drain_signal());
+        for number in 0..5 {
+            sender.send(number).expect("a subscriber");
+        }
+        drop(sender);
+        let lines = until_drained(events, draining, |number, lost| {
+            format!("{number} {lost:?}").into_bytes()
+        });
+        let lines: Vec<Bytes> = lines.map(|line| line.expect("a line")).collect().await;
+        assert_eq!(lines, ["3 Some(3)", "4 None"]);
+    }
 }

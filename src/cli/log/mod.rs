@@ -109,6 +109,7 @@ impl EventPrinter<'_> {
         let mut events = client.error_log().await.or_failure(CONTEXT)?;
         while let Some(event) = events.next().await {
             let event = event.or_failure("")?;
+            warn_if_lost(event.lost, server);
             match self.args.json {
                 true => self.print_json(&event.to_line())?,
                 false => self.print_text(
@@ -132,6 +133,7 @@ impl EventPrinter<'_> {
         }
         while let Some(event) = events.next().await {
             let event = event.or_failure("")?;
+            warn_if_lost(event.lost, server);
             match self.args.json {
                 true => self.print_json(&event.to_client_line())?,
                 false => self.print_text(&audit_line(&self.output, &event), server)?,
@@ -150,6 +152,15 @@ impl EventPrinter<'_> {
             true => format!("{text}    server={server}\n"),
             false => format!("{text}\n"),
         })
+    }
+}
+
+fn warn_if_lost(lost: Option<u64>, server: &str) {
+    if let Some(count) = lost {
+        let warning = format!(
+            "{count} events of {server} are missing here, because the output was read too slowly"
+        );
+        print_labeled_error("WARNING:", &warning);
     }
 }
 
