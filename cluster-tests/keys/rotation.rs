@@ -382,3 +382,19 @@ async fn an_edge_server_forwards_rotation_to_the_central_server() {
         "{known}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_rotations_on_all_nodes_succeed_with_different_versions() {
+    let cluster = Cluster::start(3).await;
+    cluster.nodes[0].kes_ok("cluster upgrade");
+    cluster.nodes[0].kes_ok("key create app");
+    let (dials, request) = (cluster.dials(), Request::new("PUT", "/v1/key/rotate/app"));
+    let rotations = dials.iter().cycle().take(18).map(async |dial| {
+        let response = dial.request(&request).await.expect("a response");
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json()["version"].as_u64().expect("a version")
+    });
+    let mut versions = futures_util::future::join_all(rotations).await;
+    versions.sort_unstable();
+    assert_eq!(versions, Vec::from_iter(2..20));
+}

@@ -30,19 +30,30 @@ impl Keys {
     ///
     /// [`KeyError`] if the keystore fails to list the keys.
     pub async fn list(&self, permission: Permission<'_, List>) -> Result<Listing, KeyError> {
-        let pattern = permission.target;
+        self.list_at_most(permission.target, usize::MAX, |_| true)
+            .await
+    }
+
+    async fn list_at_most(
+        &self,
+        pattern: ListPattern<'_>,
+        limit: usize,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Listing, KeyError> {
         let mut names: Vec<String> = Vec::new();
         let mut bytes = 0;
+        // Request a few more names than needed, because some may be unwanted.
+        let page_size = LIST_PAGE.min(limit.saturating_add(16));
         let mut start = pattern.start();
         loop {
             let page = self
                 .gateway()
-                .list(pattern.prefix, start, LIST_PAGE)
+                .list(pattern.prefix, start, page_size)
                 .await
                 .map_err(|error| KeyError::store(StoreCall::List, error))?;
-            for name in page.names {
+            for name in page.names.into_iter().filter(|name| is_wanted(name)) {
                 bytes += name.len() + 3; // quotes and comma
-                if bytes > LIST_RESPONSE_BYTES_MAX {
+                if bytes > LIST_RESPONSE_BYTES_MAX || names.len() == limit {
                     let continue_at = pattern.token(&name);
                     return Ok(Listing { names, continue_at });
                 }
@@ -58,19 +69,20 @@ impl Keys {
         }
     }
 
-    /// Lists keys like [`Self::list`], without the key that only the admin may use. Clients of the Vault and AWS APIs describe
-    /// each listed key, and give up if that is denied.
+    /// Lists at most `limit` keys like [`Self::list`], without the keys that only the admin may use. Clients of the Vault and
+    /// AWS APIs describe each listed key, and give up if that is denied.
     ///
     /// # Errors
     ///
     /// Fails like [`Self::list`].
-    pub async fn list_usable(&self, permission: Permission<'_, List>) -> Result<Listing, KeyError> {
+    pub async fn list_usable(
+        &self,
+        permission: Permission<'_, List>,
+        limit: usize,
+    ) -> Result<Listing, KeyError> {
         let is_admin = self.guard.is_admin(permission.identity());
-        let mut listing = self.list(permission).await?;
-        listing
-            .names
-            .retain(|name| is_admin || !self.guard.is_reserved(name));
-        Ok(listing)
+        let is_usable = |name: &str| is_admin || !self.guard.is_reserved(name);
+        self.list_at_most(permission.target, limit, is_usable).await
     }
 
     /// Lists at most `limit` stored aliases with their keys, from `start` (inclusive).

@@ -238,12 +238,8 @@ async fn key_names(
     permission: Permission<'_, List>,
     limit: usize,
 ) -> Result<(Vec<String>, Option<String>), ApiError> {
-    let mut listing = api.keys().list_usable(permission).await?;
-    let next = listing.names.get(limit).map(String::as_str);
-    let next = next
-        .or(listing.continue_at.strip_prefix("*~"))
-        .map(str::to_owned);
-    listing.names.truncate(limit);
+    let listing = api.keys().list_usable(permission, limit).await?;
+    let next = listing.continue_at.strip_prefix("*~").map(str::to_owned);
     Ok((listing.names, next))
 }
 

@@ -196,7 +196,7 @@ fn check_min_decryption_version(
 
 pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<List>::of(&request.common)?;
-    let listing = api.keys().list_usable(permission).await?;
+    let listing = api.keys().list_usable(permission, usize::MAX).await?;
     let mut names = listing.names;
     // A KES listing includes the start name, but a Vault listing begins after it.
     let after = parameter(request.head.query, "after");

@@ -19,6 +19,7 @@ use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
 use keswick_keystore::remote::CircuitView;
+use keswick_keystore::remote::NameLocks;
 use keswick_keystore::versions::{DeletedPage, StoredKey, UnconfirmedKey};
 use keswick_keystore::{
     Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
@@ -54,6 +55,8 @@ pub struct RaftKeyStore<R: Replica = RaftHandle> {
     pub(crate) seals: Arc<RecordSealer>,
     role: Role,
     pub(crate) rules: KeyLifecycleSettings,
+    /// Lets this node's rotations of a key take turns.
+    pub(crate) rotations: Arc<NameLocks>,
 }
 
 /// Settings for the retention and automatic rotation of keys.
@@ -93,6 +96,7 @@ impl<R: Replica> RaftKeyStore<R> {
             seals,
             role: Role::Only,
             rules: KeyLifecycleSettings::default(),
+            rotations: Arc::default(),
         }
     }
 

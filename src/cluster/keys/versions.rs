@@ -4,8 +4,13 @@
 //! is used for encryption. Only a node that was unreachable can therefore receive a ciphertext with an unknown version,
 //! and that node catches up before decrypting.
 
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -20,7 +25,8 @@ use keswick_machine::{
     KeyRecord, KeySettings, LastUse, Level, MinimumRelease, Op, Outcome, Rejection, RequestId,
     Sealed, State, VersionRecord, VersionStage, WholeKey, version_id,
 };
-use keswick_raft::{ClusterError, ProposeError, request_id};
+use keswick_raft::{ProposeError, request_id};
+use tokio::time::{Instant, timeout_at};
 
 use crate::error::{CLUSTER_STORE, failed, propose_error, unavailable};
 use crate::keys::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
@@ -29,6 +35,12 @@ use crate::root_key::seals::{RecordSealer, SealError};
 
 /// Record type label used when encrypting key versions other than the first. The version ID serves as the record name.
 const VERSION_KIND: &str = "key version";
+
+/// How long a rotation waits for other rotations of its key.
+const ROTATION_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Maximum number of attempts to add a version. An attempt fails if another node has added one first.
+const ROTATION_ATTEMPTS_MAX: usize = 200;
 
 /// Returns the record type and name used as associated data when encrypting a key version.
 fn binding(name: &str, number: u32) -> (&'static str, String) {
@@ -188,8 +200,21 @@ impl<R: Replica> RaftKeyStore<R> {
         name: &str,
         value: &SecretBytes,
     ) -> Result<NextVersion, StoreError> {
+        let turn = self
+            .rotations
+            .lock(KeyName::parse(name).ok_or(StoreError::NotFound)?);
+        let deadline = Instant::now() + ROTATION_WAIT_MAX;
+        // After the deadline, continue without the turn, so that an outage is reported as such.
+        let mut turn = pin!(turn);
+        let _turn = match turn.as_mut().now_or_never() {
+            None => timeout_at(deadline, turn).await.ok(),
+            free => free,
+        };
         let request_id = request_id().map_err(propose_error)?;
-        for _ in 0..SEAL_ATTEMPTS_MAX {
+        for attempt in 0..ROTATION_ATTEMPTS_MAX {
+            if attempt >= SEAL_ATTEMPTS_MAX && Instant::now() > deadline {
+                break;
+            }
             self.until_founded().await?;
             let next = self.load(|state| Ok(next(state, name)), |_| true).await?;
             let number = next.number;
@@ -220,7 +245,9 @@ impl<R: Replica> RaftKeyStore<R> {
                 Err(error) => return Err(propose_error(error)),
             }
         }
-        Err(unavailable(ClusterError::TimedOut))
+        Err(StoreError::Overloaded {
+            store: CLUSTER_STORE,
+        })
     }
 }
 

@@ -5,8 +5,8 @@ use keswick_keystore::KeyStore;
 use keswick_keystore::testing::fault_store::Operation;
 
 use super::{TestFrontEnd, name, refused};
-use crate::Listing;
 use crate::limits::LIST_RESPONSE_BYTES_MAX;
+use crate::{List, Listing, Permission};
 
 async fn store_all(store: &dyn KeyStore, names: &[String]) {
     for key in names {
@@ -64,4 +64,18 @@ async fn a_full_response_takes_one_keystore_call() {
     let listing = bench.list("k*").await.expect("a listing");
     assert_eq!(listing.names, names);
     assert_eq!(store.calls(Operation::List), 1);
+}
+
+#[tokio::test]
+async fn a_page_ends_at_its_limit() {
+    let (store, bench) = TestFrontEnd::new();
+    let names = ["a", "b", "c"].map(str::to_owned);
+    store_all(&*store, &names).await;
+    for (limit, next) in [(0, "*~a"), (2, "*~c"), (3, "")] {
+        let list = async |permission: Permission<'_, List>| {
+            bench.keys.list_usable(permission, limit).await
+        };
+        let page = bench.send_request("root", "*", list).await.expect("a page");
+        assert_eq!((&*page.names, &*page.continue_at), (&names[..limit], next));
+    }
 }

@@ -1,7 +1,7 @@
 //! Helpers for creating keys on remote services. They resolve creates with an unknown outcome, and serialize creates
 //! within this process if the service has no atomic create.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
@@ -37,7 +37,8 @@ pub async fn resolve_uncertain_create(
 /// Serializes creates of the same name within this process.
 pub struct NameLocks {
     stripes: Vec<Mutex<()>>,
-    hasher: RandomState,
+    /// Has no random keys, so that a simulation is repeatable.
+    hasher: BuildHasherDefault<DefaultHasher>,
 }
 
 /// Number of lock stripes. More stripes mean less contention between unrelated names.
@@ -48,7 +49,7 @@ impl NameLocks {
     pub fn new() -> Self {
         Self {
             stripes: (0..STRIPES).map(|_| Mutex::new(())).collect(),
-            hasher: RandomState::new(),
+            hasher: BuildHasherDefault::new(),
         }
     }
 
