@@ -220,3 +220,24 @@ fn a_disabled_version_is_named_as_a_possible_cause() {
     cluster.succeeds("kes key version disable k 1");
     cluster.fails("kes file decrypt old", "version of the key is disabled");
 }
+
+/// Ctrl-C also ends the program before `kes` in a pipe. The command is paused here, so that it sees both events at once.
+#[test]
+fn a_signal_that_also_ends_the_input_leaves_no_file_that_decrypts() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds("kes key create k");
+    for output in ["-f -o part", ">part"].repeat(10) {
+        cluster.run.write("part", "");
+        let mut command = cluster.shell(&format!("exec kes file encrypt k {output}"));
+        let mut child = command.stdin(Stdio::piped()).spawn().expect("a process");
+        let mut input = child.stdin.take().expect("a pipe");
+        input.write_all(&content(3 * CHUNK + 1)).expect("written");
+        let signal = |signal| kill_process(Pid::from_child(&child), signal).expect("a signal");
+        signal(Signal::STOP);
+        signal(Signal::INT);
+        drop(input);
+        signal(Signal::CONT);
+        assert_eq!(child.wait().expect("a status").code(), Some(1));
+        cluster.fails("kes file decrypt part >plain", "");
+    }
+}

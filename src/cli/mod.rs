@@ -30,6 +30,7 @@ mod migrate;
 mod policy;
 mod reload;
 mod server;
+mod signals;
 mod status;
 mod terminal;
 mod update;

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use keswick_base::os::input_file;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
 use super::args::StreamArgs;
 use crate::cli::failure::Failure;
 use crate::cli::files::failed;
+use crate::cli::signals::stop_signal;
 use crate::cli::terminal::progress::with_progress_details;
 use crate::cli::terminal::units::size;
 
@@ -29,6 +29,10 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Pause between two syncs of an output file that is being written.
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long the end of a pipe is held back. Ctrl-C also ends the program that writes to the pipe, and this process may see the
+/// end of its input before it has handled its own signal.
+const SIGNAL_DELAY: Duration = Duration::from_millis(10);
+
 /// An open input file, or standard input.
 pub(super) struct Input {
     file: File,
@@ -36,6 +40,8 @@ pub(super) struct Input {
     pub(super) name: PathBuf,
     /// Number of bytes that have been read.
     position: Arc<AtomicU64>,
+    /// Reports the end of a pipe, and receives the confirmation that no signal has caused it.
+    end_check: Option<(oneshot::Sender<()>, oneshot::Receiver<()>)>,
 }
 
 impl Input {
@@ -50,13 +56,38 @@ impl Input {
             file: input_file::open(path).map_err(failed("open", name))?,
             name: name.to_owned(),
             position: Arc::default(),
+            end_check: None,
         })
+    }
+
+    /// Makes the end of a pipe wait for the returned future. If the future is dropped, reading fails instead.
+    fn hold_back_end(&mut self) -> impl Future<Output = ()> + use<> {
+        let ((report, reported), (confirm, confirmed)) = (oneshot::channel(), oneshot::channel());
+        let is_file = self
+            .file
+            .metadata()
+            .is_ok_and(|metadata| metadata.is_file());
+        self.end_check = (!is_file).then_some((report, confirmed));
+        async {
+            if reported.await.is_ok() {
+                tokio::time::sleep(SIGNAL_DELAY).await;
+                // Ignore the error: the reader has ended.
+                let _ = confirm.send(());
+            }
+        }
     }
 }
 
 impl Read for Input {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
+        if let Some((report, confirmed)) =
+            self.end_check.take_if(|_| count == 0 && !buffer.is_empty())
+        {
+            // Ignore the error: the confirmation then fails too.
+            let _ = report.send(());
+            confirmed.blocking_recv().map_err(io::Error::other)?;
+        }
         self.position.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
     }
@@ -89,7 +120,7 @@ pub(super) fn output_path(args: &StreamArgs) -> Option<&Path> {
 /// Calls `stream` with the input and the output, and then gives an output file its name.
 pub(super) async fn run(
     activity: &str,
-    input: Input,
+    mut input: Input,
     args: &StreamArgs,
     stream: impl FnOnce(Input, &mut &File) -> Result<(), StreamError> + Send + 'static,
 ) -> Result<(), Failure> {
@@ -116,6 +147,11 @@ pub(super) async fn run(
     let (name, details) = (input.name.clone(), progress_details(&input));
     // Don't use the blocking pool: after a signal, the runtime would wait for its threads.
     let (sender, result) = oneshot::channel();
+    let end_of_input = input.hold_back_end();
+    let result = async {
+        end_of_input.await;
+        result.await
+    };
     let is_file = output.is_some();
     let work = move || {
         let streamed = match is_file {
@@ -140,8 +176,9 @@ pub(super) async fn run(
         }
     };
     let streamed = tokio::select! {
-        streamed = finished => streamed.map_err(|error| thread_failure(io::Error::other(error)))?,
+        biased;
         () = stop_signal => return Err(Failure::Interrupted { context: None }),
+        streamed = finished => streamed.map_err(|error| thread_failure(io::Error::other(error)))?,
     };
     match streamed {
         Ok(()) => output
@@ -197,39 +234,6 @@ fn create(path: &Path, force: bool) -> Result<OutputFile, Failure> {
         )),
         _ => failed("open", path)(error).into(),
     })
-}
-
-/// Returns a future that completes when the process gets a signal to stop.
-fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
-    let listen = |kind| {
-        signal(kind).map_err(|source| Failure::System {
-            what: "failed to listen for signals",
-            source,
-        })
-    };
-    let (mut interrupt, mut terminate) = (
-        listen(SignalKind::interrupt())?,
-        listen(SignalKind::terminate())?,
-    );
-    // A handler would end the protection of `nohup`.
-    let hangup = (!may_ignore_hangup()).then(|| listen(SignalKind::hangup()));
-    let hangup = hangup.transpose()?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            Some(()) = async move { hangup?.recv().await } => {}
-        }
-    })
-}
-
-/// Returns whether this process ignores SIGHUP, or can't tell.
-fn may_ignore_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    // The lowest bit stands for SIGHUP.
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_none_or(|mask| mask & 1 == 1)
 }
 
 /// Returns a function that describes how much of `input` has been read.
