@@ -9,3 +9,4 @@ pub(crate) mod input_and_output;
 pub(crate) mod migrate_command;
 mod new_cluster;
 pub(crate) mod quickstart;
+mod snapshots;

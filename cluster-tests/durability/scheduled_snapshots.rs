@@ -150,9 +150,11 @@ async fn the_list_has_each_file_with_its_host_and_counts_the_keys_without_a_back
     first.kes_ok("key rotate predefined-key");
     first.until_printed(list, "keys without a backup: 2 of 2");
     first.kes_ok("cluster snapshot save saved");
-    first.until_printed(list, "keys without a backup: 0 of 2");
+    first.until_printed(list, "keys without a backup: unknown (up to 2 of 2)");
+    until_finding(first.server(), "snapshot_age", "its storage is unknown");
     // Another key with the same name is not in the file.
     first.kes_ok("key rm --force new");
     first.kes_ok("key create new");
-    first.until_printed(list, "keys without a backup: 1 of 2");
+    first.kes_ok("key rotate predefined-key");
+    first.until_printed(list, "keys without a backup: 2 of 2");
 }

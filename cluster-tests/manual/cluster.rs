@@ -224,6 +224,7 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
         .assert_works("mkdir ../backups; kes key create saved");
     let secrets = aws_secrets(operator);
     operator.follow("operate/backup.md", "kes cluster snapshot save");
+    rehearse_restore(&operator.reader);
     operator.reader.stop_servers();
     for node in 1..=3 {
         for name in ["data", "data.old"] {
@@ -260,6 +261,28 @@ fn lose_all_disks(operator: &mut Operator<'_>) {
         .push(("IDENTITY".to_owned(), identity));
     operator.follow("connect/aws-kms.md", "kes identity aws --replace");
     assert_ne!(aws_secrets(operator), replaced, "no secret was replaced");
+}
+
+/// Restores the saved snapshot on another machine, while the cluster of `real` keeps running.
+fn rehearse_restore(real: &Reader<'_>) {
+    let mut reader = Reader::new(real.manual);
+    reader.places = vec![
+        (
+            "kes init".to_owned(),
+            format!("kes init --port {}", free_ports(2)),
+        ),
+        ("/mnt/backup/kes-2026-12-01".to_owned(), "kes-2*".to_owned()),
+    ];
+    reader.assert_works(&format!(
+        "cp '{}'/{{node1/root.key,backups/kes-2*}} .",
+        real.run.dir().display()
+    ));
+    reader.run_block("operate/backup.md", "kes init --root-key");
+    assert!(
+        reader
+            .run_block("operate/backup.md", ". rehearsal/admin.env")
+            .contains("saved")
+    );
 }
 
 /// Returns the credentials for clients of the AWS KMS API.

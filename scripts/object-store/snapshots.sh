@@ -76,6 +76,7 @@ prints 'no such object' snapshot show --config "$config" s3://backups/kes/missin
 prints 'is a folder' snapshot show --config "$config" s3://backups/kes/
 prints 'no object store specified' snapshot ls s3://backups/kes
 prints 'AccessDenied' snapshot save --config "$config" s3://backups/elsewhere
+prints 'is a folder' snapshot save --force --config "$config" s3://backups/kes
 odd='s3://backups/kes/a b+c&ä%2F'
 snapshot save --config "$config" "$odd"
 AWS_ENDPOINT_URL=$endpoint AWS_ACCESS_KEY_ID=$BACKUP_ACCESS_KEY AWS_SECRET_ACCESS_KEY=$BACKUP_SECRET_KEY \

@@ -17,12 +17,14 @@ impl ClusterAdmin {
         let essential = state
             .essential_keys()
             .filter(|(_, mark)| mark.ended_by.is_none());
+        let covered = self.backups().coverage.covered_keys();
         MemberFacts {
             restart_problem: secrets.problem().or_else(|| secrets.join_secret_problem()),
             unseal_errors: secrets.service_errors(),
             snapshots: self.scheduled_snapshots(),
             snapshot_downloaded: self.backups().last_download(),
-            keys_with_backup: Some(self.backups().coverage.keys_with_backup() as u64),
+            keys_with_backup: Some(covered.verified),
+            keys_only_downloaded: Some(covered.only_downloaded),
             decrypts_without_quorum: self.raft().local().settings().decrypts_without_quorum
                 && !state.keys_elsewhere(),
             essential_keys: essential.map(|(name, _)| name.to_owned()).collect(),

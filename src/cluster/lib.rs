@@ -41,4 +41,6 @@ pub use snapshot::coverage::BackupCoverage;
 pub use snapshot::open::{OpenSnapshotError, read_snapshot};
 pub use snapshot::restore::{MergeConflict, MergeReport, RestoreError, UploadError};
 pub use snapshot::save::{SaveSnapshotError, SnapshotStream, write_snapshot};
-pub use snapshot::schedule::{SnapshotDestination, SnapshotSchedule, SnapshotScheduler};
+pub use snapshot::schedule::{
+    SnapshotDestination, SnapshotSchedule, SnapshotScheduler, scheduled_snapshot_time,
+};

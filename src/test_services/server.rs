@@ -39,6 +39,26 @@ impl FakeRequest {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
+    /// Returns whether the body is empty, or has the content type `expected`.
+    pub fn has_content_type(&self, expected: &str) -> bool {
+        self.body.is_empty() || self.header("content-type") == Some(expected)
+    }
+
+    /// Returns whether an AWS signature covers all headers that the AWS SDKs sign.
+    pub fn signs_aws_headers(&self) -> bool {
+        let authorization = self.header("authorization").unwrap_or_default();
+        let signed = authorization
+            .split(',')
+            .find_map(|field| field.trim().strip_prefix("SignedHeaders="));
+        let names = self.headers.iter().map(|(name, _)| name.as_str());
+        names
+            .filter(|name| {
+                name.starts_with("x-amz-")
+                    || matches!(*name, "host" | "content-type" | "content-md5" | "range")
+            })
+            .all(|name| signed.is_some_and(|signed| signed.split(';').any(|other| other == name)))
+    }
+
     /// Returns the value of the query parameter `name`, without percent-decoding.
     pub fn parameter(&self, name: &str) -> Option<&str> {
         let mut pairs = self
@@ -74,6 +94,14 @@ impl FakeResponse {
             ..Self::empty(status)
         }
         .header("Content-Type", "application/json")
+    }
+
+    /// Creates a response with the body `text`, and no content type.
+    pub fn text(status: u16, text: &str) -> Self {
+        Self {
+            body: text.into(),
+            ..Self::empty(status)
+        }
     }
 
     /// Adds a header.

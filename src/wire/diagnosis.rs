@@ -230,11 +230,15 @@ pub struct MemberFacts {
     pub copied_members: Vec<String>,
     /// State of the scheduled snapshots, or `None` if the node has no schedule.
     pub snapshots: Option<ScheduledSnapshots>,
-    /// Unix time of the last `kes cluster snapshot save` through this node since it started, if any.
+    /// Unix time of the last download of a snapshot from this node since it started, if any. The client may have failed to
+    /// store the file.
     pub snapshot_downloaded: Option<i64>,
-    /// Number of `keys` whose newest version is in the node's latest scheduled or downloaded snapshot. `None` if the node
+    /// Number of `keys` whose newest version is in the node's latest scheduled snapshot. `None` if the node
     /// runs a release that doesn't count them.
     pub keys_with_backup: Option<u64>,
+    /// Number of other `keys` whose newest version is in the node's latest downloaded snapshot. `None` if the node runs a
+    /// release that includes them in `keys_with_backup`.
+    pub keys_only_downloaded: Option<u64>,
     /// Whether the node has the setting `cluster.without_quorum: decrypt`.
     pub decrypts_without_quorum: bool,
     /// Names of the essential keys.

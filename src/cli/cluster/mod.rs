@@ -13,6 +13,7 @@ mod site;
 mod snapshot;
 mod snapshot_bucket;
 mod snapshot_ls;
+mod snapshot_newer;
 mod snapshot_show;
 mod status;
 
@@ -62,7 +63,13 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::SaveId(args) => block_on(save_id::run(args)),
         Plan::Ask(flags, request) => {
             let output = Output::detect().with_json(has_json_flag(command));
-            block_on(server_request(flags, &request, output))
+            let command = server_request(flags, &request, output);
+            match request {
+                Request::Save(path, _) if snapshot_bucket::is_url(path) => {
+                    super::block_on_without_ctrl_c_handler(command)
+                }
+                _ => block_on(command),
+            }
         }
     }
 }

@@ -2,13 +2,15 @@
 
 use std::io::IsTerminal as _;
 use std::path::Path;
+use std::time::Instant;
 
 use keswick_client::{Client, SavedSnapshot};
 use keswick_cluster::MergeConflict;
 use keswick_wire::cluster::{MergeSummary, SnapshotSummary, TruncatedKeyList};
 
 use super::args::{RestoreArgs, SnapshotMergeArgs};
-use super::snapshot_bucket::BucketPath;
+use super::snapshot_bucket::{BucketPath, SAVE_CONTEXT};
+use super::snapshot_newer::report_other_snapshots;
 use super::{json_text, rows};
 use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::terminal::output::{Output, print_labeled_error};
@@ -29,11 +31,13 @@ pub(super) async fn save(
     let saving = Box::pin(async {
         match &object {
             Some(object) => object.save(client, force).await,
-            None => client.save_snapshot(path, force).await,
+            None => client
+                .save_snapshot(path, force)
+                .await
+                .or_failure(SAVE_CONTEXT),
         }
     });
-    let saved = with_progress("Saving the snapshot", client, saving).await;
-    let saved = saved.or_failure("failed to save snapshot: ")?;
+    let saved = with_progress("Saving the snapshot", client, saving).await?;
     print_warnings(&saved);
     let summary = saved.summary.as_ref();
     if json {
@@ -75,7 +79,7 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
         return Err(Failure::Refused(problem.to_owned()));
     }
     let saved = with_progress("Saving the snapshot", client, client.print_snapshot()).await;
-    print_warnings(&saved.or_failure("failed to save snapshot: ")?);
+    print_warnings(&saved.or_failure(SAVE_CONTEXT)?);
     Ok(())
 }
 
@@ -125,6 +129,7 @@ pub(super) async fn restore(
     args: &RestoreArgs,
 ) -> Result<String, Failure> {
     let object = BucketPath::object(path, args.store.config.as_deref())?;
+    let began = Instant::now();
     let restoring = Box::pin(async {
         match &object {
             Some(object) => object.restore(client).await,
@@ -134,6 +139,7 @@ pub(super) async fn restore(
     let summary = with_progress("Restoring the snapshot", client, restoring)
         .await
         .or_failure("failed to restore snapshot: ")?;
+    report_other_snapshots(client, path, object.as_ref(), began).await;
     if !output.terminal {
         return json_text(output, &summary);
     }

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keswick_base::tasks::task;
 use keswick_client::{Client, ClientError, SavedSnapshot};
@@ -17,13 +18,20 @@ use keswick_wire::cluster::{MergeSummary, RestoreSummary};
 use keswick_wire::diagnosis::{BucketEncryption, SnapshotState};
 use tokio::runtime::Handle;
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, OrFailure as _};
+use crate::cli::signals::stop_signal;
 use crate::cli::terminal::output::print_labeled_error;
 use crate::config::cluster::{S3Config, S3Url, SnapshotPlace};
 use crate::config::env::process_variable;
 use crate::config::keystore::AwsConfig;
 use crate::node::keystore::open;
 use crate::node::open_snapshot;
+
+/// Prefix of the errors of `kes cluster snapshot save`.
+pub(super) const SAVE_CONTEXT: &str = "failed to save snapshot: ";
+
+/// Timeout for removing the parts of an unfinished upload.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A snapshot, or a folder of snapshots, in a bucket.
 pub(super) struct BucketPath {
@@ -36,7 +44,7 @@ impl BucketPath {
     /// Returns the snapshot with the URL `path`, or `None` if `path` names a file. The configuration file `config`, or else
     /// the environment, describes the object store.
     pub(super) fn object(path: &Path, config: Option<&Path>) -> Result<Option<Self>, Failure> {
-        let Some(text) = path.to_str().filter(|text| text.starts_with(S3Url::SCHEME)) else {
+        let Some(text) = path.to_str().filter(|_| is_url(path)) else {
             return Ok(None);
         };
         match parse(text)? {
@@ -80,9 +88,38 @@ impl BucketPath {
     }
 
     /// Saves a snapshot of the cluster, and reads it back. Replaces an existing object only with `force`.
+    /// After an error or a signal, removes the parts that were uploaded.
     pub(super) async fn save(
         &self,
         client: &Client,
+        force: bool,
+    ) -> Result<SavedSnapshot, Failure> {
+        let (mut writer, stop_signal) =
+            (ObjectWriter::new(&*self.bucket, &self.name), stop_signal()?);
+        let saved = tokio::select! {
+            saved = self.upload(client, &mut writer, force) => saved.or_failure(SAVE_CONTEXT),
+            () = stop_signal => Err(Failure::Interrupted { context: None }),
+        };
+        // Ignore the timeout: a lifecycle rule of the bucket has to remove the parts then.
+        let _ = tokio::time::timeout(ABORT_TIMEOUT, writer.abort()).await;
+        saved
+    }
+
+    /// Returns the Unix time at which the object was written, or `None` if it can't be listed.
+    pub(super) async fn modified(&self) -> Option<i64> {
+        let similar = self.bucket.list(&self.name).await.ok()?;
+        Some(
+            similar
+                .iter()
+                .find(|object| object.name == self.name)?
+                .modified,
+        )
+    }
+
+    async fn upload(
+        &self,
+        client: &Client,
+        writer: &mut ObjectWriter<'_>,
         force: bool,
     ) -> Result<SavedSnapshot, ClientError> {
         let (bucket, failed) = (&*self.bucket, |error| self.error("write", error));
@@ -90,24 +127,29 @@ impl BucketPath {
         let similar = bucket.list(&self.name).await;
         let similar = similar.map_err(|error| self.error("list", error))?;
         let exists = |name: &str| similar.iter().any(|object| object.name == name);
+        // MinIO no longer lists a folder once an object has its name.
+        let inside = bucket.list(&format!("{}/", self.name)).await;
+        if !exists(&self.name)
+            && !inside
+                .map_err(|error| self.error("list", error))?
+                .is_empty()
+        {
+            return Err(failed(RemoteError::Unusable(
+                "this is a folder; add the name of a snapshot".to_owned(),
+            )));
+        }
         if exists(&self.name) && !force {
             return Err(ClientError::NoSnapshot {
                 path: self.url().into(),
                 reason: "the object exists".to_owned(),
             });
         }
-        let mut writer = ObjectWriter::new(bucket, &self.name);
-        let uploaded = async {
-            let write = async |chunk: &[u8]| writer.write(chunk).await.map_err(failed);
-            let saved = client.stream_snapshot(write).await?;
-            if exists(&marker) {
-                bucket.delete(&marker).await.map_err(failed)?;
-            }
-            writer.finish().await.map_err(failed).map(|()| saved)
-        };
-        let uploaded = uploaded.await;
-        writer.abort().await;
-        let saved = uploaded?;
+        let write = async |chunk: &[u8]| writer.write(chunk).await.map_err(failed);
+        let saved = client.stream_snapshot(write).await?;
+        if exists(&marker) {
+            bucket.delete(&marker).await.map_err(failed)?;
+        }
+        writer.finish().await.map_err(failed)?;
         let verified = writer.verify().await;
         let encryption = verified.map_err(|error| self.error("verify", error))?;
         let marked = bucket.put(&marker, Vec::new().into()).await;
@@ -170,6 +212,12 @@ impl BucketPath {
             source: io::Error::other(error),
         }
     }
+}
+
+/// Returns whether `path` is the URL of an object.
+pub(super) fn is_url(path: &Path) -> bool {
+    path.to_str()
+        .is_some_and(|text| text.starts_with(S3Url::SCHEME))
 }
 
 fn parse(text: &str) -> Result<S3Url, Failure> {

@@ -27,9 +27,9 @@ use crate::cli::terminal::units::size;
 #[command(
     override_usage = "kes cluster snapshot ls [options] [s3://<bucket>/<folder>]",
     after_help = "The members take turns, so the files are on several hosts. A key has no backup if its newest version is\n\
-                  not in the latest scheduled or saved snapshot of any member that responds. The exit code is 1 if the\n\
-                  files of a member are unknown. Needs a policy that allows /v1/diagnose. With a URL, the command\n\
-                  lists that folder instead, and needs no server.\n\n\
+                  not in the latest scheduled snapshot. After 'snapshot save' the number is unknown, because the cluster\n\
+                  cannot see that file. The exit code is 1 if the files of a member are unknown. Needs a policy that\n\
+                  allows /v1/diagnose. With a URL, the command lists that folder instead, and needs no server.\n\n\
                   Examples:\n    $ kes cluster snapshot ls\n    \
                   $ kes cluster snapshot ls --json | jq .keys_without_backup\n    \
                   $ kes cluster snapshot ls --config /etc/kes/config.yml s3://backups/kes"
@@ -48,8 +48,10 @@ pub(in crate::cli) struct SnapshotListArgs {
 #[derive(Serialize)]
 struct Listing {
     keys: u64,
-    /// `None` if a member with an older release keeps the number from being known.
+    /// `None` if the number is unknown.
     keys_without_backup: Option<u64>,
+    /// Upper bound of `keys_without_backup`, which is always known.
+    keys_without_verified_backup: u64,
     nodes: Vec<NodeFiles>,
 }
 
@@ -166,7 +168,8 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
     let silent = silent.map(|name| NodeFiles::unknown(name, "the member does not respond"));
     let listing = Listing {
         keys: backup.keys,
-        keys_without_backup: backup.without_backup,
+        keys_without_backup: backup.without_backup(),
+        keys_without_verified_backup: backup.without_verified_backup,
         nodes: reported.chain(silent).collect(),
     };
     let output = Output::detect();
@@ -220,10 +223,13 @@ impl NodeFiles {
         Self {
             node: name.to_owned(),
             host: report.host.clone(),
-            files: Some(files.collect()),
+            files: (!scheduled.files_are_unknown).then(|| files.collect()),
             directory: scheduled.directory,
             more_files: scheduled.more_files,
-            error: scheduled.error.unwrap_or_default(),
+            error: scheduled
+                .error
+                .or(scheduled.cleanup_error)
+                .unwrap_or_default(),
         }
     }
 

@@ -102,7 +102,9 @@ fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
 
 fn action(kind: Kind) -> &'static str {
     match kind {
-        Kind::RemovedKey => "restore the key if the client still needs it; see use/keys.md",
+        Kind::RemovedKey => {
+            "restore the key if the client still needs it, in an external keystore with its own tools; see use/keys.md"
+        }
         Kind::DisabledKey => {
             "enable the key or version if the client still needs it; see use/keys.md"
         }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use keswick_base::text::duration::display_seconds;
+use keswick_wire::diagnosis::MemberFacts;
 
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Note, Warning};
@@ -16,9 +17,10 @@ const GRACE_SECONDS: u64 = 15 * 60;
 pub struct KeyBackup {
     /// Number of keys that the cluster stores.
     pub keys: u64,
-    /// Number of keys whose newest version is not in the latest snapshot of the members that respond. `None` if a member
-    /// with an older release may have a snapshot with more keys.
-    pub without_backup: Option<u64>,
+    /// Number of keys whose newest version is in no scheduled snapshot that a responding member has verified.
+    pub without_verified_backup: u64,
+    /// Why some of those keys may have a backup all the same, or `None` if no such reason is known.
+    uncertainty: Option<&'static str>,
 }
 
 impl KeyBackup {
@@ -26,26 +28,62 @@ impl KeyBackup {
     pub fn of(observed: &Observations<'_>) -> Self {
         let members = || observed.members().map(|(_, facts)| facts);
         let keys = members().map(|facts| facts.keys).max().unwrap_or(0);
-        let saved = members().filter_map(|facts| facts.keys_with_backup).max();
-        let missing = keys.saturating_sub(saved.unwrap_or(0));
-        let has_uncounted_snapshots = members().any(|facts| {
-            facts.keys_with_backup.is_none()
-                && (facts.snapshots.is_some() || facts.snapshot_downloaded.is_some())
-        });
+        let verified = members().filter_map(verified_keys).max().unwrap_or(0);
+        let is_any_unknown = !observed.silent_members().is_empty()
+            || observed
+                .nodes
+                .values()
+                .any(|report| report.cluster.is_none());
+        let uncertainty = members()
+            .find_map(|facts| uncertainty(facts, verified))
+            .or(is_any_unknown.then_some("a member does not report its snapshots"));
         Self {
             keys,
-            without_backup: (missing == 0 || !has_uncounted_snapshots).then_some(missing),
+            without_verified_backup: keys.saturating_sub(verified),
+            uncertainty: uncertainty.filter(|_| verified < keys),
         }
     }
+
+    /// Returns the number of keys without a backup, or `None` if it is unknown.
+    pub fn without_backup(&self) -> Option<u64> {
+        self.uncertainty
+            .is_none()
+            .then_some(self.without_verified_backup)
+    }
+}
+
+/// Returns the number of keys in a member's latest scheduled snapshot, or `None` if its release doesn't report that.
+fn verified_keys(facts: &MemberFacts) -> Option<u64> {
+    let includes_download =
+        facts.keys_only_downloaded.is_none() && facts.snapshot_downloaded.is_some();
+    facts.keys_with_backup.filter(|_| !includes_download)
+}
+
+/// Returns why a member may have a backup of more than `verified` keys, or `None` if it has none.
+fn uncertainty(facts: &MemberFacts, verified: u64) -> Option<&'static str> {
+    let Some(saved) = facts.keys_with_backup else {
+        let has_snapshots = facts.snapshots.is_some() || facts.snapshot_downloaded.is_some();
+        return has_snapshots.then_some("a member runs an older release");
+    };
+    if saved.saturating_add(facts.keys_only_downloaded.unwrap_or(0)) > verified {
+        return Some("the cluster cannot tell whether a downloaded snapshot was stored");
+    }
+    facts
+        .snapshots
+        .as_ref()?
+        .files_are_unknown
+        .then_some("a member cannot list its snapshots")
 }
 
 impl fmt::Display for KeyBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.without_backup {
-            _ if self.keys == 0 => f.write_str("the cluster stores no keys"),
-            Some(missing) => write!(f, "keys without a backup: {missing} of {}", self.keys),
-            None => f.write_str(
-                "keys without a backup: unknown, because a member runs an older release",
+        let (keys, missing) = (self.keys, self.without_verified_backup);
+        match self.uncertainty {
+            _ if keys == 0 => f.write_str("the cluster stores no keys"),
+            None => write!(f, "keys without a backup: {missing} of {keys}"),
+            Some(reason) => write!(
+                f,
+                "keys without a backup: unknown (up to {missing} of {keys}), because {reason}"
             ),
         }
     }
@@ -62,6 +100,12 @@ pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
             let action =
                 "repair the directory or bucket; see 'KesSnapshotFailing' in repair/alerts.md";
             findings.push(Finding::new(Warning, "snapshot_failing", message, action).on([name]));
+        }
+        if let Some(error) = &scheduled.cleanup_error {
+            let message = format!("cannot check or remove old snapshots: {error}");
+            let action = "correct the permissions. If snapshots must not be deleted, raise `cluster.snapshots.keep`, and let the \
+                          object store expire them";
+            findings.push(Finding::new(Warning, "snapshot_cleanup", message, action).on([name]));
         }
         if let Some(encryption) = &scheduled.bucket_encryption {
             let severity = encryption.key.as_ref().map_or(Note, |_| Warning);
@@ -90,18 +134,19 @@ fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
         .values()
         .filter_map(|report| Some((report.time?, report.cluster.as_ref()?)));
     members.clone().next()?;
-    let ages = members.clone().filter_map(|(now, facts)| {
-        let scheduled = facts
-            .snapshots
-            .as_ref()
-            .and_then(|scheduled| scheduled.latest);
-        Some(now.abs_diff(scheduled.max(facts.snapshot_downloaded)?))
-    });
-    let backup = KeyBackup::of(observed);
-    let age = match ages.min() {
-        Some(age) => format!("the latest snapshot was saved {} ago", display_seconds(age)),
-        None => "no snapshot is known to the members that respond".to_owned(),
+    let youngest = |time_of: fn(&MemberFacts) -> Option<i64>| {
+        let ages = members
+            .clone()
+            .filter_map(|(now, facts)| Some(now.abs_diff(time_of(facts)?)));
+        ages.min().map(display_seconds)
     };
+    let backup = KeyBackup::of(observed);
+    let age = match youngest(|facts| facts.snapshots.as_ref()?.latest) {
+        Some(age) => format!("the latest scheduled snapshot was saved {age} ago"),
+        None => "no scheduled snapshot is known to the members that respond".to_owned(),
+    };
+    let download = youngest(|facts| facts.snapshot_downloaded)
+        .map(|age| format!("; a snapshot was downloaded {age} ago, and its storage is unknown"));
     let is_overdue = members.filter_map(|(now, facts)| {
         let scheduled = facts.snapshots.as_ref()?;
         Some(scheduled.age(now).saturating_sub(GRACE_SECONDS) / 2 > scheduled.interval)
@@ -111,9 +156,9 @@ fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
             Warning,
             "scheduled snapshots are overdue; see 'KesSnapshotTooOld' in repair/alerts.md",
         ),
-        Some(false) if backup.without_backup != Some(0) => (
+        Some(false) if backup.without_verified_backup > 0 => (
             Note,
-            "run 'kes cluster snapshot save FILE', or wait for the next scheduled snapshot; 'kes cluster snapshot ls' lists them",
+            "wait for the next scheduled snapshot, or run 'kes cluster snapshot save FILE' and check its exit code",
         ),
         Some(false) => (
             Note,
@@ -124,6 +169,6 @@ fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
             "set `cluster.snapshots`, unless a job saves snapshots; see operate/backup.md",
         ),
     };
-    let message = format!("{backup}; {age}");
+    let message = format!("{backup}; {age}{}", download.unwrap_or_default());
     Some(Finding::new(severity, "snapshot_age", message, action))
 }

@@ -291,6 +291,13 @@ fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys()
     for (snapshots, expected) in [
         (dependent, Some((Warning, "snapshot_bucket"))),
         (on_time(), None),
+        (
+            ScheduledSnapshots {
+                cleanup_error: Some("denied".to_owned()),
+                ..on_time()
+            },
+            Some((Warning, "snapshot_cleanup")),
+        ),
         (overdue, Some((Warning, "snapshot_age"))),
         (failing, Some((Warning, "snapshot_failing"))),
         (with_lost_keys, Some((Critical, "snapshot_has_lost_keys"))),
@@ -347,26 +354,35 @@ fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them
 }
 
 #[test]
-fn keys_without_a_backup_are_unknown_if_an_older_release_has_snapshots() {
-    let without_backup = |saved_by_b: Option<u64>| {
-        let node = |name, saved| {
+fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
+    // The keys with a backup and the downloaded keys that one member reports, whether all members respond, and the result.
+    for (saved, downloaded, all_respond, expected) in [
+        (Some(0), Some(1), true, Some(2)),
+        (Some(2), Some(0), true, Some(1)),
+        (Some(3), Some(0), false, Some(0)),
+        (Some(2), Some(0), false, None),
+        (Some(0), Some(3), true, None),
+        // Older releases include downloads in their count, or count nothing.
+        (Some(3), None, true, None),
+        (None, None, true, None),
+    ] {
+        let node = |name, saved, downloaded| {
             let mut report = healthy(name);
             let facts = facts(&mut report);
-            (
-                facts.keys,
-                facts.keys_with_backup,
-                facts.snapshot_downloaded,
-            ) = (3, saved, Some(NOW));
+            (facts.keys, facts.snapshot_downloaded) = (3, Some(NOW));
+            (facts.keys_with_backup, facts.keys_only_downloaded) = (saved, downloaded);
             report
         };
-        let seen = survey(
-            node("a", Some(1)),
-            [("b", Some(node("b", saved_by_b))), ("c", None)],
+        let others = [
+            ("b", Some(node("b", saved, downloaded))),
+            ("c", all_respond.then(|| healthy("c"))),
+        ];
+        let seen = survey(node("a", Some(1), Some(0)), others);
+        let backup = KeyBackup::of(&Observations::new(&[(String::new(), Ok(seen))], NOW));
+        assert_eq!(
+            backup.without_backup(),
+            expected,
+            "{saved:?} {downloaded:?}"
         );
-        KeyBackup::of(&Observations::new(&[(String::new(), Ok(seen))], NOW)).without_backup
-    };
-    assert_eq!(
-        [Some(0), Some(2), None].map(without_backup),
-        [Some(2), Some(1), None]
-    );
+    }
 }

@@ -48,12 +48,21 @@ fn fingerprints(state: &State) -> impl Iterator<Item = u64> {
     })
 }
 
+/// Numbers of keys whose newest version is in a snapshot file.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CoveredKeys {
+    /// Keys in the latest scheduled file, which this node has read back.
+    pub(crate) verified: u64,
+    /// Other keys in the latest download. The node doesn't know whether the client has stored that file.
+    pub(crate) only_downloaded: u64,
+}
+
 /// The keys in this node's latest snapshot files, and how many of them are current. Clones share their state.
 #[derive(Clone)]
 pub struct BackupCoverage {
     scheduled: Published<SavedKeys>,
     downloaded: Published<SavedKeys>,
-    count: Published<usize>,
+    count: Published<CoveredKeys>,
     file_changed: Arc<Notify>,
 }
 
@@ -62,7 +71,7 @@ impl Default for BackupCoverage {
         Self {
             scheduled: Published::new(SavedKeys::default()),
             downloaded: Published::new(SavedKeys::default()),
-            count: Published::new(0),
+            count: Published::new(CoveredKeys::default()),
             file_changed: Arc::default(),
         }
     }
@@ -81,9 +90,8 @@ impl BackupCoverage {
         self.file_changed.notify_one();
     }
 
-    /// Returns the number of keys whose newest version was in one of the files at the last count. A key that was created
-    /// after the count is never included.
-    pub(crate) fn keys_with_backup(&self) -> usize {
+    /// Returns the result of the last count. A key that was created after the count is never included.
+    pub(crate) fn covered_keys(&self) -> CoveredKeys {
         **self.count.load()
     }
 
@@ -109,14 +117,19 @@ impl BackupCoverage {
         }
     }
 
-    /// Returns the number of keys of `state` whose newest version is in one of the files. Reads every key.
-    fn count_in(&self, state: &State) -> usize {
+    /// Counts the keys of `state` whose newest version is in one of the files. Reads every key.
+    fn count_in(&self, state: &State) -> CoveredKeys {
         let (scheduled, downloaded) = (self.scheduled.load_full(), self.downloaded.load_full());
+        let mut count = CoveredKeys::default();
         if scheduled.0.is_empty() && downloaded.0.is_empty() {
-            return 0;
+            return count;
         }
-        fingerprints(state)
-            .filter(|key| scheduled.contains(*key) || downloaded.contains(*key))
-            .count()
+        for key in fingerprints(state) {
+            match scheduled.contains(key) {
+                true => count.verified += 1,
+                false => count.only_downloaded += u64::from(downloaded.contains(key)),
+            }
+        }
+        count
     }
 }

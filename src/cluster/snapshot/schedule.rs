@@ -24,13 +24,14 @@ use keswick_storage::NodeId;
 use keswick_wire::diagnosis::{BucketEncryption, ScheduledSnapshots, SnapshotFile, SnapshotState};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::bucket::SnapshotBucket;
 use self::directory::SnapshotDirectory;
+pub use self::retention::scheduled_snapshot_time;
 use self::retention::{
-    CLOCK_TOLERANCE_SECONDS, ClusterSnapshots, LatestFile, SnapshotFileError, newest_verified,
-    plausible_time,
+    CLOCK_TOLERANCE_SECONDS, CleanupFailure, ClusterSnapshots, LatestFile, SnapshotFileError,
+    newest_verified, plausible_time,
 };
 use self::storage::SnapshotStorage;
 use crate::root_key::seals::RecordSealer;
@@ -132,6 +133,8 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     coverage: BackupCoverage,
     /// Path and size of the file whose keys `coverage` has, or `None` if it has none.
     covered_file: Option<(String, u64)>,
+    /// Whether this node has read `covered_file`, and could not restore it.
+    is_covered_file_unusable: bool,
     /// Set if the object store may need this cluster to deliver `covered_file`.
     bucket_encryption: Option<BucketEncryption>,
     /// Unix time and result of the last listing, or `None` if the files have changed since.
@@ -145,6 +148,10 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     failure: Option<(i64, String)>,
     /// Whether the last attempt to list the directory failed.
     is_unreadable: bool,
+    /// Name of the new file that the listing lacks, if that is the cause of `failure`.
+    unlisted_file: Option<String>,
+    /// Failure of the last cleanup, while its file still exists.
+    cleanup_failure: Option<CleanupFailure>,
     /// Seconds to add to this node's clock to get the time of most members. Files are named and listed with that time,
     /// because in a shared directory one wrong clock would otherwise make old files look new.
     clock_correction: i64,
@@ -174,6 +181,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             is_unused: false,
             failure: None,
             is_unreadable: false,
+            unlisted_file: None,
+            cleanup_failure: None,
+            is_covered_file_unusable: false,
             clock_correction: 0,
         }
     }
@@ -195,13 +205,22 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             };
             self.check(current, cluster).await;
             // The jitter keeps two members from withdrawing at the same time again and again.
-            sleep(
-                (current.interval / 10)
-                    .min(CHECK_INTERVAL_MAX)
-                    .mul_f64(0.5 + fastrand::f64() / 2.0),
-            )
-            .await;
+            let pause = (current.interval / 10)
+                .min(CHECK_INTERVAL_MAX)
+                .mul_f64(0.5 + fastrand::f64() / 2.0);
+            self.pause_until(Instant::now() + pause, cluster).await;
         }
+    }
+
+    /// Waits until `end`, or until a restore has replaced `cluster`. The restored cluster has other files.
+    async fn pause_until(&mut self, end: Instant, cluster: ClusterId) {
+        while self.node.cluster_id() == Some(cluster) {
+            match end.saturating_duration_since(Instant::now()) {
+                Duration::ZERO => return,
+                rest => sleep(rest.min(Duration::from_millis(500))).await,
+            }
+        }
+        self.listing = None;
     }
 
     /// Writes a file if one is due and it is this node's turn.
@@ -239,8 +258,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 Arc::clone(&self.seals),
                 self.node.now() + self.clock_correction,
             );
-            self.run_file_operation(move || target.add(&state, &seals, now))
-                .await;
+            let added = self.run_file_operation(move || target.add(&state, &seals, now));
+            if let Some(cleanup_failure) = added.await {
+                self.cleanup_failure = cleanup_failure;
+            }
         }
         self.listing = None;
         self.refresh(schedule, &snapshots).await;
@@ -289,18 +310,22 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let (now, correction) = (self.node.now(), self.clock_correction);
         let is_readable_again =
             std::mem::replace(&mut self.is_unreadable, files.is_none()) && files.is_some();
-        let files = files.unwrap_or_default();
-        let newest = newest_verified(&files, now + correction);
-        let latest =
-            newest.and_then(|file| Some(plausible_time(file, now + correction)? - correction));
-        // Any newer file ends a failure, because this node may never get another turn in a shared directory.
-        if self
-            .failure
-            .take_if(|(at, _)| is_readable_again || latest > Some(*at))
-            .is_some()
+        let mut files = files.unwrap_or_default();
+        let newest = newest_verified(&files, now + correction).cloned();
+        self.update_coverage(newest.as_ref().map(|file| (snapshots, file)))
+            .await;
+        let mut latest = newest
+            .as_ref()
+            .and_then(|file| Some(plausible_time(file, now + correction)? - correction));
+        // A file that can't be restored is no backup, and must not postpone the next one.
+        if self.is_covered_file_unusable
+            && let Some(file) = files
+                .iter_mut()
+                .find(|file| Some(&**file) == newest.as_ref())
         {
-            tracing::info!("scheduled snapshots are written again");
+            (file.state, latest) = (SnapshotState::NotReadBack, None);
         }
+        self.end_failures(&files, latest, is_readable_again);
         self.status = SnapshotStatus {
             interval_seconds: schedule.interval.as_secs(),
             latest,
@@ -308,8 +333,6 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             ..self.status
         };
         self.announce(!self.is_pausing(schedule) && !self.is_cut_off, false);
-        self.update_coverage(newest.map(|file| (snapshots, file)))
-            .await;
         let more_files = files.len().saturating_sub(LISTED_FILES_MAX);
         let with_lost_keys = files
             .iter()
@@ -329,12 +352,46 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 SnapshotDestination::Bucket(bucket) => bucket.url().to_owned(),
             },
             error: self.failure.as_ref().map(|(_, message)| message.clone()),
+            cleanup_error: self
+                .cleanup_failure
+                .as_ref()
+                .map(|failure| failure.message.clone()),
+            files_are_unknown: self.is_unreadable || self.unlisted_file.is_some(),
+            cluster_id: Some(snapshots.cluster.to_string()),
             files_with_lost_keys: with_lost_keys.count(),
             files: files.into_iter().take(LISTED_FILES_MAX).collect(),
             more_files,
             bucket_encryption: self.bucket_encryption.clone(),
         }));
         others
+    }
+
+    /// Ends the failures that the listed `files` show to be over. `latest` is the time of the newest usable file.
+    fn end_failures(
+        &mut self,
+        files: &[SnapshotFile],
+        latest: Option<i64>,
+        is_readable_again: bool,
+    ) {
+        let state_of = |name: &str| {
+            files
+                .iter()
+                .find(|file| file.name == name)
+                .map(|file| file.state)
+        };
+        let is_listed_now =
+            self.unlisted_file.as_deref().and_then(state_of) == Some(SnapshotState::Verified);
+        // Any newer file ends a failure, because this node may never get another turn in a shared directory.
+        let has_ended =
+            |(at, _): &mut (i64, String)| is_readable_again || is_listed_now || latest > Some(*at);
+        if self.failure.take_if(has_ended).is_some() {
+            self.unlisted_file = None;
+            tracing::info!("scheduled snapshots are written again");
+        }
+        if !self.is_unreadable {
+            self.cleanup_failure
+                .take_if(|failure| state_of(&failure.name).is_none_or(SnapshotState::is_kept));
+        }
     }
 
     /// Reads the keys of the `newest` file, unless they are known. A file that can't be restored counts as empty.
@@ -355,7 +412,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         };
         self.covered_file = path_and_size.filter(|_| latest.is_some());
         let LatestFile { keys, encryption } = latest.unwrap_or_default();
-        self.coverage.set_scheduled(keys);
+        self.is_covered_file_unusable = newest.is_some() && keys.is_none();
+        self.coverage.set_scheduled(keys.unwrap_or_default());
         if let Some(encryption) = &encryption
             && self.bucket_encryption.as_ref() != Some(encryption)
         {
@@ -447,6 +505,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
 
     fn record_failure(&mut self, error: &SnapshotFileError) {
         let message = error.to_string();
+        if let SnapshotFileError::NotListed(_, name) = error {
+            self.unlisted_file = Some(name.clone());
+        }
         if self
             .failure
             .as_ref()

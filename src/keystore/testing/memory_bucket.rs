@@ -23,6 +23,10 @@ pub struct BucketContent {
     pub corrupts_reads: bool,
     /// Requests fail if their operation and name, such as `get NAME`, start with one of these texts.
     pub failing: Vec<String>,
+    /// Whether all listings are empty.
+    pub lists_nothing: bool,
+    /// Number of requests that have read a part.
+    pub reads: usize,
 }
 
 impl MemoryBucket {
@@ -52,7 +56,8 @@ impl Bucket for MemoryBucket {
     fn list<'a>(&'a self, prefix: &'a str) -> BucketFuture<'a, Vec<ListedObject>> {
         self.respond("list".to_owned(), |content| {
             let objects = content.objects.iter();
-            let listed = objects.filter(|(name, _)| name.starts_with(prefix));
+            let listed =
+                objects.filter(|(name, _)| name.starts_with(prefix) && !content.lists_nothing);
             Vec::from_iter(listed.map(|(name, bytes)| ListedObject {
                 name: name.clone(),
                 bytes: bytes.len() as u64,
@@ -63,6 +68,7 @@ impl Bucket for MemoryBucket {
 
     fn get<'a>(&'a self, name: &'a str, offset: u64) -> BucketFuture<'a, Option<ObjectPart>> {
         self.respond(format!("get {name}"), |content| {
+            content.reads += 1;
             let object = content.objects.get(name)?;
             let rest = &object[usize::try_from(offset).expect("an offset")..];
             let mut bytes = rest[..rest.len().min(PART_BYTES)].to_vec();

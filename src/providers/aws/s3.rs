@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use http::Method;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, HeaderName, RANGE};
+use keswick_base::tasks::backoff::with_jitter;
 use keswick_base::text::base64;
 use keswick_keystore::bucket::{
     Bucket, BucketFuture, ListedObject, ObjectEncryption, ObjectPart, PART_BYTES, Upload,
@@ -17,6 +18,7 @@ use keswick_keystore::rest::RestOpenError;
 use md5::{Digest as _, Md5};
 use reqwest::Url;
 use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
 use super::credentials::{AwsAuthenticator, Credentials};
@@ -30,9 +32,17 @@ const STORE: &str = "snapshot bucket";
 /// Timeout for a request that transfers a part of an object, including retries. It suffices for 0.6 Mbit/s.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Time after which a request to a busy store is no longer repeated. A node waits 30 s for `kes cluster snapshot save` to
+/// continue its download.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// Pause after the client's own quick retries have failed. Each further pause is twice as long.
+const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(500);
+
 /// Maximum number of pages in a listing. A page has up to 1,000 objects.
 const PAGES_MAX: usize = 100;
 
+const BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 const CONTENT_MD5: HeaderName = HeaderName::from_static("content-md5");
 const ENCRYPTION: HeaderName = HeaderName::from_static("x-amz-server-side-encryption");
 const ENCRYPTION_KEY: HeaderName =
@@ -86,6 +96,8 @@ impl S3Bucket {
                     client_certificate: None,
                 },
                 request_timeout: TRANSFER_TIMEOUT,
+                // A busy store must not open the circuit breaker, because `send` waits for it.
+                failure_of: |_| None,
                 ..ClientSettings::new(STORE, vec![self.endpoint.clone()])
             });
             let client = client.map_err(|error| RemoteError::Unusable(error.to_string()))?;
@@ -109,7 +121,8 @@ impl S3Bucket {
         )
     }
 
-    /// Signs and sends a request, which `complete` may extend. Returns the response with any status.
+    /// Signs and sends a request, which `complete` may extend, and repeats it while the store is busy. Returns the
+    /// response with any status.
     async fn send(
         &self,
         method: Method,
@@ -138,7 +151,18 @@ impl S3Bucket {
                 client.send(&request).await
             }
         };
-        session.call(send).await
+        let (deadline, mut pause) = (Instant::now() + RETRY_TIME_MAX, FIRST_RETRY_PAUSE);
+        loop {
+            let response = session.call(send).await?;
+            // Always repeat once, because a store may take all of the time to report a timeout.
+            if !is_temporary_error(&response)
+                || (pause > FIRST_RETRY_PAUSE && Instant::now() + pause > deadline)
+            {
+                return Ok(response);
+            }
+            sleep(with_jitter(pause, 0.25)).await;
+            pause *= 2;
+        }
     }
 
     /// Sends `content` in a `PUT` request. A bucket with object lock requires the MD5 digest.
@@ -275,7 +299,9 @@ impl Bucket for S3Bucket {
                 let tag = tag.replace('&', "&amp;").replace('<', "&lt;");
                 format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>")
             }));
-            let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+            let body = format!(
+                r#"<CompleteMultipartUpload xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{parts}</CompleteMultipartUpload>"#
+            );
             let response = self.send(Method::POST, self.upload_path(upload), |request| {
                 Ok(request.body(body.into_bytes().into()).with_long_timeout())
             });
@@ -308,11 +334,28 @@ fn successful(response: RemoteResponse, what: &str) -> Result<RemoteResponse, Re
     }
 }
 
+/// Returns whether the store asks for the request to be repeated.
+fn is_temporary_error(response: &RemoteResponse) -> bool {
+    let code = xml::field(&response.body, "Error", "Code");
+    matches!(response.status, 408 | 429 | 500 | 502..=504)
+        || matches!(
+            code.as_deref(),
+            Some("RequestTimeout" | "SlowDown" | "InternalError" | "ServiceUnavailable")
+        )
+}
+
 /// Returns the code and the message of an error response, or `None` if the response is not an S3 error.
 fn explain(response: &RemoteResponse) -> Option<String> {
     let code = xml::field(&response.body, "Error", "Code")?;
     let message = xml::field(&response.body, "Error", "Message");
-    Some(format!("{code}: {}", message.unwrap_or_default()))
+    let region =
+        header(response, &BUCKET_REGION).filter(|_| matches!(response.status, 301 | 307 | 400));
+    let region = region.map(|region| format!(" (the bucket is in the region {region})"));
+    Some(format!(
+        "{code}{}: {}",
+        region.unwrap_or_default(),
+        message.unwrap_or_default()
+    ))
 }
 
 fn malformed(problem: &str) -> RemoteError {

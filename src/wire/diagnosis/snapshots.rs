@@ -19,6 +19,13 @@ pub struct ScheduledSnapshots {
     pub directory: String,
     /// Why the node's last attempt failed, or `None` if it succeeded.
     pub error: Option<String>,
+    /// Why an older file could not be checked or removed, if that has happened.
+    pub cleanup_error: Option<String>,
+    /// Whether the listing has failed or is known to be incomplete.
+    pub files_are_unknown: bool,
+    /// ID of the cluster whose files are listed. It lags behind a restore for a moment. `None` if the node runs a release that
+    /// doesn't report it.
+    pub cluster_id: Option<String>,
     /// Number of files in the directory that have keys which the cluster lacked.
     pub files_with_lost_keys: usize,
     /// The cluster's files in the directory, newest first. A long list is truncated.
@@ -62,7 +69,7 @@ pub enum SnapshotState {
     /// The snapshot was read back after it was written.
     #[default]
     Verified,
-    /// The snapshot is in a bucket, and has not been read back.
+    /// The snapshot has not been read back, or the node has failed to read it.
     NotReadBack,
     /// The snapshot has keys or settings that the cluster has lost.
     LostKeys,

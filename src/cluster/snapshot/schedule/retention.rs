@@ -38,6 +38,11 @@ pub(super) enum SnapshotFileError {
     /// The kind and location of the storage, and its error.
     #[error("{0}: {1}")]
     Storage(String, StorageError),
+    /// The kind and location of the storage, and the name of the file.
+    #[error(
+        "{0}: the listing lacks the new snapshot '{1}', so snapshots can be neither found nor removed"
+    )]
+    NotListed(String, String),
     #[error("the directory or bucket does not respond")]
     TimedOut,
     #[error("failed to run a thread")]
@@ -53,11 +58,17 @@ pub(super) struct ClusterSnapshots {
     pub(super) keep: usize,
 }
 
+/// An older file that could not be checked or removed.
+pub(super) struct CleanupFailure {
+    pub(super) name: String,
+    pub(super) message: String,
+}
+
 /// What the latest file shows.
 #[derive(Default)]
 pub(super) struct LatestFile {
-    /// The keys in the file, or none if this node can't restore it.
-    pub(super) keys: SavedKeys,
+    /// The keys in the file, or `None` if this node can't restore it.
+    pub(super) keys: Option<SavedKeys>,
     /// Set if the object store may need this cluster to deliver the file.
     pub(super) encryption: Option<BucketEncryption>,
 }
@@ -65,6 +76,16 @@ pub(super) struct LatestFile {
 /// Returns the Unix time of `file`, or `None` if it is ahead of the Unix time `now`.
 pub(super) fn plausible_time(file: &SnapshotFile, now: i64) -> Option<i64> {
     (file.time <= now + CLOCK_TOLERANCE_SECONDS).then_some(file.time)
+}
+
+/// Returns the Unix time in the `name` of a scheduled snapshot, or `None` if the name has another form.
+pub fn scheduled_snapshot_time(name: &str) -> Option<i64> {
+    parse_time(name.rsplit_once(SUFFIX)?.0.rsplit_once('-')?.1)
+}
+
+fn parse_time(text: &str) -> Option<i64> {
+    let time = DateTime::strptime(TIME_FORMAT, text).ok()?;
+    Some(Offset::UTC.to_timestamp(time).ok()?.as_second())
 }
 
 /// Returns the newest verified one of `files`. A file from the future is returned only if there is no other.
@@ -92,57 +113,91 @@ impl ClusterSnapshots {
         Ok(files)
     }
 
-    /// Writes and verifies a file with `state`, and then removes the oldest files. `now` is the Unix time.
+    /// Writes and verifies a file with `state`, and then removes the oldest files. `now` is the Unix time. Returns the
+    /// failure of the removal, if any.
     pub(super) fn add(
         &self,
         state: &State,
         seals: &RecordSealer,
         now: i64,
-    ) -> Result<(), SnapshotFileError> {
-        let (mut older, saved) = (self.list()?, state.for_snapshot());
+    ) -> Result<Option<CleanupFailure>, SnapshotFileError> {
+        let (older, saved) = (self.list()?, state.for_snapshot());
         let time = jiff::Timestamp::from_second(now).unwrap_or_default();
         let name = format!("{}{}{SUFFIX}", self.prefix(), time.strftime(TIME_FORMAT));
         if older.iter().any(|file| file.name == name) {
-            return Ok(());
+            return Ok(None);
         }
         let added = self.storage.add(&name, &saved, seals);
         added.map_err(|error| self.error(error))?;
         tracing::debug!(file = %self.storage.path_of(&name), keys = saved.counts().keys, "scheduled snapshot written");
+        let is_new_file =
+            |file: &SnapshotFile| file.name == name && file.state == SnapshotState::Verified;
+        if !self.list()?.iter().any(is_new_file) {
+            return Err(SnapshotFileError::NotListed(self.storage.to_string(), name));
+        }
+        Ok(self.clean_up(older, state, seals, now))
+    }
+
+    /// Removes the expired ones of the `older` files. Returns the last failure, if any.
+    fn clean_up(
+        &self,
+        mut older: Vec<SnapshotFile>,
+        state: &State,
+        seals: &RecordSealer,
+        now: i64,
+    ) -> Option<CleanupFailure> {
         older.retain(|file| !file.state.is_kept());
         // Move the files from the future to the end.
         older.sort_by_key(|file| plausible_time(file, now).is_none());
-        let mut newer_verified = 1;
+        let (mut newer_verified, mut failure) = (1, None);
         for file in older {
             let is_verified = file.state == SnapshotState::Verified;
             let is_expired = newer_verified >= self.keep;
             // Compare the previous file now, while the cluster still remembers which keys were deleted since.
             let is_previous = is_verified && newer_verified == 1;
             newer_verified += usize::from(is_verified);
-            if (is_expired || is_previous)
-                && let Err(error) = self.review(&file.name, is_previous, is_expired, state, seals)
-                // Another node that shares the storage may have removed the file.
+            if !is_expired && !is_previous {
+                continue;
+            }
+            let opened = self.storage.open(&file.name, seals);
+            let was_read = opened.is_ok();
+            let reviewed = opened.and_then(|(content, _)| {
+                let reason = content.and_then(|old| reason_to_keep(old.state(), state, seals));
+                self.remove_or_keep(&file.name, reason, is_previous, is_expired)
+            });
+            // Another node that shares the storage may have removed the file.
+            if let Err(error) = reviewed
                 && error.kind() != io::ErrorKind::NotFound
             {
-                let reason = os_error::reason(&error);
-                tracing::warn!(file = %self.storage.path_of(&file.name), "this node can't check or remove this older snapshot, and skips it: {reason}");
+                let message = format!(
+                    "{}: {}",
+                    self.storage.path_of(&file.name),
+                    os_error::reason(&error)
+                );
+                tracing::warn!("this node can't check or remove an older snapshot: {message}");
+                failure = Some(CleanupFailure {
+                    name: file.name,
+                    message,
+                });
+                // Stop if the storage refuses changes. Otherwise each new snapshot would download all expired ones again.
+                if was_read {
+                    break;
+                }
             }
         }
-        Ok(())
+        failure
     }
 
-    /// Compares an older file with `state`. Removes the file if it has expired and nothing would be lost with it.
-    /// `is_previous` says whether the file was the newest one until now.
-    fn review(
+    /// Removes an older file if it has expired and there is no `reason` to keep it. `is_previous` says whether the file was
+    /// the newest one until now.
+    fn remove_or_keep(
         &self,
         name: &str,
+        reason: Result<Option<(SnapshotState, &str)>, OpenSnapshotError>,
         is_previous: bool,
         is_expired: bool,
-        state: &State,
-        seals: &RecordSealer,
     ) -> io::Result<()> {
-        let (opened, _) = self.storage.open(name, seals)?;
-        let (kept, reason) = match opened.and_then(|old| reason_to_keep(old.state(), state, seals))
-        {
+        let (kept, reason) = match reason {
             Ok(None) if is_expired => return self.storage.remove(name),
             Ok(None) => return Ok(()),
             // A restore makes the cluster forget the deletions before the restored snapshot.
@@ -171,7 +226,7 @@ impl ClusterSnapshots {
             .map_err(OpenSnapshotError::Io);
         match opened.and_then(|(content, encryption)| Ok((content?, encryption))) {
             Ok((opened, encryption)) => LatestFile {
-                keys: SavedKeys::of(opened.state()),
+                keys: Some(SavedKeys::of(opened.state())),
                 encryption: dependency_on(opened.state(), encryption),
             },
             Err(error) => {
@@ -189,9 +244,7 @@ impl ClusterSnapshots {
     fn time_in_name(&self, name: &str, state: SnapshotState) -> Option<i64> {
         let (time, rest) = name.strip_prefix(&self.prefix())?.split_once(SUFFIX)?;
         let has_state_suffix = state.is_kept() && rest.strip_prefix('.') == Some(state.name());
-        let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
-        let time = Offset::UTC.to_timestamp(time).ok()?;
-        (rest.is_empty() || has_state_suffix).then(|| time.as_second())
+        parse_time(time).filter(|_| rest.is_empty() || has_state_suffix)
     }
 
     fn error(&self, error: StorageError) -> SnapshotFileError {

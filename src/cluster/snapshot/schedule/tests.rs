@@ -591,3 +591,61 @@ async fn a_bucket_that_may_depend_on_the_cluster_is_reported() {
         assert_eq!(reported.map(|encryption| encryption.key), expected);
     }
 }
+
+#[tokio::test]
+async fn a_listing_that_lacks_the_new_snapshot_is_a_failure() {
+    let (mut site, bucket) = Site::with_bucket();
+    bucket.content().lists_nothing = true;
+    for _ in 0..20 {
+        site.pass(5).await;
+    }
+    let overview = site.overview().await;
+    assert!(
+        overview.files_are_unknown
+            && overview
+                .error
+                .is_some_and(|error| error.contains("the listing lacks"))
+    );
+    // Each node has written at most one snapshot with its marker.
+    assert!(bucket.content().objects.len() <= 3 * 2);
+    bucket.content().lists_nothing = false;
+    let overview = site.overview().await;
+    assert_eq!((overview.files_are_unknown, overview.error), (false, None));
+}
+
+#[tokio::test]
+async fn refused_removals_are_reported_and_cause_no_growing_downloads() {
+    let (mut site, bucket) = Site::with_bucket();
+    bucket.content().failing = vec!["delete".to_owned()];
+    let mut reads = Vec::new();
+    for _ in 0..10 {
+        site.pass(INTERVAL).await;
+        reads.push(std::mem::take(&mut bucket.content().reads));
+    }
+    assert_eq!(reads[4], reads[9]);
+    let overview = site.overview().await;
+    assert!(overview.cleanup_error.is_some() && overview.error.is_none());
+    bucket.content().failing.clear();
+    site.pass(INTERVAL).await;
+    let overview = site.overview().await;
+    assert_eq!((overview.files.len(), overview.cleanup_error), (KEEP, None));
+}
+
+#[tokio::test]
+async fn a_damaged_latest_file_does_not_count_and_is_followed_by_a_new_one() {
+    let (mut site, bucket) = Site::with_bucket();
+    site.pass(INTERVAL).await;
+    let name = site.overview().await.files.remove(0).name;
+    bucket
+        .content()
+        .objects
+        .get_mut(&name)
+        .expect("an object")
+        .pop();
+    bucket.content().failing = vec!["put".to_owned()];
+    assert_eq!(site.states().await, [SnapshotState::NotReadBack]);
+    assert_eq!(site.overview().await.latest, None);
+    bucket.content().failing.clear();
+    site.pass(600).await;
+    assert_ne!(site.overview().await.files[0].name, name);
+}

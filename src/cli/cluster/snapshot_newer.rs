@@ -1,0 +1,128 @@
+//! Checks after a restore whether the nodes' snapshot locations already have files with the restored cluster's ID. Newer
+//! files may have keys that the cluster lacks, or come from a cluster that is still running.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use keswick_base::clock::Timestamp;
+use keswick_client::Client;
+use keswick_client::diagnosis::Observations;
+use keswick_cluster::scheduled_snapshot_time;
+
+use super::snapshot_bucket::BucketPath;
+use crate::cli::diagnose::survey_failure;
+use crate::cli::terminal::output::print_labeled_error;
+
+/// How long the nodes may take to list the files of the restored cluster.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
+
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+
+const REHEARSAL_ADVICE: &str = "If the original cluster is still running, stop this one now, because its snapshots displace \
+    the real ones; see 'Rehearse a restore' in operate/backup.md";
+
+/// The files that the nodes had before the restore.
+struct EarlierFiles {
+    /// Unix time, path and node of the newest file, if there is any.
+    newest: Option<(i64, String, String)>,
+    /// Whether all members have listed their files.
+    is_complete: bool,
+}
+
+/// Prints what the operator must know about other snapshots. The restore of `path`, which is `object` if it is a URL,
+/// has started at `began`.
+pub(super) async fn report_other_snapshots(
+    client: &Client,
+    path: &Path,
+    object: Option<&BucketPath>,
+    began: Instant,
+) {
+    let deadline = Instant::now() + LISTING_TIMEOUT;
+    let mut files = earlier_files(client, began).await;
+    while !files.is_complete && Instant::now() < deadline {
+        tokio::time::sleep(POLL_PAUSE).await;
+        files = earlier_files(client, began).await;
+    }
+    if !files.is_complete {
+        let warning = "it is unknown whether the nodes have newer snapshots of this cluster; check 'kes cluster snapshot ls'";
+        print_labeled_error("WARNING:", warning);
+    }
+    let Some((time, file, node)) = files.newest else {
+        return;
+    };
+    match time_of(path, object)
+        .await
+        .is_some_and(|restored| time > restored)
+    {
+        true => print_labeled_error(
+            "WARNING:",
+            &format!(
+                "{node} has a newer snapshot of this cluster: {file}. 'kes cluster snapshot merge' adds its keys. {REHEARSAL_ADVICE}"
+            ),
+        ),
+        false => print_labeled_error(
+            "NOTE:",
+            &format!(
+                "{node} writes its snapshots beside those of the original cluster, whose latest is {file}. {REHEARSAL_ADVICE}"
+            ),
+        ),
+    }
+}
+
+/// Returns the Unix time of the restored snapshot, or `None` if it came from a pipe. A copy may have a later time.
+async fn time_of(path: &Path, object: Option<&BucketPath>) -> Option<i64> {
+    match (
+        scheduled_snapshot_time(&path.file_name()?.to_string_lossy()),
+        object,
+    ) {
+        (Some(time), _) => Some(time),
+        (None, Some(object)) => object.modified().await,
+        (None, None) => Some(
+            path.metadata()
+                .ok()
+                .filter(std::fs::Metadata::is_file)?
+                .mtime(),
+        ),
+    }
+}
+
+async fn earlier_files(client: &Client, began: Instant) -> EarlierFiles {
+    let surveys = client.survey_all(false).await.into_iter();
+    let responses =
+        Vec::from_iter(surveys.map(|survey| (String::new(), survey.map_err(survey_failure))));
+    let observed = Observations::new(&responses, Timestamp::now().seconds);
+    let mut files = EarlierFiles {
+        newest: None,
+        is_complete: observed.silent_members().is_empty(),
+    };
+    let mut cluster_ids = BTreeSet::new();
+    for (node, report) in &observed.nodes {
+        let Some((now, facts)) = report.time.zip(report.cluster.as_ref()) else {
+            files.is_complete = false;
+            continue;
+        };
+        cluster_ids.insert(&facts.cluster_id);
+        let Some(scheduled) = &facts.snapshots else {
+            continue;
+        };
+        if scheduled.files_are_unknown || scheduled.cluster_id.as_ref() != Some(&facts.cluster_id) {
+            files.is_complete = false;
+            continue;
+        }
+        // Leave out the files that the restored cluster may have written itself.
+        let began = now.saturating_sub_unsigned(began.elapsed().as_secs() + 1);
+        let newest = scheduled
+            .files
+            .iter()
+            .find(|file| file.time < began)
+            .map(|file| {
+                let path = Path::new(&scheduled.directory).join(&file.name);
+                (file.time, path.display().to_string(), (*node).to_string())
+            });
+        files.newest = files.newest.max(newest);
+    }
+    files.is_complete &= cluster_ids.len() == 1;
+    files
+}
