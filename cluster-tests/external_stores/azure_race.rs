@@ -21,6 +21,27 @@ fn race_count() -> usize {
     asked.and_then(|text| text.parse().ok()).unwrap_or(60)
 }
 
+/// Starts three nodes in front of `vault`.
+pub(super) async fn start_cluster(vault: &RunningFake<azure::State>) -> Cluster {
+    let mut cluster = Cluster::prepare(3);
+    let store = keystore_block("Azure Key Vault", "yaml")
+        .replace("https://my-vault.vault.azure.net", &vault.server.url());
+    for node in &mut cluster.nodes {
+        node.set_keystore(&store, false);
+        for (name, value) in [
+            ("AZURE_TENANT", "tenant"),
+            ("AZURE_CLIENT", "client"),
+            ("AZURE_SECRET", azure::CLIENT_SECRET),
+            ("AZURE_AUTHORITY_HOST", &vault.server.url()),
+        ] {
+            node.run.set_variable(name, value);
+        }
+    }
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    cluster
+}
+
 /// A data key: the name of its key, the plaintext, and the ciphertext.
 type DataKey = (String, Value, Value);
 
@@ -54,22 +75,7 @@ async fn race(dials: &[ClientSettings], name: &str) -> Vec<DataKey> {
 #[ignore = "slow: .ci/run runs it"]
 async fn nodes_that_race_for_a_name_have_one_key() {
     let vault = RunningFake::<azure::State>::start();
-    let mut cluster = Cluster::prepare(3);
-    let store = keystore_block("Azure Key Vault", "yaml")
-        .replace("https://my-vault.vault.azure.net", &vault.server.url());
-    for node in &mut cluster.nodes {
-        node.set_keystore(&store, false);
-        for (name, value) in [
-            ("AZURE_TENANT", "tenant"),
-            ("AZURE_CLIENT", "client"),
-            ("AZURE_SECRET", azure::CLIENT_SECRET),
-            ("AZURE_AUTHORITY_HOST", &vault.server.url()),
-        ] {
-            node.run.set_variable(name, value);
-        }
-    }
-    cluster.start_all();
-    cluster.until_all_ready().await;
+    let mut cluster = start_cluster(&vault).await;
     let began = std::time::Instant::now();
     let (dials, next) = (cluster.dials(), Arc::new(AtomicUsize::new(0)));
     let mut clients = JoinSet::new();

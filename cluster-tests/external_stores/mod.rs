@@ -3,6 +3,7 @@
 //! ([`keswick_test_services`]).
 
 mod aws_credentials;
+mod azure_deletion;
 mod azure_race;
 mod fake_services;
 mod keystore_rounds;

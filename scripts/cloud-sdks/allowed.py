@@ -16,8 +16,6 @@ ALLOWED: list[tuple[str, str, list[str]]] = [
     ("aws_kms_*", "kes", ["header kes-required-root-keys"]),
     # Only object names with characters that XML can't represent need the encoding.
     ("s3_list_objects", "SDK", ["query encoding-type"]),
-    # S3 accepts the list of parts without a namespace.
-    ("s3_complete_upload", "SDK", ["XML namespace *"]),
     # The SDK requests enums as numbers, and repeats the resource name of the path in the routing header of gRPC.
     ("google_*", "SDK", ["query $alt", "header x-goog-request-params"]),
     # kes requests only the names. An empty token selects the first page.
@@ -34,9 +32,6 @@ ALLOWED: list[tuple[str, str, list[str]]] = [
     # kes always gets the authentication challenge with a short listing of secrets.
     ("azure_challenge", "kes", ["query maxresults"]),
     ("azure_challenge_for_keys", "SDK", ["the operation"]),
-    # The SDK appends an empty version. Both paths select the latest version.
-    ("azure_get_key", "SDK", ["GET /keys/root/"]),
-    ("azure_get_key", "kes", ["GET /keys/root"]),
     # Optional features of the SDK: continuous access evaluation, account details and throttling.
     ("azure_token_for_application", "SDK", ["form field claims", "form field client_info", "header x-ms-lib-capability"]),
     # App Service requires only `X-IDENTITY-HEADER`.

@@ -94,6 +94,7 @@ def use_keystore(kes: Kes, keystore: dict[str, object], **variables: str) -> Non
 def keystores(kes: Kes) -> None:
     use_keystore(kes, {"aws": {"secretsmanager": {**AWS, "kmskey": "alias/kes"}}})
     use_keystore(kes, {"gcp": {"secretmanager": GOOGLE}}, **SERVICE_ACCOUNT)
+    use_keystore(kes, {"gcp": {"secretmanager": {**GOOGLE, "locations": ["europe-west3"]}}}, **SERVICE_ACCOUNT)
     use_keystore(kes, {"azure": {"keyvault": AZURE}})
     # The recorder has a Google secret without a version, and a deleted Azure secret, which cause further requests.
     with kes.server({"keystore": {"gcp": {"secretmanager": GOOGLE}}}, **SERVICE_ACCOUNT):

@@ -62,6 +62,8 @@ def google() -> None:
     secrets = SecretManagerServiceClient(credentials=account, **GOOGLE_ENDPOINT)
     project, name = "projects/project", "projects/project/secrets/secret"
     secrets.create_secret(parent=project, secret_id="secret", secret={"replication": {"automatic": {}}})
+    replication = {"user_managed": {"replicas": [{"location": "europe-west3"}]}}
+    secrets.create_secret(parent=project, secret_id="regional", secret={"replication": replication})
     secrets.add_secret_version(parent=name, payload={"data": CONTENT})
     secrets.get_secret(name=name)
     secrets.access_secret_version(name=f"{name}/versions/1")
@@ -89,7 +91,9 @@ def azure() -> None:
     version = secrets.set_secret("secret", "text").properties.version
     list(secrets.list_properties_of_secret_versions("secret"))
     secrets.get_secret("secret", version)
+    secrets.update_secret_properties("secret", tags={"kes-deletion-requested": "1"})
     secrets.begin_delete_secret("secret")
+    secrets.get_deleted_secret("secret")
     secrets.purge_deleted_secret("secret")
 
     keys = KeyClient(URL, application, **options)

@@ -41,7 +41,7 @@ fn is_name_byte(byte: u8) -> bool {
 /// Returns whether `name` belongs to a metadata entry, which this program stores in a keystore next to the keys.
 /// Clients can't access these entries: key names never end in `-`, and listings omit them.
 pub fn is_metadata_entry(name: &str) -> bool {
-    name.starts_with("kes-") && name.ends_with('-')
+    name.starts_with("kes-") && name.ends_with('-') && dotted_name_of_entry(name).is_none()
 }
 
 /// A borrowed, validated key name. It can also name an internal [metadata entry](is_metadata_entry) in the keystore.
@@ -277,6 +277,7 @@ mod tests {
             );
             assert!(text.len() <= NAME_BYTES_MAX && !text.starts_with('-'));
         }
+        assert!(!is_metadata_entry(&entry_name("kes.eu")));
         assert!(!is_metadata_entry("kes-key") && !is_metadata_entry("my-key-"));
     }
 

@@ -386,13 +386,14 @@ impl Client {
         Ok(purged.await?.pending)
     }
 
-    /// Deletes a key. Data that was encrypted with it can no longer be decrypted.
-    pub async fn delete_key(&self, name: &str) -> Result<(), ClientError> {
-        self.send_expecting_success(Call::new(
+    /// Deletes a key. Data that was encrypted with it can no longer be decrypted. Returns the server's warning, or an empty text.
+    pub async fn delete_key(&self, name: &str) -> Result<String, ClientError> {
+        let call = Call::new(
             Method::DELETE,
             path("/v1/key/delete/", NameKind::Key, name)?,
-        ))
-        .await
+        );
+        let parse = |body: &[u8]| Ok(key::KeyDeletionResponse::warning_in(body));
+        self.send_and_parse(&call, RESPONSE_BYTES_MAX, parse).await
     }
 
     /// Generates a data key and returns it both in plaintext and encrypted with the key `name`.

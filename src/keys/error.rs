@@ -10,7 +10,8 @@ use keswick_keystore::unavailable::{CLUSTER_STORE, NodeOutdated, NotConnected, U
 use keswick_raft::ClusterError;
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::error::{
-    DECRYPT_FAILED, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, invalid_name, invalid_pattern,
+    DECRYPT_FAILED, DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, invalid_name,
+    invalid_pattern,
 };
 
 use crate::cache::LoadError;
@@ -179,6 +180,7 @@ impl KeyError {
             Self::Store(_, error) => match &**error {
                 StoreError::NotFound
                 | StoreError::Exists
+                | StoreError::InvalidName { .. }
                 | StoreError::Refused(_)
                 | StoreError::RejectedByCentral { .. }
                 | StoreError::Unsupported { .. } => None,
@@ -259,6 +261,8 @@ fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage
         (StoreError::RejectedByCentral { status, message }, _) => {
             return (*status, message.clone().into());
         }
+        (StoreError::InvalidName { .. }, _) => return (400, error.to_string().into()),
+        (StoreError::Deleted { .. }, StoreCall::Create) => DELETED_KEY_HAS_NAME,
         (_, StoreCall::Create) => "failed to create key",
         (_, StoreCall::Get | StoreCall::Use | StoreCall::Status) => "failed to read key",
         (_, StoreCall::Delete) => "failed to delete key",

@@ -126,6 +126,14 @@ pub struct ChangeOutcome {
     pub kept_hours: u32,
     /// Names of the nodes whose disks may still hold the purged key material after [`Change::Purge`].
     pub unwiped_nodes: Vec<String>,
+    /// Warning for the operator if an external keystore keeps the key after [`Change::Delete`].
+    pub warning: String,
+}
+
+impl From<()> for ChangeOutcome {
+    fn from((): ()) -> Self {
+        Self::default()
+    }
 }
 
 impl KeyCommand {
@@ -142,7 +150,7 @@ impl KeyCommand {
 
     /// Executes the command by calling `create` or `delete`, for a keystore without key versions. Every other change
     /// fails with [`StoreError::Unsupported`].
-    pub fn create_or_delete<'a, C, D>(
+    pub fn create_or_delete<'a, C, D, O: Into<ChangeOutcome> + 'a>(
         &'a self,
         store: &dyn KeyStore,
         create: impl FnOnce(KeyName<'a>, SecretBytes) -> C,
@@ -150,14 +158,13 @@ impl KeyCommand {
     ) -> StoreFuture<'a, ChangeOutcome>
     where
         C: Future<Output = Result<(), StoreError>> + Send + 'a,
-        D: Future<Output = Result<(), StoreError>> + Send + 'a,
+        D: Future<Output = Result<O, StoreError>> + Send + 'a,
     {
-        let changed = |()| ChangeOutcome::default();
         match &self.change {
             Change::Create(value, _) => {
-                Box::pin(create(self.name(), value.clone()).map_ok(changed))
+                Box::pin(create(self.name(), value.clone()).map_ok(Into::into))
             }
-            Change::Delete => Box::pin(delete(self.name()).map_ok(changed)),
+            Change::Delete => Box::pin(delete(self.name()).map_ok(Into::into)),
             Change::CreateWith(..) | Change::Edit(_) | Change::Alias(..) => Box::pin(
                 std::future::ready(Err(attributes_unsupported(store.describe().kind))),
             ),

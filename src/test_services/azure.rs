@@ -33,6 +33,10 @@ pub type Versions = BTreeMap<String, Version>;
 pub struct State {
     pub secrets: BTreeMap<String, Versions>,
     pub deleted: BTreeSet<String>,
+    /// Unix time of the latest deletion of each secret.
+    pub deleted_at: BTreeMap<String, i64>,
+    /// Tags of each secret.
+    pub tags: BTreeMap<String, Value>,
     /// Number of purges or writes that fail with `ObjectIsBeingDeleted` after a deletion.
     pub deletion_timeout: usize,
     pub may_purge: bool,
@@ -75,6 +79,8 @@ impl Default for State {
         Self {
             secrets: BTreeMap::new(),
             deleted: BTreeSet::new(),
+            deleted_at: BTreeMap::new(),
+            tags: BTreeMap::new(),
             deletion_timeout: 0,
             may_purge: true,
             tokens: BTreeMap::new(),
@@ -123,7 +129,12 @@ impl State {
             return error_response(401, "Unauthorized", None)
                 .header("WWW-Authenticate", &challenge);
         }
-        if request.parameter("api-version") != Some("7.5") {
+        let lacks_algorithm =
+            request.path.ends_with("wrapkey") && text(request, "alg") != "RSA-OAEP-256";
+        if request.parameter("api-version") != Some("7.5")
+            || !request.has_content_type("application/json")
+            || lacks_algorithm
+        {
             return error_response(400, "BadParameter", None);
         }
         let quota = match request.method.as_str() {
@@ -141,7 +152,9 @@ impl State {
             ("GET", ["secrets", name]) => self.read(name, None, &base),
             ("GET", ["secrets", name, version]) => self.read(name, Some(version), &base),
             ("PUT", ["secrets", name]) => self.write(request, name, now, &base),
-            ("DELETE", ["secrets", name]) => self.delete(name),
+            ("DELETE", ["secrets", name]) => self.delete(name, now),
+            ("PATCH", ["secrets", name]) => self.replace_tags(request, name),
+            ("GET", ["deletedsecrets", name]) => self.read_deleted(name),
             ("DELETE", ["deletedsecrets", name]) => self.purge(name),
             ("GET", ["keys", name]) => {
                 let kid = format!("{base}/keys/{name}/{KEY_VERSION}");
@@ -173,7 +186,10 @@ impl State {
         let is_good = body.contains("client_secret=geheim%26%2B&")
             || body.ends_with("client_secret=geheim%26%2B")
             || body.ends_with("client_assertion=assertion");
-        match is_good && body.contains(&format!("scope={scope}")) {
+        let is_complete = request.has_content_type("application/x-www-form-urlencoded")
+            && body.contains("grant_type=client_credentials")
+            && body.contains("client_id=");
+        match is_good && is_complete && body.contains(&format!("scope={scope}")) {
             true => self.token("expires_in", &json!(self.token_life.as_secs())),
             false => FakeResponse::json(
                 401,
@@ -189,7 +205,11 @@ impl State {
             true => request.header("x-identity-header") == Some("header"),
             false => request.header("metadata") == Some("true"),
         };
-        match is_good && request.parameter("client_id") != Some("unknown") {
+        let is_complete = request
+            .parameter("api-version")
+            .and(request.parameter("resource"))
+            .is_some();
+        match is_good && is_complete && request.parameter("client_id") != Some("unknown") {
             // This endpoint reports only `expires_on`, in seconds since the Unix epoch.
             true if request.path.starts_with("/msi") => {
                 let end = Timestamp::now().as_second().cast_unsigned() + life;
@@ -272,7 +292,7 @@ impl State {
 
     fn versions(&self, request: &FakeRequest, name: &str, base: &str) -> FakeResponse {
         let versions = self.live(name).into_iter().flatten();
-        let to_json = |(id, version): (&String, &Version)| json!({ "id": format!("{base}/secrets/{name}/{id}"), "attributes": version.attributes });
+        let to_json = |(id, version): (&String, &Version)| json!({ "id": format!("{base}/secrets/{name}/{id}"), "attributes": version.attributes, "tags": self.tags.get(name) });
         self.page(request, versions, to_json, base)
     }
 
@@ -334,11 +354,31 @@ impl State {
         )
     }
 
-    fn delete(&mut self, name: &str) -> FakeResponse {
+    fn replace_tags(&mut self, request: &FakeRequest, name: &str) -> FakeResponse {
+        if self.live(name).is_none() {
+            return not_found_response();
+        }
+        self.tags
+            .insert(name.to_owned(), request.json()["tags"].take());
+        FakeResponse::json(200, &json!({ "tags": self.tags[name] }))
+    }
+
+    /// Describes a deleted secret. The service doesn't find it until the deletion is complete.
+    fn read_deleted(&self, name: &str) -> FakeResponse {
+        if !self.deleted.contains(name) || self.deletions.is_pending(name) {
+            return not_found_response();
+        }
+        let secret =
+            json!({ "deletedDate": self.deleted_at.get(name), "tags": self.tags.get(name) });
+        FakeResponse::json(200, &secret)
+    }
+
+    fn delete(&mut self, name: &str, now: Timestamp) -> FakeResponse {
         if self.live(name).is_none() {
             return not_found_response();
         }
         self.deleted.insert(name.to_owned());
+        self.deleted_at.insert(name.to_owned(), now.as_second());
         self.deletions.begin(name);
         self.busy.insert(name.to_owned(), self.deletion_timeout);
         FakeResponse::json(200, &json!({ "recoveryId": "x" }))
@@ -366,6 +406,7 @@ impl State {
         }
         self.deleted.remove(name);
         self.secrets.remove(name);
+        self.tags.remove(name);
         self.busy.insert(name.to_owned(), self.deletion_timeout);
         FakeResponse::empty(204)
     }

@@ -197,6 +197,11 @@ impl State {
         if !request.path.contains("token") && !request.path.contains("Token") {
             return FakeResponse::empty(404);
         }
+        if request.path.starts_with("/computeMetadata")
+            && request.header("metadata-flavor") != Some("Google")
+        {
+            return FakeResponse::empty(403);
+        }
         self.log_ins.push(request.clone());
         self.issued += 1;
         let token = format!("ya29.token-{}", self.issued);
@@ -230,8 +235,12 @@ impl State {
     }
 
     fn call(&mut self, request: &FakeRequest) -> FakeResponse {
+        if !request.has_content_type("application/json") {
+            return error(400, "INVALID_ARGUMENT", "Invalid JSON payload received.");
+        }
         if let Some((key, action @ ("encrypt" | "decrypt"))) = request.path.rsplit_once(':')
             && key.contains("/cryptoKeys/")
+            && request.method == "POST"
         {
             return self.use_key(key, action, &request.json());
         }
@@ -288,6 +297,13 @@ impl State {
     }
 
     fn create(&mut self, request: &FakeRequest) -> FakeResponse {
+        if !request.json()["replication"].is_object() {
+            return error(
+                400,
+                "INVALID_ARGUMENT",
+                "Secret.replication must be specified.",
+            );
+        }
         self.writes.push(request.json());
         let name = request.parameter("secretId").expect("a name").to_owned();
         if self.secrets.contains_key(&name) {

@@ -11,6 +11,9 @@ pub const NOT_ALLOWED: &str = "not authorized: insufficient permissions";
 pub const KEY_NOT_FOUND: &str = "key does not exist";
 /// Error message (400) when a key with that name already exists.
 pub const KEY_EXISTS: &str = "key already exists";
+/// Error message (502) when an external keystore keeps a deleted key of that name.
+pub const DELETED_KEY_HAS_NAME: &str = "failed to create key: the keystore still has a deleted key of this name; recover it \
+    there, or wait until it is purged. The server's log has details";
 /// Error message (400) when the ciphertext was not created with this key and context.
 pub const DECRYPT_FAILED: &str = "decryption failed: ciphertext is not authentic";
 /// Error message (403) when the key is disabled.

@@ -180,6 +180,22 @@ pub struct RestoreOrPurgeRequest {
     pub skip_member_check: bool,
 }
 
+/// Response body of `/v1/key/delete/` if there is a warning. Otherwise the body is empty.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct KeyDeletionResponse {
+    /// Explains that an external keystore keeps the deleted key.
+    pub warning: String,
+}
+
+impl KeyDeletionResponse {
+    /// Returns the warning in a response `body`, or an empty text.
+    pub fn warning_in(body: &[u8]) -> String {
+        serde_json::from_slice::<Self>(body)
+            .unwrap_or_default()
+            .warning
+    }
+}
+
 /// Response body of `/v1/key/purge/`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

@@ -11,8 +11,8 @@ use keswick_keys::{
 };
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::{
-    ALIAS_QUERY, AliasResolution, CONFIRMED_ALIAS_QUERY, KeyList, KeyRotationResponse,
-    WITH_VERSIONS,
+    ALIAS_QUERY, AliasResolution, CONFIRMED_ALIAS_QUERY, KeyDeletionResponse, KeyList,
+    KeyRotationResponse, WITH_VERSIONS,
 };
 use keswick_wire::request::{
     InvalidBody, parse_decrypt, parse_encrypt, parse_generate, parse_hmac, parse_import,
@@ -170,15 +170,14 @@ pub(crate) async fn import(
 
 pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Delete>::of(&request.common)?;
-    api.keys()
-        .change(
-            permission,
-            Delete {
-                only_if_restorable: false,
-            },
-        )
-        .await?;
-    Ok(Reply::empty())
+    let delete = Delete {
+        only_if_restorable: false,
+    };
+    let warning = api.keys().change(permission, delete).await?.warning;
+    Ok(match warning.is_empty() {
+        true => Reply::empty(),
+        false => Reply::json(to_go_json(&KeyDeletionResponse { warning })),
+    })
 }
 
 pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {

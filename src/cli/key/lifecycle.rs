@@ -16,7 +16,7 @@ use crate::cli::args::{
 use crate::cli::connect;
 use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::terminal::output::{
-    Output, is_interactive_session, print_confirmation, print_stderr, quote,
+    Output, is_interactive_session, print_confirmation, print_labeled_error, print_stderr, quote,
 };
 use crate::cli::terminal::progress::with_progress;
 use crate::cli::terminal::question::prompt_yes_no;
@@ -158,7 +158,10 @@ pub(in crate::cli) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> 
             true => deleted_keys(&client, name).await,
             false => None,
         };
-        client.delete_key(name).await.or_failure(&context)?;
+        let warning = client.delete_key(name).await.or_failure(&context)?;
+        if !warning.is_empty() {
+            print_labeled_error("WARNING:", &warning);
+        }
         if let Some(before) = before {
             print_restore_hint(&client, name, &before).await;
         }

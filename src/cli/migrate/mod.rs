@@ -434,6 +434,12 @@ impl Migration<'_> {
         // Read first if the key may exist, because services allow far fewer writes than reads.
         if self.dry_run || self.on_conflict != OnConflict::Fail {
             match read_target().await {
+                Err(
+                    error @ StoreError::Deleted {
+                        frees_itself: false,
+                        ..
+                    },
+                ) if self.dry_run => return Err(key_error(name, error)),
                 Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
                 found => return self.resolve(name, value, found).await,
             }

@@ -59,6 +59,10 @@ use crate::root_key::seals::RecordSealer;
 /// finish its operation. This plus `CLAIM_LEASE` must fit into `STORE_CALL_TIMEOUT`.
 const CLAIM_WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// How long a create waits for a deletion that this node has not seen. Such a deletion may take weeks, and an edge server
+/// waits only 5 s for the response.
+const FOREIGN_DELETION_WAIT_MAX: Duration = Duration::from_secs(3);
+
 /// Timeout for releasing a key name lock after a completed change. After a timeout, another node releases the lock.
 const CLAIM_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -237,6 +241,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     ) -> Result<(), StoreError> {
         self.check_key_location()?;
         let deadline = Instant::now() + CLAIM_WAIT_MAX;
+        let find = |state: &State| self.deletions.was_deleted(state, name.as_str());
+        let deletion_deadline = match self.claims.replica().with_state(find) {
+            WasDeleted::Yes => deadline,
+            _ => Instant::now() + FOREIGN_DELETION_WAIT_MAX,
+        };
         loop {
             // Read first, to avoid locking the name if the key exists or the keystore is unreachable.
             match self.read(name, true).await {
@@ -246,7 +255,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 // lock would expire too soon.
                 Err(StoreError::Deleted {
                     frees_itself: true, ..
-                }) if Instant::now() < deadline => {
+                }) if Instant::now() < deletion_deadline => {
                     tokio::time::sleep(DELETION_POLL_INTERVAL).await;
                     continue;
                 }
@@ -453,7 +462,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         found.is_some_and(|found| found.sealed().is_some())
     }
 
-    async fn delete_claimed(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+    async fn delete_claimed(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {
         self.check_key_location()?;
         let deadline = Instant::now() + CLAIM_WAIT_MAX;
         self.check_reachable(name).await?;
@@ -483,13 +492,13 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         claim: &KeyNameLock,
         name: KeyName<'_>,
         deadline: Instant,
-    ) -> Result<(), StoreError> {
+    ) -> Result<ChangeOutcome, StoreError> {
         let deleted = match self.active_keystores_for_holder(claim)? {
             ActiveKeyStores::One(side) => side.delete(claim, name).await,
             ActiveKeyStores::Both { pair, .. } => pair.delete(claim, name).await,
         };
         match deleted {
-            Ok(()) | Err(StoreError::NotFound) => {
+            Ok(_) | Err(StoreError::NotFound) => {
                 // Wait until the lock is released, because only then do other nodes drop the key from their caches.
                 let deadline = deadline.max(Instant::now() + CLAIM_RELEASE_TIMEOUT);
                 if !with_deadline(deadline, self.claims.release(claim)).await? {

@@ -10,6 +10,7 @@
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_keystore::command::{Change, ChangeOutcome, KeyCommand};
 use keswick_keystore::comparison::{KeyComparison, is_written_value};
 use keswick_keystore::migration::conflict::{
     Conflict, ReconcileOutcome, ReconcileStep, is_refusal,
@@ -74,14 +75,16 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
         &self,
         claim: &KeyNameLock,
         name: KeyName<'_>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<ChangeOutcome, StoreError> {
         match self {
-            Self::External(store) => claim.run_within_lease(store.delete(name)).await,
-            Self::Records(records) => {
-                claim
-                    .run_within_lease(records.delete_as_holder(claim.holder(), name))
-                    .await
+            Self::External(store) => {
+                let command = KeyCommand::new(name, Change::Delete);
+                claim.run_within_lease(store.change(&command)).await
             }
+            Self::Records(records) => claim
+                .run_within_lease(records.delete_as_holder(claim.holder(), name))
+                .await
+                .map(Into::into),
         }
     }
 
@@ -124,10 +127,10 @@ pub(crate) enum KeyCreationOutcome {
 }
 
 /// Treats `NotFound` as a successful deletion.
-fn ignore_not_found(answer: Result<(), StoreError>) -> Result<(), StoreError> {
+fn ignore_not_found(answer: Result<ChangeOutcome, StoreError>) -> Result<(), StoreError> {
     match answer {
         Err(StoreError::NotFound) => Ok(()),
-        answer => answer,
+        answer => answer.map(drop),
     }
 }
 
@@ -193,7 +196,7 @@ impl<R: Replica> MigrationPair<'_, R> {
         &self,
         claim: &KeyNameLock,
         name: KeyName<'_>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<ChangeOutcome, StoreError> {
         let value = match self.from.get(claim, name).await {
             Ok(value) => Some(value),
             Err(StoreError::NotAuthentic { .. }) => None,

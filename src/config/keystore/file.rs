@@ -253,6 +253,7 @@ fn read_keysecure(reader: &mut Reader<'_>, section: &mut Section) -> KeySecureCo
 fn read_gcp(reader: &mut Reader<'_>, section: &mut Section) -> GcpConfig {
     GcpConfig {
         project_id: reader.string(section, "project_id"),
+        locations: reader.strings(section, "locations"),
         ..read_gcp_access(reader, section)
     }
 }
@@ -269,6 +270,7 @@ fn read_gcp_access(reader: &mut Reader<'_>, section: &mut Section) -> GcpConfig 
     let (client_email, client_id, private_key_id, private_key) = credentials.unwrap_or_default();
     GcpConfig {
         project_id: String::new(),
+        locations: Vec::new(),
         endpoint: reader.string(section, "endpoint"),
         scopes: reader.strings(section, "scopes"),
         client_email,

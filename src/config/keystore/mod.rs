@@ -172,6 +172,8 @@ pub(crate) struct GcpConfig {
     pub project_id: String,
     /// Host, `host:port` or URL of the service. Empty for the public endpoint.
     pub endpoint: String,
+    /// Regions that store new secrets. Empty selects automatic replication.
+    pub locations: Vec<String>,
     /// OAuth scopes; empty for the default.
     pub scopes: Vec<String>,
     /// Email address of the service account. If all four service account fields are empty, credentials are taken from

@@ -248,6 +248,9 @@ fn resolve_keysecure(config: KeySecureConfig) -> Result<KeystoreConfig, ConfigEr
 
 fn resolve_gcp(config: GcpConfig) -> Result<KeystoreConfig, ConfigError> {
     require_non_empty(GCP, &[(&config.project_id, "no project ID specified")])?;
+    for location in &config.locations {
+        require_non_empty(GCP, &[(location, "an entry of 'locations' is empty")])?;
+    }
     Ok(KeystoreConfig::Gcp(config))
 }
 

@@ -1,7 +1,9 @@
 //! The public interface of the key cache.
 
+mod failed_deletions;
 mod loads;
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -74,6 +76,8 @@ struct CacheState {
     uses: Arc<UnreportedKeyUses>,
     /// When the cached keys expire while the keystore is offline.
     offline_until: Mutex<Option<Instant>>,
+    /// Names of the cached keys that are being checked because their deletion has failed.
+    failed_deletions: Mutex<HashSet<String>>,
 }
 
 type IsOutdated = Box<dyn Fn() -> bool + Send + Sync>;
@@ -153,6 +157,7 @@ impl KeyCache {
             first_key: AtomicU64::new(0),
             uses: Arc::default(),
             offline_until: Mutex::default(),
+            failed_deletions: Mutex::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -176,21 +181,25 @@ impl KeyCache {
         result
     }
 
+    /// Returns whether the key `name` is cached, in any spelling that the keystore treats as the same name.
+    fn contains(&self, name: KeyName<'_>) -> bool {
+        let CacheState { gateway, map, .. } = &*self.shared;
+        let generation = gateway.generation();
+        map.contains(name.as_str(), generation)
+            || gateway.ignores_case() && map.contains_ignoring_case(name.as_str(), generation)
+    }
+
     /// Returns whether the cache holds the only remaining copy of the key `name`, because the keystore no longer has
     /// it. Creating a key with that name would drop this copy.
     pub(crate) async fn has_last_copy(&self, name: KeyName<'_>) -> bool {
-        let CacheState { gateway, map, .. } = &*self.shared;
-        let is_cached = |generation| {
-            map.with(name.as_str(), generation, |_| ()).is_some()
-                || gateway.ignores_case() && map.contains_ignoring_case(name.as_str(), generation)
-        };
+        let gateway = &self.shared.gateway;
         let store = gateway.store();
         // The gateway notices when another process removes key files.
         if store.files().is_some() {
             return false;
         }
         let current = gateway.current();
-        if !is_cached(current.generation()) {
+        if !self.contains(name) {
             return false;
         }
         let stored = gateway.get_from(current, name, FIRST_VERSION).await;
@@ -206,7 +215,7 @@ impl KeyCache {
         // Check the cache again, because the key may have been evicted in the meantime.
         is_lost
             && matches!(store.may_have_unseen_deletion(name).await, Ok(false))
-            && is_cached(gateway.generation())
+            && self.contains(name)
     }
 
     /// Drops any cached keys that `command` may have changed, so that the client sees the change in its next request.
@@ -222,6 +231,11 @@ impl KeyCache {
             (Change::Create(..), Ok(_) | Err(StoreError::Exists))
             | (Change::Delete, Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
                 true
+            }
+            // A cluster that stores the keys itself reports each deletion to the cache.
+            (Change::Delete, Err(_)) if !self.shared.gateway.current().has_versions() => {
+                self.check_after_failed_deletion(command.name());
+                false
             }
             // Keep the cached key. Clients retry creations and deletions during a keystore outage, when the cache has
             // the only usable copy.

@@ -49,6 +49,14 @@ impl KeyMap {
         Some(f(entry))
     }
 
+    /// Returns whether the key `name` of the keystore `generation` is cached. This doesn't count as a use of the key.
+    pub(super) fn contains(&self, name: &str, generation: u64) -> bool {
+        let entries = self.entries.pin();
+        entries
+            .get(name)
+            .is_some_and(|entry| entry.generation() == generation)
+    }
+
     /// Inserts a key. Does nothing if the map is full and no unused key can be evicted.
     pub(super) fn insert(&self, name: &str, entry: Arc<CachedKey>) {
         let guard = self.entries.guard();

@@ -115,7 +115,8 @@ async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String>
 ///
 /// # Errors
 ///
-/// Stops at the first key that can't be created, and returns an error with its name.
+/// Stops at the first key that can't be created, and returns an error with its name. A deleted key that the keystore
+/// still has only causes a warning.
 pub async fn ensure_keys(
     store: &dyn KeyStore,
     names: &[KeyName<'_>],
@@ -143,6 +144,10 @@ pub async fn ensure_keys(
                 creator.recorder.record(change).await;
             }
             Err(EnsureKeyCause::Store(StoreError::Exists)) => {}
+            Err(EnsureKeyCause::Store(error @ StoreError::Deleted { .. })) => tracing::warn!(
+                "the predefined key '{name}' is not created, and its clients get 404: {error}. Once the name is free, \
+                 or after a migration to another keystore, a start or reload creates a new key"
+            ),
             Err(cause) => {
                 let name = name.as_str().to_owned();
                 return Err(EnsureKeysError { name, cause });

@@ -154,7 +154,7 @@ fn errors_are_returned_and_logged_as_documented() {
         (
             store(StoreCall::Create, deleted()),
             502,
-            "failed to create key",
+            keswick_wire::error::DELETED_KEY_HAS_NAME,
             Some("fs: in the bin"),
             None,
         ),

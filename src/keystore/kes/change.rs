@@ -57,7 +57,7 @@ impl KesStore {
                 changed.version = parse_response(&answer, key::parse_key_rotation)?.version;
                 return Ok(changed);
             }
-            Change::Delete => return self.remove(command.name()).await.map(|()| changed),
+            Change::Delete => return self.remove(command.name()).await,
             // The central server doesn't report whether a deleted key would remain restorable.
             Change::DeleteRestorably => return Err(versions_unsupported(STORE)),
             Change::Schedule(every_hours) => (
@@ -105,15 +105,18 @@ impl KesStore {
         Ok(changed)
     }
 
-    async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+    async fn remove(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {
         let request = Request::new(Method::DELETE, path("delete", name.as_str()));
         let answer = self.send(&request).await?;
         match answer.status {
-            200 => Ok(()),
+            200 => Ok(ChangeOutcome {
+                warning: key::KeyDeletionResponse::warning_in(&answer.body),
+                ..ChangeOutcome::default()
+            }),
             409 => Err(StoreError::Refused(message(&answer))),
             _ => match self.store_error("delete a key", &answer) {
                 // An earlier attempt of this request deleted the key.
-                StoreError::NotFound if answer.may_have_been_done => Ok(()),
+                StoreError::NotFound if answer.may_have_been_done => Ok(ChangeOutcome::default()),
                 error => Err(error),
             },
         }

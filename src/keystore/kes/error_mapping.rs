@@ -2,7 +2,9 @@
 
 use http::header::CONTENT_TYPE;
 use keswick_base::identity::Identity;
-use keswick_wire::error::{KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message};
+use keswick_wire::error::{
+    DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message,
+};
 
 use super::STORE;
 use crate::StoreError;
@@ -65,6 +67,11 @@ pub(super) fn refusal(what: &str, answer: &RemoteResponse, identity: &Identity) 
             message,
         },
         (507, _) => StoreError::LimitReached(message),
+        (CENTRAL_KEYSTORE_FAILED, DELETED_KEY_HAS_NAME) => StoreError::Deleted {
+            store: STORE,
+            source: format!("the central server reports: {message}").into(),
+            frees_itself: false,
+        },
         (CENTRAL_KEYSTORE_FAILED, _) => failed(format!("{what}: HTTP 502: {message}")),
         _ => {
             let refused = answer.refused(what, |_| Some(message));

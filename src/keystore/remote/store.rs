@@ -53,6 +53,14 @@ pub trait RemoteStore: Send + Sync + 'static {
     /// Deletes the value under `name`.
     fn remove(&self, name: KeyName<'_>) -> impl Future<Output = Result<(), StoreError>> + Send;
 
+    /// Deletes like [`Self::remove`]. A service that may keep the deleted value overrides this method to add a warning.
+    fn remove_with_outcome(
+        &self,
+        name: KeyName<'_>,
+    ) -> impl Future<Output = Result<ChangeOutcome, StoreError>> + Send {
+        async move { self.remove(name).await.map(Into::into) }
+    }
+
     /// Lists all names, in any order. May stop early once it [has `enough`](super::has_enough_names) names of keys.
     fn names(&self, enough: usize) -> impl Future<Output = Result<Vec<String>, StoreError>> + Send;
 
@@ -103,7 +111,8 @@ impl<S: RemoteStore> KeyStore for S {
             self.store(name.to_entry_name().borrowed(), value).await
         };
         let delete = move |name: KeyName<'a>| async move {
-            self.remove(name.to_entry_name().borrowed()).await
+            self.remove_with_outcome(name.to_entry_name().borrowed())
+                .await
         };
         command.create_or_delete(self, create, delete)
     }

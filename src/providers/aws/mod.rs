@@ -267,6 +267,12 @@ impl RemoteStore for AwsStore {
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        // Read first, because a forced deletion also succeeds for a secret that doesn't exist. Delete in any case, because
+        // the read may be denied, or miss a new secret.
+        let is_absent = match self.value(name).await {
+            Err(error) if error.is_transient() => return Err(error),
+            read => matches!(read, Err(StoreError::NotFound)),
+        };
         let body = DeleteSecret {
             secret_id: name.as_str(),
             force_delete_without_recovery: true,
@@ -274,6 +280,7 @@ impl RemoteStore for AwsStore {
         let request = api::request(&body)?.retry_policy(RetryPolicy::Always);
         let answer = self.call(Operation::DeleteSecret, request).await?;
         match (answer.status, code(&answer)) {
+            (200, _) if is_absent => Err(StoreError::NotFound),
             (200, _) => Ok(()),
             // An earlier attempt of this request deleted the secret.
             (_, Some(AwsErrorCode::NotFound)) if answer.may_have_been_done => Ok(()),

@@ -118,7 +118,10 @@ impl State {
     }
 
     fn handle_request(&mut self, request: &FakeRequest) -> FakeResponse {
-        let Some(target) = request.header("x-amz-target") else {
+        let Some(target) = request
+            .header("x-amz-target")
+            .filter(|_| request.has_content_type("application/x-amz-json-1.1"))
+        else {
             return FakeResponse::empty(404);
         };
         if request.header("x-amz-security-token") != self.session_token {
@@ -291,7 +294,10 @@ fn check_signature(request: &FakeRequest) -> Result<(), FakeResponse> {
         .fold(format!("AWS4{SECRET}").into_bytes(), |key, part| {
             mac(&key, part)
         });
-    match hex::encode(mac(&key, &to_sign)) == signature && scope == parts.join("/") {
+    match hex::encode(mac(&key, &to_sign)) == signature
+        && scope == parts.join("/")
+        && request.signs_aws_headers()
+    {
         true => Ok(()),
         false => Err(refused("InvalidSignatureException")),
     }

@@ -62,7 +62,7 @@ impl AzureStore {
         }
         match self.delete_and_purge(name).await {
             Err(StoreError::NotFound) if was_in_spare => Ok(()),
-            deleted => deleted,
+            deleted => deleted.map(drop),
         }
     }
 

@@ -15,6 +15,7 @@ mod api;
 mod challenge;
 mod config;
 mod credential;
+mod deleted;
 mod login;
 mod markers;
 mod open;
@@ -34,14 +35,16 @@ use std::time::Duration;
 
 use http::Method;
 use keswick_base::clock::Timestamp;
-use keswick_base::name::KeyName;
+use keswick_base::name::{KeyName, is_metadata_entry};
 use keswick_base::secret::SecretBytes;
+use keswick_keystore::command::ChangeOutcome;
 use keswick_keystore::remote::{HttpClient, NameLocks, RemoteStore, Request};
 use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
 use tokio::time::sleep;
 
 use api::{Api, STORE, error_from_response, failed, is_secret_not_found, path, versions_path};
 pub use config::{AzureAuthMethod, AzureConfig, AzureEnvironment};
+use deleted::{DeletionOrigin, recoverable};
 use markers::is_marker;
 use purges::Purges;
 use versions::{FirstVersion, is_within_race_window, name_in, oldest_version, unusable_reason};
@@ -84,7 +87,7 @@ impl AzureStore {
     async fn first_value(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         for _ in 0..READ_ATTEMPTS_MAX {
             let Some((first, is_young)) = self.find_first_version(name).await? else {
-                return Err(StoreError::NotFound);
+                return Err(self.absence(name).await);
             };
             if is_young {
                 // Wait at most a second per attempt, because the service's clocks may differ permanently.
@@ -100,6 +103,18 @@ impl AzureStore {
             store: STORE,
             source: format!("the key '{name}' is being created or deleted").into(),
         })
+    }
+
+    /// Returns the error for the secret `name`, which has no versions.
+    async fn absence(&self, name: KeyName<'_>) -> StoreError {
+        if is_metadata_entry(name.as_str()) {
+            return StoreError::NotFound;
+        }
+        match self.api.deletion_origin(name).await {
+            Ok(Some(DeletionOrigin::Unknown)) => recoverable(name),
+            // Ignore an error: the key is certainly absent, and a create checks the origin again.
+            _ => StoreError::NotFound,
+        }
     }
 
     /// Reads the value of a version, by default the latest. Returns `None` if the version no longer exists.
@@ -194,9 +209,13 @@ impl RemoteStore for AzureStore {
     }
 
     async fn remove(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        self.remove_with_outcome(name).await.map(drop)
+    }
+
+    async fn remove_with_outcome(&self, name: KeyName<'_>) -> Result<ChangeOutcome, StoreError> {
         ensure_name(name)?;
         match is_marker(name) {
-            true => self.remove_marker(name).await,
+            true => self.remove_marker(name).await.map(Into::into),
             false => self.delete_and_purge(name).await,
         }
     }

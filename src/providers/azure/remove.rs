@@ -7,12 +7,13 @@ use keswick_base::limits::DELETION_POLL_INTERVAL;
 use keswick_base::name::{KeyName, is_metadata_entry};
 use keswick_base::tasks::backoff::with_jitter;
 use keswick_keystore::StoreError;
-use keswick_keystore::remote::{RemoteError, RemoteResponse, Request};
+use keswick_keystore::command::ChangeOutcome;
+use keswick_keystore::remote::{RemoteResponse, Request};
 use tokio::time::{Instant, sleep};
 
 use super::AzureStore;
 use super::api::{Api, STORE, error_from_response, path};
-use super::wire::{KeyVaultError, explain};
+use super::wire::KeyVaultError;
 use super::write::is_deletion_conflict;
 
 /// How long a deletion waits until it can purge the secret. In a cluster, the whole deletion must fit into `CLAIM_LEASE`.
@@ -31,7 +32,19 @@ pub(super) enum PurgeOutcome {
 
 impl AzureStore {
     /// Deletes the secret `name`. It is purged in the background if that takes long, or if this call is cancelled.
-    pub(super) async fn delete_and_purge(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+    pub(super) async fn delete_and_purge(
+        &self,
+        name: KeyName<'_>,
+    ) -> Result<ChangeOutcome, StoreError> {
+        // A metadata entry has no secret content, so any create may purge it, and it may also stay recoverable.
+        let is_key = !is_metadata_entry(name.as_str());
+        if is_key {
+            match self.api.announce_deletion(name).await {
+                Err(error) if error.is_transient() => return Err(error),
+                // Ignore other errors, such as too many tags: this server purges the secret even without the tag.
+                _ => {}
+            }
+        }
         let mut pending = self.purges.pending(&self.api, name);
         let request = Request::new(Method::DELETE, path(["secrets", name.as_str()]));
         let answer = self.api.call(request).await.map_err(|error| {
@@ -54,14 +67,18 @@ impl AzureStore {
         };
         match purged {
             Ok(PurgeOutcome::Absent) if !was_there => Err(StoreError::NotFound),
-            // The key is inaccessible even before it is purged. Creating the key again also purges it.
-            Ok(_) => Ok(()),
-            Err(error) if error.is_transient() && was_there => Ok(()),
-            // A metadata entry has no secret content, so it may stay recoverable.
-            Err(error) if error.is_access_denied() && is_metadata_entry(name.as_str()) => {
-                was_there.then_some(()).ok_or(StoreError::NotFound)
+            Err(error) if !was_there && error.is_access_denied() => Err(StoreError::NotFound),
+            Err(error) if !was_there => Err(error),
+            Err(error) if is_key && !error.is_transient() => {
+                let warning = not_purged(name);
+                tracing::warn!(store = STORE, %error, "{warning}");
+                Ok(ChangeOutcome {
+                    warning,
+                    ..ChangeOutcome::default()
+                })
             }
-            Err(error) => Err(error),
+            // The key is inaccessible even before it is purged. Creating the key again also purges it.
+            _ => Ok(ChangeOutcome::default()),
         }
     }
 
@@ -87,18 +104,17 @@ impl Api {
             200 | 204 => Ok(PurgeOutcome::Done),
             404 if is_key_vault_error(&answer) => Ok(PurgeOutcome::Absent),
             409 if is_deletion_conflict(&answer) => Ok(PurgeOutcome::BeingDeleted),
-            403 => Err(forbidden(&answer)),
             _ => Err(error_from_response(&answer, "purge a deleted key")),
         }
     }
 }
 
-/// Returns the error for a purge that was denied by a missing permission or by purge protection.
-fn forbidden(answer: &RemoteResponse) -> StoreError {
-    let what = "key deleted but not purged (permission denied or purge protection enabled), so its \
-                name stays reserved until the key is purged or recovered";
-    let error: RemoteError = answer.refused(what, explain);
-    error.into_store(STORE)
+/// Describes the deleted secret `name`, which Azure has refused to purge.
+pub(super) fn not_purged(name: KeyName<'_>) -> String {
+    format!(
+        "the secret '{name}' is deleted but not purged (purge protection, or no permission): it can be recovered in Azure, \
+         and its name stays reserved until it is purged"
+    )
 }
 
 /// Returns whether the error response comes from Key Vault itself, not from an intermediary.

@@ -94,6 +94,7 @@ mod tests {
     fn listing(versions: &[(&str, Option<i64>)]) -> Listing {
         let item = |(version, created): &(&str, Option<i64>)| Item {
             id: format!("https://vault/secrets/key/{version}"),
+            tags: None,
             attributes: Attributes {
                 created: *created,
                 ..Attributes::default()

@@ -1,5 +1,7 @@
 //! JSON messages of the Key Vault secrets API and of the Azure login service.
 
+use std::collections::BTreeMap;
+
 use keswick_keystore::remote::{RemoteResponse, SecretText};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -29,6 +31,24 @@ pub(super) struct Item {
     pub(super) id: String,
     #[serde(default)]
     pub(super) attributes: Attributes,
+    pub(super) tags: Option<Tags>,
+}
+
+type Tags = BTreeMap<String, String>;
+
+/// Request body for replacing the tags of a secret.
+#[derive(Serialize)]
+pub(super) struct SecretUpdate {
+    pub(super) tags: Tags,
+}
+
+/// Response to a request that reads a deleted secret.
+#[derive(Deserialize)]
+pub(super) struct DeletedSecret {
+    /// Time of the deletion, in seconds since 1970.
+    #[serde(rename = "deletedDate")]
+    pub(super) deleted_at: Option<i64>,
+    pub(super) tags: Option<Tags>,
 }
 
 /// Attributes of a secret. Times are in seconds since 1970.

@@ -96,7 +96,7 @@ impl AzureWrappingKey {
 
     /// Fetches the current version of the key.
     async fn version(&self) -> Result<String, StoreError> {
-        let request = Request::new(Method::GET, path(["keys", &self.key]));
+        let request = Request::new(Method::GET, path(["keys", &self.key, ""]));
         let answer = self.call(request, "read").await?;
         let found: Key = answer.json().map_err(|error| error.into_store(STORE))?;
         let version = found.key.kid.rsplit('/').next().unwrap_or_default();

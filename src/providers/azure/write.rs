@@ -1,7 +1,7 @@
 //! Emulates an atomic create as far as possible. Key Vault itself can only add versions.
 
 use http::Method;
-use keswick_base::name::KeyName;
+use keswick_base::name::{KeyName, is_metadata_entry};
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::quota::RetryLater;
 use keswick_keystore::remote::{
@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::AzureStore;
 use super::api::{STORE, failed, path};
-use super::remove::{PurgeOutcome, deletion_pause};
+use super::deleted::{DeletionOrigin, deleted, recoverable};
+use super::remove::{deletion_pause, not_purged};
 use super::versions::version_in;
 use super::wire::{KeyVaultError, NewSecret, SetSecretResponse, explain};
 
@@ -97,7 +98,7 @@ impl AzureStore {
         }
     }
 
-    /// Writes a secret version and returns its ID. If a deleted secret occupies the name, purges that secret first.
+    /// Writes a secret version and returns its ID.
     async fn write(&self, name: KeyName<'_>, text: &str) -> Result<String, WriteFailure> {
         let mut earlier = false;
         let written = self.write_with_retries(name, text, &mut earlier).await;
@@ -130,8 +131,23 @@ impl AzureStore {
                 return Err(being_deleted(name).into());
             }
             // Pause even after a successful purge, because the name only becomes free a moment later.
-            let _: PurgeOutcome = self.api.purge(name.as_str()).await?;
+            self.purge_if_requested(name).await?;
             sleep(deletion_pause()).await;
+        }
+    }
+
+    /// Tries to purge the deleted secret `name`. Fails instead if an operator may want to recover that secret.
+    async fn purge_if_requested(&self, name: KeyName<'_>) -> Result<(), StoreError> {
+        if is_metadata_entry(name.as_str()) {
+            return self.api.purge(name.as_str()).await.map(drop);
+        }
+        match self.api.deletion_origin(name).await? {
+            None => Ok(()),
+            Some(DeletionOrigin::Unknown) => Err(recoverable(name)),
+            Some(DeletionOrigin::Keswick) => match self.api.purge(name.as_str()).await {
+                Err(error) if error.is_access_denied() => Err(deleted(not_purged(name))),
+                purged => purged.map(drop),
+            },
         }
     }
 }

@@ -36,9 +36,7 @@ use tokio::time::sleep;
 
 use api::{Api, STORE, failed, refused};
 use wire::status;
-use wire::{
-    AccessedVersion, AddedVersion, NewPayload, NewSecret, SecretCreationTime, SecretList, Status,
-};
+use wire::{AccessedVersion, AddedVersion, NewPayload, SecretCreationTime, SecretList, Status};
 pub use wrapping_key::GcpWrappingKey;
 
 /// Assumed maximum delay until a change appears in listings. GCP usually takes minutes and guarantees no limit.
@@ -50,6 +48,8 @@ pub struct GcpSettings {
     pub project_id: String,
     /// Address of the API. Empty selects the public endpoint.
     pub endpoint: String,
+    /// Regions that store new secrets. Empty selects automatic replication.
+    pub locations: Vec<String>,
     /// OAuth scopes. Empty selects the default scope.
     pub scopes: Vec<String>,
     /// Service account to log in as. If `None`, Application Default Credentials are used.
@@ -97,6 +97,8 @@ pub struct GcpStore {
     /// How long one attempt to connect waits for the metadata server.
     startup_timeout: Duration,
     project: String,
+    /// Regions that store new secrets. Empty selects automatic replication.
+    locations: Vec<String>,
     api: Api,
     /// Names of secrets to which this process failed to add the version. A create completes them without waiting for
     /// [`ABANDONED_AFTER`].
@@ -296,7 +298,7 @@ impl RemoteStore for GcpStore {
     async fn store(&self, name: KeyName<'_>, value: SecretBytes) -> Result<(), StoreError> {
         let path = format!("{}?secretId={name}", self.secrets());
         let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
-        let request = request.json(&NewSecret::default());
+        let request = request.json(&wire::new_secret(&self.locations));
         let answer = self
             .call(request.map_err(|error| error.into_store(STORE))?)
             .await?;
@@ -306,6 +308,12 @@ impl RemoteStore for GcpStore {
                 // An earlier attempt of this request may have created the secret and lost the response.
                 let is_own = answer.may_have_been_done || self.unfinished().contains(name.as_str());
                 self.create_in_existing_secret(name, &value, is_own).await
+            }
+            _ if String::from_utf8_lossy(&answer.body).contains("gcp.resourceLocations") => {
+                Err(refused(
+                    &answer,
+                    "create a key (set `locations` to regions that the organization allows)",
+                ))
             }
             _ => Err(refused(&answer, "create a key")),
         }

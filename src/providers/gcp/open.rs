@@ -33,6 +33,7 @@ impl GcpStore {
         let (api, startup_timeout) = Api::new(PUBLIC_ENDPOINT, &settings)?;
         Ok(Self {
             project: settings.project_id,
+            locations: settings.locations,
             api,
             startup_timeout,
             unfinished: Mutex::default(),

@@ -30,6 +30,7 @@ impl FakeGcp {
             project_id: PROJECT.to_owned(),
             endpoint: self.server.url(),
             scopes: Vec::new(),
+            locations: Vec::new(),
             service_account: None,
             ambient: AmbientCredentials {
                 file: None,

@@ -7,20 +7,16 @@ use keswick_base::secret::SecretBytes;
 use keswick_base::text::base64;
 use keswick_keystore::remote::{RemoteResponse, SecretText, as_base64};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-/// Request body that creates a secret with automatic replication.
-#[derive(Serialize, Default)]
-pub(super) struct NewSecret {
-    replication: Replication,
+/// Returns the request body that creates a secret in `locations`, or with automatic replication if there are none.
+pub(super) fn new_secret(locations: &[String]) -> Value {
+    let replicas = Vec::from_iter(locations.iter().map(|name| json!({ "location": name })));
+    match replicas.is_empty() {
+        true => json!({ "replication": { "automatic": {} } }),
+        false => json!({ "replication": { "userManaged": { "replicas": replicas } } }),
+    }
 }
-
-#[derive(Serialize, Default)]
-struct Replication {
-    automatic: Automatic,
-}
-
-#[derive(Serialize, Default)]
-struct Automatic {}
 
 /// Request body of `addVersion`.
 #[derive(Serialize)]

@@ -65,6 +65,7 @@ impl Service {
             project_id: gcp::PROJECT.to_owned(),
             endpoint,
             scopes: Vec::new(),
+            locations: Vec::new(),
             service_account: None,
             ambient: AmbientCredentials {
                 metadata_host: Some(self.server().address().to_string()),

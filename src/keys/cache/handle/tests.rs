@@ -443,3 +443,21 @@ async fn a_keystore_without_versions_is_queried_once() {
     }
     assert_eq!(store.calls(Operation::Get), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_key_is_dropped_once_its_failed_deletion_is_known_to_have_taken_effect() {
+    for is_deleted in [true, false] {
+        let (store, cache) = with_key().await;
+        cache.load(name("key")).await.expect("a key");
+        if is_deleted {
+            store.delete(name("key")).await.expect("deleted");
+        }
+        store.set_failing(true);
+        change(&cache, Change::Delete).await.expect_err("an outage");
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert!(is_cached(&cache, "key"));
+        store.set_failing(false);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(is_cached(&cache, "key"), !is_deleted);
+    }
+}

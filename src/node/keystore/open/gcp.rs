@@ -24,6 +24,7 @@ pub(super) fn settings(config: GcpConfig) -> GcpSettings {
         project_id: config.project_id,
         endpoint: config.endpoint,
         scopes: config.scopes,
+        locations: config.locations,
         service_account: (!account.is_empty()).then_some(account),
         ambient: AmbientCredentials {
             file: env_variable("GOOGLE_APPLICATION_CREDENTIALS").map(PathBuf::from),

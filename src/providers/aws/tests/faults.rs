@@ -161,10 +161,11 @@ async fn a_repeated_delete_succeeds() {
     let aws = FakeAws::start();
     let store = aws.open().await;
     let absent = Fault::Answer(error(400, "ResourceNotFoundException", "can't find"));
-    aws.server.inject(&absent, 1);
+    aws.server.inject_for(is_for("DeleteSecret"), &absent, 1);
     let deleted = store.delete(name("key")).await;
     assert!(matches!(deleted, Err(StoreError::NotFound)));
-    aws.server.inject(&Fault::ResetAfter, 1);
-    aws.server.inject(&absent, 1);
+    aws.server
+        .inject_for(is_for("DeleteSecret"), &Fault::ResetAfter, 1);
+    aws.server.inject_for(is_for("DeleteSecret"), &absent, 1);
     store.delete(name("key")).await.expect("deleted");
 }

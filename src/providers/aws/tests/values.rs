@@ -158,3 +158,17 @@ async fn a_new_key_is_readable_before_it_appears_in_listings() {
     assert_eq!(get(&store, "new").await.expect("a value"), "value");
     assert!(!store.properties().listing_lag.is_zero());
 }
+
+#[tokio::test]
+async fn a_deletion_reports_a_missing_key_and_works_without_the_right_to_read() {
+    let aws = FakeAws::start();
+    let store = aws.open().await;
+    create(&store, "key", "value").await.expect("created");
+    assert!(matches!(
+        store.delete(name("kye")).await,
+        Err(StoreError::NotFound)
+    ));
+    aws.state().forbidden.push("GetSecretValue");
+    store.delete(name("key")).await.expect("deleted");
+    assert!(aws.state().secrets.is_empty());
+}

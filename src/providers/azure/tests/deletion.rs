@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use keswick_base::testing::polling;
+use keswick_keystore::command::{Change, KeyCommand};
 use keswick_keystore::{KeyStore, StoreError};
 
 use super::{create, failure, get, name};
@@ -24,37 +25,74 @@ async fn a_deleted_key_is_purged() {
 }
 
 #[tokio::test]
-async fn create_purges_a_secret_that_another_client_deleted() {
+async fn a_secret_that_another_program_deleted_is_purged_only_by_a_deletion() {
     let vault = FakeVault::start();
     let store = vault.open().await;
-    vault.add("key", "1", 1_700_000_000, "old");
-    vault.state().deleted.insert("key".to_owned());
-    vault.state().deletion_timeout = 1;
-    assert!(matches!(
-        get(&store, "key").await,
-        Err(StoreError::NotFound)
-    ));
-    create(&store, "key", "new").await.expect("created");
-    assert_eq!(get(&store, "key").await.expect("a value"), "new");
+    for key in ["key", "kes.eu"] {
+        let secret = name(key).to_entry_name().as_str().to_owned();
+        vault.add(&secret, "1", 1_700_000_000, "old");
+        vault.state().deleted.insert(secret.clone());
+        for refused in [
+            get(&store, key).await.map(drop),
+            create(&store, key, "new").await,
+        ] {
+            assert!(matches!(refused, Err(StoreError::Deleted { .. })));
+            assert!(failure(refused).contains("az keyvault secret recover"));
+        }
+        assert!(vault.state().secrets.contains_key(&secret));
+        store.delete(name(key)).await.expect("purged");
+        create(&store, key, "new").await.expect("created");
+    }
 }
 
 #[tokio::test]
-async fn a_secret_that_cannot_be_purged_is_deleted_and_blocks_its_name() {
+async fn another_server_completes_a_deletion_unless_the_secret_was_recovered_since() {
+    for was_recovered in [false, true] {
+        let vault = FakeVault::start();
+        vault.add("key", "1", 1_700_000_000, "old");
+        vault
+            .state()
+            .tags
+            .insert("key".to_owned(), serde_json::json!({ "team": "a" }));
+        vault.state().may_purge = false;
+        vault
+            .open()
+            .await
+            .delete(name("key"))
+            .await
+            .expect("deleted");
+        assert_eq!(vault.state().tags["key"]["team"], "a");
+        vault.state().may_purge = true;
+        if was_recovered {
+            // Another program has deleted the recovered secret a minute later.
+            *vault.state().deleted_at.get_mut("key").expect("a time") += 60;
+        }
+        let created = create(&vault.open().await, "key", "new").await;
+        assert_eq!(created.is_err(), was_recovered);
+        assert_eq!(vault.state().deleted.contains("key"), was_recovered);
+    }
+}
+
+#[tokio::test]
+async fn a_secret_that_cannot_be_purged_is_deleted_with_a_warning_and_blocks_its_name() {
     let vault = FakeVault::start();
     let store = vault.open().await;
-    create(&store, "key", "value").await.expect("created");
     vault.state().may_purge = false;
-    let text = failure(store.delete(name("key")).await);
-    assert!(
-        text.contains("ForbiddenByPolicy") && text.contains("recovered"),
-        "{text}"
-    );
-    assert!(matches!(
-        get(&store, "key").await,
-        Err(StoreError::NotFound)
-    ));
-    let text = failure(create(&store, "key", "again").await);
-    assert!(text.contains("ForbiddenByPolicy"), "{text}");
+    for key in ["key", "kes.eu"] {
+        create(&store, key, "value").await.expect("created");
+        let deleted = store
+            .change(&KeyCommand::new(name(key), Change::Delete))
+            .await;
+        assert!(deleted.expect("deleted").warning.contains("not purged"));
+        for absent in [
+            get(&store, key).await.map(drop),
+            store.delete(name(key)).await,
+        ] {
+            assert!(matches!(absent, Err(StoreError::NotFound)));
+        }
+        let created = create(&store, key, "again").await;
+        assert!(matches!(created, Err(StoreError::Deleted { .. })));
+    }
 }
 
 /// A deletion in the service may take longer than a request can wait.

@@ -139,3 +139,14 @@ async fn a_delayed_deletion_keeps_the_name_taken() {
     create(&store, "key", "second").await.expect("created");
     assert_eq!(get(&store, "key").await.expect("a value"), "second");
 }
+
+#[tokio::test]
+async fn a_secret_is_created_in_the_configured_locations() {
+    let gcp = FakeGcp::start();
+    let mut store = gcp.open().await;
+    store.locations = vec!["europe-west3".to_owned(), "europe-west4".to_owned()];
+    create(&store, "key", "value").await.expect("created");
+    let replicas = json!([{ "location": "europe-west3" }, { "location": "europe-west4" }]);
+    let expected = json!({ "replication": { "userManaged": { "replicas": replicas } } });
+    assert_eq!(gcp.state().writes[0], expected);
+}

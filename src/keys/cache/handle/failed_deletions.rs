@@ -1,0 +1,59 @@
+//! Checks a cached key after its deletion has failed, because the keystore may have deleted it anyway. The key is not
+//! dropped at once, because the cache has the only usable copy during an outage.
+
+use std::collections::HashSet;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_base::tasks::task;
+use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_keystore::StoreError;
+
+use super::KeyCache;
+
+/// Pause between two reads of the key.
+const CHECK_PAUSE: Duration = Duration::from_secs(2);
+
+/// Number of reads that must find the key. A deletion that has timed out may take effect after the first one.
+const CONFIRMATIONS: usize = 3;
+
+impl KeyCache {
+    /// Reads the cached key `name` in the background until the keystore has shown whether it exists, and drops it if not.
+    pub(super) fn check_after_failed_deletion(&self, name: KeyName<'_>) {
+        if !self.contains(name) || !self.checked_names().insert(name.as_str().to_owned()) {
+            return;
+        }
+        let (cache, name) = (self.clone(), OwnedKeyName::from(name));
+        drop(task::spawn_unsupervised_on(
+            self.shared.gateway.runtime(),
+            async move {
+                cache.drop_if_deleted(name.borrowed()).await;
+                cache.checked_names().remove(name.as_str());
+            },
+        ));
+    }
+
+    async fn drop_if_deleted(&self, name: KeyName<'_>) {
+        let (gateway, mut confirmations) = (&self.shared.gateway, 0);
+        while confirmations < CONFIRMATIONS && self.contains(name) {
+            match gateway
+                .get_from(gateway.current(), name, FIRST_VERSION)
+                .await
+            {
+                Err(StoreError::NotFound | StoreError::Deleted { .. }) => {
+                    return self.invalidate(name.as_str());
+                }
+                stored => confirmations += usize::from(stored.is_ok()),
+            }
+            tokio::time::sleep(CHECK_PAUSE).await;
+        }
+    }
+
+    fn checked_names(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.shared
+            .failed_deletions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
