@@ -76,12 +76,7 @@ fn a_node_on_another_machine_gets_its_own_certificate() {
     let read = |name: &str| cluster.run.read(&format!("kes-cluster/{name}"));
     assert_eq!(read("node4/root.key"), read("node1/root.key"));
     assert_ne!(read("node4/server.key"), read("node1/server.key"));
-    assert_eq!(
-        read("servers.crt")
-            .matches(&read("node4/server.crt"))
-            .count(),
-        1
-    );
+    assert!(read("node4/server.crt").ends_with(&read("servers.crt")));
     let expected = read("node1/config.yml").replace("name: node1", "name: \"node4\"");
     let expected = expected.replace("advertise: \"a.test", "advertise: \"[2001:db8::4]");
     assert_eq!(read("node4/config.yml"), expected);
@@ -90,6 +85,15 @@ fn a_node_on_another_machine_gets_its_own_certificate() {
     assert!(
         servers.ends_with("c.test:7373,https://[2001:db8::4]:7373\n"),
         "{servers}"
+    );
+    // Without the key of the authority, clients need the node's own certificate.
+    let add = "kes cluster add --files-only node5 --host e.test";
+    cluster.succeeds(&format!("rm kes-cluster/authority.key; {add}; {add}"));
+    assert_eq!(
+        read("servers.crt")
+            .matches(&read("node5/server.crt"))
+            .count(),
+        1
     );
 }
 

@@ -1,7 +1,9 @@
 //! Tests of the command line.
 
 pub(crate) mod access;
-pub(crate) mod encrypted_files;
+pub(crate) mod certificates;
+mod changed_access;
+mod encrypted_files;
 pub(crate) mod first_steps;
 pub(crate) mod growth;
 pub(crate) mod http_proxy;

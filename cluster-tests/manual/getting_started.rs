@@ -1,4 +1,5 @@
-//! Follows the first pages of the manual: one node, files, access for applications, and growth to three nodes.
+//! Follows the first pages of the manual: one node, files, access for applications, growth to three nodes, new certificates
+//! and a restore.
 
 use super::reader::{Manual, Reader};
 use crate::harness::ports::free_ports;
@@ -29,6 +30,45 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block(PAGE, "kes cluster add");
     let printed = reader.run_block(PAGE, ". kes-cluster/admin.env       # now");
     assert_eq!(printed.matches(" yes ").count(), 3, "{printed}");
+    assert_eq!(printed.matches("added the server").count(), 2, "{printed}");
+    renew_certificates(&mut reader);
+    restore(&mut reader);
+}
+
+const USE_KEY: &str = "(. my-app-access/env; kes key dek my-app-key)";
+
+fn renew_certificates(reader: &mut Reader<'_>) {
+    let page = "operate/certificates.md";
+    // These commands replace files each time, and keep the former ones.
+    let run = |start| reader.assert_works(&reader.manual.block(page, start));
+    for start in [
+        "kes cert renew",
+        "kes cert renew --new-authority",
+        "kes access grant",
+        "kes cert renew --switch",
+    ] {
+        run(start);
+        reader.assert_works(USE_KEY);
+    }
+    let drop_old = reader.manual.block(page, "kes cert renew --drop-old");
+    reader.assert_works(&format!("until {}; do sleep 0.2; done", drop_old.trim()));
+    run("kes access grant");
+    assert_eq!(reader.run_block(page, "kes identity new"), "");
+}
+
+fn restore(reader: &mut Reader<'_>) {
+    let page = "operate/backup.md";
+    reader.assert_works("kes cluster save-id; kes cluster snapshot save saved");
+    reader.stop_servers();
+    reader.assert_works("mkdir kept; mv kes-cluster kept");
+    reader.places = vec![("/mnt/backup/kes-2026-12-01".to_owned(), "saved".to_owned())];
+    reader.run_block(page, "kes init --from");
+    for node in 1..=3 {
+        reader.start_server(&format!("kes-cluster/node{node}/config.yml"));
+    }
+    reader.assert_works("kes cluster status --wait");
+    reader.run_block(page, "kes cluster snapshot restore");
+    reader.assert_works(USE_KEY);
 }
 
 fn encrypt_files(reader: &mut Reader<'_>) {
@@ -44,6 +84,8 @@ fn give_access(reader: &mut Reader<'_>) {
     let use_key = "(. billing-access/env; kes key dek billing-1)";
     reader.assert_works("kes key create billing-1");
     reader.run_block(page, "kes access grant");
+    reader.run_block(page, "kes access ls");
+    reader.run_block(page, "kes access grant on-call");
     reader.assert_works(use_key);
     reader.run_block(page, "kes access revoke");
     reader.assert_works(&format!("if {use_key}; then exit 1; fi"));

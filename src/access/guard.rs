@@ -17,6 +17,9 @@ use crate::caller::AuthenticationError;
 use crate::client_problems::{ClientProblem, ClientProblems};
 use crate::request::{Failure, Request, RequestInfo};
 
+/// Reason for denying what no policy can grant.
+const NOT_ADMIN: &str = "the client is not the admin";
+
 /// Which clients may call a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
@@ -198,15 +201,15 @@ impl Guard {
                 request.is_unknown_client = !self.authorizer.is_known_identity(&request.identity);
             }
             Access::Authorized | Access::Admin => {
-                self.authorize(request)?;
                 let needs_admin = match request.info.key_at {
                     Some(at) if self.is_reserved(&request.info.path[at..]) => true,
                     _ => access == Access::Admin,
                 };
+                self.authorize(request, needs_admin)?;
                 // No policy can grant what is restricted to the admin.
                 if needs_admin && !self.is_admin(&request.identity) {
                     request.is_authorized = false;
-                    self.log_rejection(request, &"the client is not the admin", false);
+                    self.log_rejection(request, &NOT_ADMIN, false);
                     return Err(Refusal::NotAllowed);
                 }
             }
@@ -272,7 +275,7 @@ impl Guard {
         request.is_due.set(request.trail.is_some());
     }
 
-    fn authorize(&self, request: &mut Request<'_>) -> Result<(), Refusal> {
+    fn authorize(&self, request: &mut Request<'_>, needs_admin: bool) -> Result<(), Refusal> {
         let _span = request.step_span("authorize");
         match &request.info.peer.identity {
             Ok(identity) => request.identity = identity.clone(),
@@ -336,7 +339,9 @@ impl Guard {
         {
             *path = rule;
         }
-        self.log_rejection(request, &denied, is_unknown_client);
+        // Don't advise a rule that would have no effect.
+        let reason: &dyn fmt::Display = if needs_admin { &NOT_ADMIN } else { &denied };
+        self.log_rejection(request, reason, is_unknown_client);
         request.is_unknown_client = is_unknown_client;
         Err(Refusal::NotAllowed)
     }

@@ -20,7 +20,9 @@ pub fn implied_permissions(policy: &Policy) -> Vec<ImplicitClusterGrant> {
     let changes = || {
         ROUTES
             .iter()
-            .filter(|route| route.clustered && route.access == Access::Authorized)
+            .filter(|route| {
+                route.clustered && route.access == Access::Authorized && route.method != "GET"
+            })
             .filter(|route| !has_explicit_rule(policy, route))
     };
     let allowed = policy.allow().iter().map(|pattern| ImplicitClusterGrant {

@@ -308,7 +308,10 @@ pub(crate) static ROUTES: [Route; 66] = [
         access: Access::Admin,
         ..server_route(Operation::Reload, RELOAD_PATH, 60, false)
     },
-    cluster_route(Operation::ClusterStatus, "GET", "/v1/cluster/status", 15),
+    Route {
+        access: Access::Authorized,
+        ..cluster_route(Operation::ClusterStatus, "GET", "/v1/cluster/status", 15)
+    },
     cluster_route(
         Operation::BootstrapCluster,
         "POST",

@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use keswick_base::name::is_valid_key_name;
+use keswick_base::secret::SecretString;
+
 use super::connect::{CERT_FILE, KEY_FILE};
 use super::failure::Failure;
 use super::files;
@@ -12,6 +15,9 @@ pub(super) const SERVER_CERTIFICATES: &str = "servers.crt";
 
 /// Start of the line that lists the servers for `kes`.
 const SERVER_LINE: &str = "export KES_SERVER=";
+
+/// Variable with the key that MinIO uses unless a bucket names another one.
+pub(super) const DEFAULT_KEY: &str = "MINIO_KMS_KES_KEY_NAME";
 
 /// Content of an environment file. In bash and zsh, it finds the credentials beside itself, so its directory can move.
 pub(super) struct EnvironmentFile<'a> {
@@ -37,17 +43,14 @@ impl EnvironmentFile<'_> {
         self.text(&overridden, ["KES_SERVER", "KES_CA_FILE", "KES_API_KEY"])
     }
 
-    /// Returns the shell commands that set the variables of MinIO. A default key that is already set stays.
-    pub(super) fn for_object_store(&self, default_key: &str) -> String {
+    /// Returns the shell commands that set the variables of MinIO, apart from its default key.
+    pub(super) fn for_object_store(&self) -> String {
         let variables = [
             "MINIO_KMS_KES_ENDPOINT",
             "MINIO_KMS_KES_CAPATH",
             "MINIO_KMS_KES_API_KEY",
         ];
         self.text("MINIO_KMS_KES_KEY_FILE MINIO_KMS_KES_CERT_FILE", variables)
-            + &format!(
-                "export MINIO_KMS_KES_KEY_NAME=\"${{MINIO_KMS_KES_KEY_NAME:-{default_key}}}\"\n"
-            )
     }
 
     /// Returns commands that unset the `overridden` variables, which would conflict, and set the other three.
@@ -78,6 +81,63 @@ export {api_key}="$(cat "$kes_directory/{api_key_file}")"
 unset kes_directory
 "#
         )
+    }
+}
+
+/// Returns the command that sets MinIO's default key, unless it is set already.
+pub(super) fn default_key_line(key: &str) -> String {
+    format!("export {DEFAULT_KEY}=\"${{{DEFAULT_KEY}:-{key}}}\"\n")
+}
+
+/// An existing environment file, which its user may have edited.
+pub(super) struct WrittenEnvironment(pub(super) SecretString);
+
+impl WrittenEnvironment {
+    /// Returns the last value that the file assigns to `variable`, without quotes.
+    fn value(&self, variable: &str) -> Option<&str> {
+        let mut lines = self.0.expose().lines().rev();
+        let value = lines.find_map(|line| {
+            line.trim_start_matches("export ")
+                .strip_prefix(variable)?
+                .strip_prefix('=')
+        })?;
+        Some(value.trim_end().trim_matches(['\'', '"']))
+    }
+
+    pub(super) fn is_for_object_store(&self) -> bool {
+        self.value("MINIO_KMS_KES_ENDPOINT").is_some()
+    }
+
+    pub(super) fn servers(&self) -> Vec<&str> {
+        let list = self
+            .value("MINIO_KMS_KES_ENDPOINT")
+            .or_else(|| self.value("KES_SERVER"));
+        list.into_iter().flat_map(|list| list.split(',')).collect()
+    }
+
+    /// Returns the path of the trusted certificates as it is written, or `None` if those of the system are trusted.
+    pub(super) fn ca_file(&self) -> Option<&str> {
+        self.value("MINIO_KMS_KES_CAPATH")
+            .or_else(|| self.value("KES_CA_FILE"))
+    }
+
+    /// Returns MinIO's default key, or `None` if the file has no plain name for it.
+    pub(super) fn default_key(&self) -> Option<&str> {
+        let name = self
+            .value(DEFAULT_KEY)?
+            .rsplit(":-")
+            .next()?
+            .trim_end_matches('}');
+        is_valid_key_name(name).then_some(name)
+    }
+
+    /// Returns the lines after those of [`EnvironmentFile`]: the default key, and what the user has appended.
+    pub(super) fn last_lines(&self) -> impl Iterator<Item = &str> {
+        self.0
+            .expose()
+            .lines()
+            .skip_while(|line| line.trim_end() != "unset kes_directory")
+            .skip(1)
     }
 }
 

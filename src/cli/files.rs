@@ -149,16 +149,28 @@ pub(super) fn create_tree(
     directories: &[PathBuf],
     contents: &[(PathBuf, SecretString)],
 ) -> Result<(), FileError> {
+    let contents = contents
+        .iter()
+        .map(|(path, text)| (path.as_path(), text.expose().as_bytes()));
+    create_tree_of_bytes(directories, &Vec::from_iter(contents))
+}
+
+/// Creates directories and files like [`create_tree`]. The files need not be text.
+///
+/// # Errors
+///
+/// [`FileError`] as for [`create_tree`].
+pub(super) fn create_tree_of_bytes(
+    directories: &[PathBuf],
+    contents: &[(&Path, &[u8])],
+) -> Result<(), FileError> {
     let [directory, rest @ ..] = directories else {
-        let contents = contents
-            .iter()
-            .map(|(path, text)| (path.as_path(), text.expose().as_bytes()));
-        return write_all_private(&Vec::from_iter(contents), false);
+        return write_all_private(contents, false);
     };
     let created = DirBuilder::new().mode(0o700).create(directory);
     created.map_err(failed("mkdir", directory))?;
     sync_parent(directory)
-        .and_then(|()| create_tree(rest, contents))
+        .and_then(|()| create_tree_of_bytes(rest, contents))
         .inspect_err(|_| {
             // Ignore the error: the caller reports the one that caused the rollback.
             let _ = fs::remove_dir(directory);
@@ -171,12 +183,25 @@ pub(super) fn create_tree(
 ///
 /// [`FileError`] if the file cannot be written durably. It is then unchanged.
 pub(super) fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
-    let old = fs::metadata(path).map_err(failed("open", path))?;
-    let file = prepare(path, content.as_bytes(), PRIVATE, IfExists::Replace)?;
-    fchown(file.as_file(), Some(old.uid()), Some(old.gid()))
-        .and_then(|()| file.as_file().set_permissions(old.permissions()))
-        .map_err(failed("keep the owner and permissions of", path))?;
-    publish_all(std::iter::once(file))
+    rewrite_all(&[(path, content)])
+}
+
+/// Replaces several files like [`rewrite`]: either all of them or none.
+///
+/// # Errors
+///
+/// [`FileError`] if a file cannot be written durably.
+pub(super) fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
+    let mut files = Vec::new();
+    for (path, content) in contents {
+        let old = fs::metadata(path).map_err(failed("open", path))?;
+        let file = prepare(path, content.as_bytes(), PRIVATE, IfExists::Replace)?;
+        fchown(file.as_file(), Some(old.uid()), Some(old.gid()))
+            .and_then(|()| file.as_file().set_permissions(old.permissions()))
+            .map_err(failed("keep the owner and permissions of", path))?;
+        files.push(file);
+    }
+    publish_all(files.into_iter())
 }
 
 /// Creates a new world-readable file.
@@ -238,7 +263,7 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
 /// # Errors
 ///
 /// [`FileError`] if the disk reports a failure.
-fn sync_parent(path: &Path) -> Result<(), FileError> {
+pub(super) fn sync_parent(path: &Path) -> Result<(), FileError> {
     output_file::sync_parent(path).map_err(failed("sync", path))
 }
 

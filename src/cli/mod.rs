@@ -88,6 +88,9 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Version { json }) => version::run(*json),
         Some(Command::Init(args)) => init::run(args),
         Some(Command::Ls(args)) => block_on(ls::run(args)),
+        Some(Command::Cert {
+            command: args::CertCommand::Renew(args),
+        }) => init::renew::run(args),
         Some(Command::Audit { command }) => audit::run(command),
         Some(Command::Cluster { command }) => cluster::run(command),
         Some(Command::Key { command }) => block_on(key::run(command)),

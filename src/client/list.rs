@@ -54,6 +54,23 @@ impl Client {
         }
     }
 
+    /// Returns the server's login roles by the name of their policy, for all names that start with `prefix`. The policies
+    /// need not exist.
+    pub async fn login_roles(
+        &self,
+        prefix: &str,
+    ) -> Result<std::collections::BTreeMap<String, Vec<String>>, ClientError> {
+        let path = path(
+            "/v1/policy/list/",
+            NameKind::Pattern,
+            if prefix.is_empty() { "*" } else { prefix },
+        )?;
+        Ok(self
+            .get(&path, RESPONSE_BYTES_MAX, policy::parse_policy_list)
+            .await?
+            .login_roles)
+    }
+
     /// Lists the names of all policies that start with `prefix`. A trailing `*` in `prefix` is a wildcard.
     pub async fn list_policies(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
         let parse: ParsePage = |body| {

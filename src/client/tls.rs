@@ -5,6 +5,8 @@
 mod files;
 mod reloading;
 
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +102,38 @@ pub fn config_for_service(
         certificate,
         &provider,
     )
+}
+
+/// Returns the certificate that the server at `host` and `port` presents, without verifying it. Sends no request. Blocks
+/// for up to `timeout` in each step.
+///
+/// # Errors
+///
+/// Fails if the connection or the handshake fails.
+pub fn presented_certificate(
+    host: &str,
+    port: u16,
+    timeout: Duration,
+) -> io::Result<CertificateDer<'static>> {
+    // Present a certificate too, so that the server logs no failed handshake.
+    let credentials =
+        Credentials::ApiKey(keswick_crypto::api_key::ApiKey::generate().map_err(io::Error::other)?);
+    let configs = TlsConfigs::new(credentials, TrustedServerCertificates::Insecure)
+        .map_err(io::Error::other)?;
+    let name = host.to_owned().try_into().map_err(io::Error::other)?;
+    let mut session =
+        rustls::ClientConnection::new(Arc::new(configs.remote), name).map_err(io::Error::other)?;
+    let mut socket = Err(io::ErrorKind::NotFound.into());
+    for address in (host, port).to_socket_addrs()? {
+        socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
+    }
+    let mut socket = socket?;
+    socket.set_read_timeout(Some(timeout))?;
+    let handshake = session.complete_io(&mut socket);
+    match session.peer_certificates() {
+        Some([own, ..]) => Ok(own.clone()),
+        _ => handshake.and(Err(io::ErrorKind::TimedOut.into())),
+    }
 }
 
 fn server_verifier(

@@ -101,6 +101,18 @@ impl AssignedIdentities {
         Self(state.assignees(policy).map(str::to_owned).collect())
     }
 
+    /// Describes what the deletion of the policy means for these identities, as the end of a sentence.
+    pub fn effect_of_deletion(&self) -> String {
+        let is_role =
+            |identity: &String| Identity::from_user_input(identity).login_role().is_some();
+        let (roles, identities): (Vec<_>, Vec<_>) = self.0.iter().cloned().partition(is_role);
+        let unassigned =
+            (!identities.is_empty()).then(|| format!(", and unassigned from {}", Self(identities)));
+        let named = (!roles.is_empty())
+            .then(|| format!("; these login roles still name it: {}", roles.join(", ")));
+        unassigned.into_iter().chain(named).collect()
+    }
+
     /// Returns whether the policy is unassigned.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

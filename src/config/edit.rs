@@ -18,6 +18,9 @@ pub(crate) enum EditError {
     /// Changing one line would not be enough, for example in a section with braces or anchors.
     #[error("'{0}' is not on a line of its own; set it to {1} by hand")]
     Layout(String, String),
+    /// Turning the lines of a setting into comments would change other settings too.
+    #[error("'{0}' is not on lines of its own; remove it by hand")]
+    SharedLines(String),
 }
 
 /// Returns the names and values of all scalar settings in `section`, as they are written. A missing section has none.
@@ -88,6 +91,46 @@ pub(crate) fn set(
     match parse_document(changed.expose()) {
         Ok(new) if has_value(&new.root) && is_same_except(&old, &new.root, &path) => Ok(changed),
         _ => Err(EditError::Layout(path.join("."), quoted)),
+    }
+}
+
+/// Returns `text` with `marker`, which starts a comment, before each line of the setting `key` of `section`. A missing setting
+/// changes nothing.
+///
+/// # Errors
+///
+/// Fails if the result would differ from `text` in any other setting.
+pub(crate) fn comment_out(
+    text: &str,
+    section: &[&str],
+    key: &str,
+    marker: &str,
+) -> Result<SecretString, EditError> {
+    let (old, path) = (parse_document(text)?.root, [section, &[key]].concat());
+    let siblings = find(&old, section).map_or(&[][..], entries);
+    let Some((name, _)) = siblings.iter().find(|(name, _)| is_named(name, key)) else {
+        return Ok(SecretString::new(text.to_owned()));
+    };
+    // The indentation of the setting, while its lines last.
+    let (mut parts, mut setting_indent) = (Vec::new(), None);
+    for (number, line) in (1..).zip(text.split_inclusive('\n')) {
+        let content = line.trim_start();
+        if !content.is_empty() && !content.starts_with('#') {
+            // The items of a list need no further indentation.
+            let indent = line.len() - content.len() + usize::from(content.starts_with('-'));
+            setting_indent = setting_indent
+                .filter(|own| indent > *own)
+                .or((number == name.at.line).then_some(indent));
+            parts.extend(setting_indent.map(|_| marker));
+        }
+        parts.push(line);
+    }
+    let changed = SecretString::new(parts.concat());
+    match parse_document(changed.expose()) {
+        Ok(new) if find(&new.root, &path).is_none() && is_same_except(&old, &new.root, &path) => {
+            Ok(changed)
+        }
+        _ => Err(EditError::SharedLines(path.join("."))),
     }
 }
 

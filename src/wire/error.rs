@@ -11,6 +11,8 @@ pub const NOT_ALLOWED: &str = "not authorized: insufficient permissions";
 pub const KEY_NOT_FOUND: &str = "key does not exist";
 /// Error message (400) when a key with that name already exists.
 pub const KEY_EXISTS: &str = "key already exists";
+/// Start of the reason for a handshake that a client has ended. The name of the TLS alert follows.
+pub const TLS_ALERT_PREFIX: &str = "remote error: tls: ";
 /// Error message (502) when an external keystore keeps a deleted key of that name.
 pub const DELETED_KEY_HAS_NAME: &str = "failed to create key: the keystore still has a deleted key of this name; recover it \
     there, or wait until it is purged. The server's log has details";

@@ -61,6 +61,10 @@ pub struct PolicyList {
     /// Always present and always empty: all policies are returned in one page.
     #[serde(default)]
     pub continue_at: String,
+    /// The server's login roles, as `login:MOUNT:ROLE:*`, by the name of their policy, which may be missing. Omitted if no role
+    /// names a matching policy.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub login_roles: BTreeMap<String, Vec<String>>,
 }
 
 reader!(parse_policy_description -> PolicyDescription, "/v1/policy/describe/");
@@ -172,6 +176,7 @@ mod tests {
             description
         );
         let list = PolicyList {
+            login_roles: BTreeMap::new(),
             names: vec!["app".to_owned()],
             continue_at: String::new(),
         };

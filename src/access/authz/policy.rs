@@ -77,10 +77,18 @@ const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 10] = [
     b"/v1/key/edit",
 ];
 
+/// The only cluster route that is not the admin's alone. No wildcard grants it.
+const CLUSTER_STATUS: &[u8] = b"/v1/cluster/status";
+
 /// Returns whether any of the given allow rules grants access to `path`.
 ///
 /// Hot path.
 fn any_grants(patterns: &[Pattern], path: &[u8]) -> bool {
+    if path == CLUSTER_STATUS {
+        return patterns
+            .iter()
+            .any(|pattern| pattern.as_str().as_bytes() == path);
+    }
     let Some(named) = EXPLICIT_ONLY_OPERATIONS
         .iter()
         .find(|named| path.starts_with(named))

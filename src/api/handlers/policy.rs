@@ -1,5 +1,6 @@
 //! Handlers of `/v1/policy/`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keswick_access::audit::Detail;
@@ -56,7 +57,18 @@ pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
         .policy_names(pattern.prefix)
         .map(str::to_owned)
         .collect();
+    let mut login_roles = BTreeMap::<_, Vec<_>>::new();
+    for (mount, role, policy) in policies
+        .login_roles()
+        .filter(|(.., policy)| policy.starts_with(pattern.prefix))
+    {
+        login_roles
+            .entry(policy.to_owned())
+            .or_default()
+            .push(Identity::of_login(mount, role, "*").to_string());
+    }
     Ok(Reply::json(to_go_json(&PolicyList {
+        login_roles,
         names,
         continue_at: String::new(),
     })))
@@ -130,10 +142,7 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     let policies = policy_admin(api)?.clone();
     let only_unused = request.head.has_flag(ONLY_UNUSED);
     let deleted = format!("policy '{name}' deleted");
-    let message = |assignees: &AssignedIdentities| match assignees.is_empty() {
-        true => deleted,
-        false => format!("{deleted}, and unassigned from {assignees}"),
-    };
+    let message = |assignees: &AssignedIdentities| deleted + &assignees.effect_of_deletion();
     let delete = async move { Ok(policies.delete(&name, only_unused).await?) };
     run_audited_with(api, request, message, delete).await?;
     Ok(Reply::empty())

@@ -14,7 +14,15 @@ use crate::request::routed_request::RoutedRequest;
 pub(crate) async fn reload(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let server = api.clone();
     let work = async move {
-        let report = identify_server(&server, server.reloader.reload().await?);
+        let mut report = identify_server(&server, server.reloader.reload().await?);
+        // A node whose startup is blocked doesn't know the policies of its cluster.
+        if server.policies.is_some() {
+            let policies = server.authorizer.policies();
+            let missing = policies.missing_login_policies();
+            report.warnings.extend(missing.map(|policy| {
+                format!("this node does not have {policy}, so that role has no access")
+            }));
+        }
         match report.result {
             ReloadResult::Applied => Ok(report),
             ReloadResult::Partial | ReloadResult::Failed => {

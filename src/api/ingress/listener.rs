@@ -14,6 +14,7 @@ use actix_service::{Service, ServiceFactory};
 use keswick_base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
 use keswick_base::tasks::published::Published;
 use keswick_telemetry::metrics::{HandshakeOutcome, Metrics};
+use keswick_wire::error::TLS_ALERT_PREFIX;
 use rustix::process::{Resource, getrlimit};
 use rustls::ServerConfig;
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
@@ -330,7 +331,7 @@ fn handshake_error(error: &io::Error) -> String {
              and neither 'tls.ca' nor the system has the CA of this client"
                 .to_owned()
         }
-        Some(rustls::Error::AlertReceived(alert)) => format!("remote error: tls: {alert:?}"),
+        Some(rustls::Error::AlertReceived(alert)) => format!("{TLS_ALERT_PREFIX}{alert:?}"),
         Some(rustls::Error::General(reason)) if reason == plain_http::REASON => reason.clone(),
         Some(error) => format!("tls: {}", keswick_base::os::os_error::cause_text(error)),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".to_owned(),

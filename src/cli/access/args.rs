@@ -11,27 +11,30 @@ use crate::cli::args::flags::ConnectionFlags;
 #[derive(Subcommand)]
 pub(in crate::cli) enum AccessCommand {
     Grant(GrantArgs),
+    Ls(AccessListArgs),
     Revoke(RevokeArgs),
 }
 
 /// Create a policy and credentials for an application
 #[derive(Args)]
 #[command(
-    override_usage = "kes access grant [options] --keys <pattern> <application>",
+    override_usage = "kes access grant [options] [--keys <pattern>] <application>",
     after_help = "The policy gets the name of the application. The directory gets an API key (apikey), the same identity\n\
                   for curl (client.key, client.crt), the certificates of KES_CA_FILE (servers.crt), and a shell file that\n\
-                  sets the variables of 'kes' or of MinIO (env). Repeating the command keeps the API key, and updates\n\
-                  'servers.crt' and 'env'. For a server without a cluster, it prints the section for the configuration.\n\n\
+                  sets the variables of 'kes' or of MinIO (env). Repeating the command updates the servers and\n\
+                  'servers.crt'. It keeps the API key, MinIO's default key, and the keys and the preset unless they are\n\
+                  given. For a server without a cluster, it prints the section for the configuration.\n\n\
                   Examples:\n    $ kes access grant --keys 'my-app*' my-app\n    \
-                  $ kes access grant --keys 'minio*' --preset object-store minio"
+                  $ kes access grant --keys 'minio*' --preset object-store minio\n    \
+                  $ kes access grant --preset monitor on-call"
 )]
 pub(in crate::cli) struct GrantArgs {
     /// Key name, or the start of key names followed by '*'; can be repeated
-    #[arg(long, value_name = "PATTERN", required = true)]
+    #[arg(long, value_name = "PATTERN")]
     pub(in crate::cli) keys: Vec<String>,
-    /// What the application may do: encrypt (data keys, encrypt and decrypt) or object-store (what MinIO needs)
-    #[arg(long, value_name = "NAME", default_value = "encrypt")]
-    pub(in crate::cli) preset: Preset,
+    /// What the application may do: encrypt (the default), object-store (what MinIO needs) or monitor (see the status)
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) preset: Option<Preset>,
     /// Directory for the credentials; APPLICATION-access by default
     #[arg(short, long, value_name = "DIR")]
     pub(in crate::cli) out: Option<PathBuf>,
@@ -42,6 +45,23 @@ pub(in crate::cli) struct GrantArgs {
     #[arg(long)]
     pub(in crate::cli) reuse: bool,
     /// Print JSON, without secrets
+    #[arg(long)]
+    pub(in crate::cli) json: bool,
+    #[command(flatten)]
+    pub(in crate::cli) connection: ConnectionFlags,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) rest: Vec<String>,
+}
+
+/// List the applications with their rights, identities and login roles
+#[derive(Args)]
+#[command(
+    override_usage = "kes access ls [options]",
+    after_help = "Lists every policy. One whose rules are not those of a preset is shown as 'custom'.\n\n\
+                  Examples:\n    $ kes access ls"
+)]
+pub(in crate::cli) struct AccessListArgs {
+    /// Print JSON
     #[arg(long)]
     pub(in crate::cli) json: bool,
     #[command(flatten)]

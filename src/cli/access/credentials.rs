@@ -6,10 +6,13 @@ use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::pem;
 
-use super::preset::{Preset, default_key};
-use crate::cli::environment_file::{EnvironmentFile, SERVER_CERTIFICATES, absolute_directory};
+use crate::cli::environment_file::{
+    DEFAULT_KEY, EnvironmentFile, SERVER_CERTIFICATES, WrittenEnvironment, absolute_directory,
+    default_key_line,
+};
 use crate::cli::failure::Failure;
 use crate::cli::identity::{IdentityError, api_key_line, key_pair, read_api_key};
+use crate::cli::terminal::output::print_labeled_error;
 use crate::cli::{connect, files};
 
 const API_KEY_FILE: &str = "apikey";
@@ -19,6 +22,8 @@ pub(super) struct Credentials {
     pub(super) key: ApiKey,
     /// Whether the API key was generated, and is in no file yet.
     pub(super) is_new: bool,
+    /// The environment file that an earlier command has written, if there is one.
+    pub(super) environment: Option<WrittenEnvironment>,
     directory: PathBuf,
     /// `directory` as text.
     directory_text: String,
@@ -44,19 +49,20 @@ impl Credentials {
         Ok(Self {
             key,
             is_new,
+            environment: read_environment(&directory)?,
             directory,
             directory_text,
         })
     }
 
     /// Creates the files of the identity that are missing, and replaces the files that describe the `servers`.
+    /// Only an object store has a `default_key`. Returns what has changed in an existing directory.
     pub(super) fn write(
         &self,
         application: &str,
-        preset: Preset,
-        first_pattern: &str,
+        default_key: Option<&str>,
         servers: &[String],
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<String>, Failure> {
         let (ca_file, certificates) = trusted_certificates()?;
         let (private_key, certificate) = key_pair::for_client(&self.key, key_pair::LONG_LIFETIME)?;
         let mut missing = Vec::new();
@@ -82,23 +88,106 @@ impl Credentials {
             api_key_file: API_KEY_FILE,
             ca_file: ca_file.as_deref(),
         };
-        let environment = match preset {
-            Preset::Encrypt => environment.for_kes(),
-            Preset::ObjectStore => environment.for_object_store(&default_key(first_pattern)),
-        };
+        let environment = self.complete_environment(&environment, default_key);
+        let mut changes = self
+            .environment
+            .as_ref()
+            .map(|old| compare(old, &environment))
+            .unwrap_or_default();
         if let Some(certificates) = certificates {
-            files::write_private(
-                &self.directory.join(SERVER_CERTIFICATES),
-                certificates.as_bytes(),
-                true,
-            )?;
+            let path = self.directory.join(SERVER_CERTIFICATES);
+            if !self.is_new
+                && !files::read(&path).is_ok_and(|old| old.expose() == certificates.as_bytes())
+            {
+                changes.push(format!("updated {SERVER_CERTIFICATES}"));
+            }
+            replace_or_create(&path, &certificates)?;
         }
-        Ok(files::write_private(
-            &self.directory.join("env"),
-            environment.as_bytes(),
-            true,
-        )?)
+        replace_or_create(&self.directory.join("env"), environment.0.expose())?;
+        if !self.is_new && (self.environment.is_none() || !missing.is_empty()) {
+            changes.push("created the missing files".to_owned());
+        }
+        Ok(changes)
     }
+
+    /// Returns the text of `file`, followed by the last lines of the existing environment file.
+    fn complete_environment(
+        &self,
+        file: &EnvironmentFile<'_>,
+        default_key: Option<&str>,
+    ) -> WrittenEnvironment {
+        let mut kept = Vec::from_iter(
+            self.environment
+                .iter()
+                .flat_map(WrittenEnvironment::last_lines),
+        );
+        let sets_default_key = |line: &&str| line.contains(DEFAULT_KEY) && !line.starts_with('#');
+        kept.retain(|line| default_key.is_some() || !sets_default_key(line));
+        let start = match default_key {
+            None => file.for_kes(),
+            Some(_) if kept.iter().any(sets_default_key) => file.for_object_store(),
+            Some(key) => file.for_object_store() + &default_key_line(key),
+        };
+        let parts = [start.as_str()]
+            .into_iter()
+            .chain(kept.into_iter().flat_map(|line| [line, "\n"]));
+        WrittenEnvironment(SecretString::new(Vec::from_iter(parts).concat()))
+    }
+}
+
+/// Reads the environment file in `directory`. Returns `None` if there is none.
+pub(super) fn read_environment(directory: &Path) -> Result<Option<WrittenEnvironment>, Failure> {
+    let path = directory.join("env");
+    let content = files::exists(&path)?
+        .then(|| files::read(&path))
+        .transpose()?;
+    Ok(content.map(|content| {
+        WrittenEnvironment(SecretString::new(
+            String::from_utf8_lossy(content.expose()).into_owned(),
+        ))
+    }))
+}
+
+/// Writes a file. An existing one keeps its owner and permissions where possible, so that the application can still read it.
+fn replace_or_create(path: &Path, text: &str) -> Result<(), Failure> {
+    Ok(
+        files::rewrite(path, text)
+            .or_else(|_| files::write_private(path, text.as_bytes(), true))?,
+    )
+}
+
+/// Describes the differences between two environment files, and warns of those that can stop the application.
+fn compare(old: &WrittenEnvironment, new: &WrittenEnvironment) -> Vec<String> {
+    let (before, after) = (old.servers(), new.servers());
+    let added = after.iter().filter(|server| !before.contains(server));
+    let mut changes = Vec::from_iter(added.map(|server| format!("added the server {server}")));
+    let mut warn = |change: String, effect: &str| {
+        print_labeled_error("WARNING:", &format!("{change}: {effect}"));
+        changes.push(change);
+    };
+    for server in before.iter().filter(|server| !after.contains(server)) {
+        warn(
+            format!("dropped the server {server}"),
+            "to keep it, repeat the command with all servers in KES_SERVER",
+        );
+    }
+    if old.ca_file() != new.ca_file() {
+        warn(
+            "changed which certificates 'env' trusts".to_owned(),
+            "they are those of KES_CA_FILE, or else those of the system",
+        );
+    }
+    match (old.is_for_object_store(), new.is_for_object_store()) {
+        (true, false) => warn(
+            "removed the variables of MinIO".to_owned(),
+            "a MinIO that loads 'env' will store new objects unencrypted",
+        ),
+        (false, true) => {
+            changes.push("replaced the variables of 'kes' with those of MinIO".to_owned())
+        }
+        _ => {}
+    }
+    changes
 }
 
 /// Returns where the application finds the certificates that this command trusts, and their PEM text if they are copied.

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use keswick_base::name::is_valid_key_name;
 use keswick_base::text::user_input;
-use keswick_wire::policy::Patterns;
+use keswick_wire::policy::{Patterns, PolicyResponse};
 
 use crate::cli::terminal::output::quote;
 
@@ -15,25 +15,53 @@ pub(in crate::cli) enum Preset {
     Encrypt,
     /// MinIO or one of its forks, which also creates its keys.
     ObjectStore,
+    /// A person on call, who sees the state of the cluster, and can neither use keys nor change anything.
+    Monitor,
 }
 
 impl FromStr for Preset {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "encrypt" => Ok(Self::Encrypt),
-            "object-store" => Ok(Self::ObjectStore),
-            _ => Err("must be 'encrypt' or 'object-store'"),
-        }
+        let preset = Self::ALL.into_iter().find(|preset| preset.name() == text);
+        preset.ok_or("must be 'encrypt', 'object-store' or 'monitor'")
     }
 }
 
 impl Preset {
+    const ALL: [Self; 3] = [Self::Encrypt, Self::ObjectStore, Self::Monitor];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Encrypt => "encrypt",
+            Self::ObjectStore => "object-store",
+            Self::Monitor => "monitor",
+        }
+    }
+
+    /// Returns the preset that gives exactly the rules of `policy`, or `None` for a custom policy.
+    pub(super) fn of(policy: &PolicyResponse) -> Option<Self> {
+        let preset = Self::ALL
+            .into_iter()
+            .find(|preset| preset.allowed_paths(&keys_of(policy)) == policy.allow);
+        preset.filter(|_| policy.deny.is_empty() && !policy.allow.is_empty())
+    }
+
     /// Returns the paths that the application may request for the `keys`.
     pub(super) fn allowed_paths(self, keys: &[&str]) -> Patterns {
         let (operations, others): (&[&str], &[&str]) = match self {
             Self::Encrypt => (&["generate", "encrypt", "decrypt"], &[]),
+            Self::Monitor => (
+                &[],
+                &[
+                    "/v1/status",
+                    "/v1/ready",
+                    "/v1/metrics",
+                    "/v1/api",
+                    "/v1/diagnose",
+                    "/v1/cluster/status",
+                ],
+            ),
             Self::ObjectStore => (
                 &["create", "generate", "decrypt", "describe", "hmac"],
                 &["/v1/key/list/*", "/v1/status", "/v1/metrics", "/v1/api"],
@@ -51,20 +79,35 @@ impl Preset {
     }
 }
 
-/// Splits the values of `--keys` into patterns, or returns the message of a usage error.
-pub(super) fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
-    let patterns = Vec::from_iter(lists.iter().flat_map(|list| user_input::split_list(list)));
-    let is_valid = |pattern: &str| match pattern.strip_suffix('*') {
+/// Returns the patterns of the keys with which `policy` may generate data keys.
+pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
+    let patterns = policy
+        .allow
+        .0
+        .iter()
+        .filter_map(|rule| rule.strip_prefix("/v1/key/generate/"));
+    patterns
+        .filter(|pattern| is_valid_pattern(pattern))
+        .collect()
+}
+
+fn is_valid_pattern(pattern: &str) -> bool {
+    match pattern.strip_suffix('*') {
         // The start of a name may end with a character that a whole name can't end with.
         Some(start) => is_valid_key_name(&format!("{start}x")),
         None => is_valid_key_name(pattern),
-    };
-    match patterns.iter().find(|pattern| !is_valid(pattern)) {
+    }
+}
+
+/// Splits the values of `--keys` into patterns, or returns the message of a usage error.
+pub(super) fn key_patterns(lists: &[String]) -> Result<Vec<&str>, String> {
+    let patterns = Vec::from_iter(lists.iter().flat_map(|list| user_input::split_list(list)));
+    match patterns.iter().find(|pattern| !is_valid_pattern(pattern)) {
         Some(pattern) => Err(format!(
             "{} is neither a key name nor the start of one followed by '*'",
             quote(pattern)
         )),
-        None if patterns.is_empty() => Err("no keys specified".to_owned()),
+        None if patterns.is_empty() && !lists.is_empty() => Err("no keys specified".to_owned()),
         None => Ok(patterns),
     }
 }

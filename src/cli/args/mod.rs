@@ -19,7 +19,7 @@ use super::file::args::FileCommand;
 pub(super) use super::identity::args::{
     IdentityArgs, IdentityAwsArgs, IdentityCommand, IdentityNewArgs,
 };
-pub(super) use super::init::args::InitArgs;
+pub(super) use super::init::args::{CertCommand, InitArgs};
 pub(super) use super::key::args::{
     KeyCommand, KeyEditArgs, KeyListArgs, KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs,
     KeyRotateArgs, KeyUseArgs, KeyVersionCommand,
@@ -114,6 +114,16 @@ pub(super) enum Command {
     Access {
         #[command(subcommand)]
         command: AccessCommand,
+    },
+    /// Renew the certificates of a cluster from 'kes init'
+    #[command(
+        subcommand_required = true,
+        arg_required_else_help = true,
+        override_usage = "kes cert <command>"
+    )]
+    Cert {
+        #[command(subcommand)]
+        command: CertCommand,
     },
     /// Inspect policies, or change them (cluster only)
     #[command(

@@ -8,7 +8,9 @@ pub(crate) mod dev_trust;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
+use keswick_base::identity::Identity;
 use keswick_base::text::user_input;
 use keswick_client::{Client, ClientConfig, ClientError, Credentials, TrustedServerCertificates};
 use keswick_crypto::api_key::{ApiKey, ApiKeyError};
@@ -43,6 +45,9 @@ const CA_FILE: &str = "KES_CA_FILE";
 
 /// Endpoint that is used if no server is configured.
 const DEFAULT_SERVER: &str = "127.0.0.1:7373";
+
+/// Identity of the first client that the command has built.
+static IDENTITY: OnceLock<Option<Identity>> = OnceLock::new();
 
 /// Error while building a client.
 #[derive(Debug, thiserror::Error)]
@@ -200,11 +205,21 @@ pub(super) fn ca_file() -> Option<PathBuf> {
     (!file.is_empty()).then(|| file.into())
 }
 
+/// Returns the identity with which the command has contacted a server, or `None` if that is unknown.
+pub(super) fn used_identity() -> Option<&'static Identity> {
+    IDENTITY.get()?.as_ref()
+}
+
 fn connection(
     flags: &ConnectionFlags,
     settings: &Settings,
     credentials: Credentials,
 ) -> Result<Connection, Failure> {
+    IDENTITY.get_or_init(|| match &credentials {
+        Credentials::ApiKey(key) => Some(key.identity()),
+        Credentials::Certificate { chain, .. } => certificate::identity_of(chain.first()?).ok(),
+        _ => None,
+    });
     let endpoints = settings.endpoints();
     let config = ClientConfig {
         trust: trust(flags, &endpoints),

@@ -11,7 +11,7 @@ use crate::cli::terminal::output::{Output, Style};
 use crate::cli::terminal::progress::with_progress;
 
 /// Maximum number of requests in flight.
-const CONCURRENT_REQUESTS: usize = 8;
+pub(in crate::cli) const CONCURRENT_REQUESTS: usize = 8;
 
 /// An identity with its policy.
 #[derive(Serialize)]

@@ -8,11 +8,17 @@ use std::time::Duration;
 use keswick_base::name::is_valid_name;
 use keswick_base::secret::SecretString;
 use keswick_client::{Client, ClientError};
+use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
 use keswick_wire::cluster::JoinRequest;
 
 use super::args::AddArgs;
+use super::certificates::{
+    CERTIFICATE_FILE, KEY_FILE, add_trusted, encode_certificates, is_signed_by, names_for,
+    new_key_pair, read_certificates, trusted_authority,
+};
 use super::layout::{PORT_STEP, PlannedNode, check_host};
-use super::{CONFIG_FILE, node_directories, server_key_pair, start_command};
+use super::node_config::NodeConfig;
+use super::{CONFIG_FILE, node_directories, start_command};
 use crate::cli::args::ConnectionFlags;
 use crate::cli::args::positional::Arguments;
 use crate::cli::environment_file::{SERVER_CERTIFICATES, with_server};
@@ -72,7 +78,14 @@ pub(in crate::cli) async fn run(args: &AddArgs) -> Result<Option<Client>, Failur
     let configs: Vec<_> = nodes.iter().map(add_member).collect::<Result<_, _>>()?;
     let home = args.directory.join(name);
     if existing.is_none() {
-        write_node(&node, &home, &nodes[0], configs[0].expose())?;
+        let authority = trusted_authority(&args.directory)?;
+        write_node(
+            &node,
+            &home,
+            &nodes[0],
+            configs[0].expose(),
+            authority.as_ref(),
+        )?;
     }
     for (other, config) in nodes
         .iter()
@@ -81,7 +94,7 @@ pub(in crate::cli) async fn run(args: &AddArgs) -> Result<Option<Client>, Failur
     {
         files::rewrite(&other.directory.join(CONFIG_FILE), config.expose())?;
     }
-    announce_to_clients(&args.directory, &home, &node)?;
+    let needs_trust = announce_to_clients(&args.directory, &home, &node)?;
 
     let (output, directory) = (
         Output::detect(),
@@ -94,12 +107,17 @@ pub(in crate::cli) async fn run(args: &AddArgs) -> Result<Option<Client>, Failur
         return Ok(None);
     };
     join_when_running(&client, &node, &request).await?;
-    let others = match node.home {
-        Some(_) => String::new(),
-        None => format!(
-            "Give the new {SERVER_CERTIFICATES} to all clients, and add the node to 'cluster.members' on the other machines.\n"
-        ),
-    };
+    let trust = needs_trust.then(|| {
+        format!("Clients reject the node until they have the new {SERVER_CERTIFICATES}.\n")
+    });
+    let members = node.home.as_ref().map_or(
+        "Add the node to 'cluster.members' on the other machines.\n",
+        |_| "",
+    );
+    let others = format!(
+        "Applications do not know the node yet. After that, run 'kes access grant APPLICATION' for each, and restart it.\n{}{members}",
+        trust.unwrap_or_default()
+    );
     output.print(&format!("Added {name}. To use it too, load the new list of servers: . {directory}/admin.env\n{others}"))?;
     Ok(Some(client))
 }
@@ -141,6 +159,14 @@ impl ExistingNode {
     fn home(&self) -> Option<&Path> {
         let home = self.cluster.path.parent()?;
         (home.canonicalize().ok()? == self.directory.canonicalize().ok()?).then_some(home)
+    }
+
+    /// Returns whether the node runs on this machine, with the key pair that `authority` has put into its directory.
+    fn uses(&self, authority: &Authority) -> bool {
+        self.home().is_some_and(|home| {
+            self.tls.key == home.join(KEY_FILE) && self.tls.cert == home.join(CERTIFICATE_FILE)
+        }) && read_certificates(&self.tls.cert)
+            .is_ok_and(|chain| is_signed_by(authority, &chain[0]))
     }
 
     fn host(&self) -> &str {
@@ -267,6 +293,7 @@ fn write_node(
     home: &Path,
     model: &ExistingNode,
     config: &str,
+    authority: Option<&Authority>,
 ) -> Result<(), Failure> {
     let mut config = SecretString::new(config.to_owned());
     let mut directories = vec![home.to_owned()];
@@ -290,27 +317,11 @@ fn write_node(
             &data.to_string_lossy(),
         )?;
     }
-    let interface = node.home.as_ref().map_or("", |_| &node.host);
-    let mut settings = vec![
-        (&[][..], "address", format!("{interface}:{}", node.port)),
-        (&["cluster"], "name", node.name.clone()),
-        (
-            &["cluster"],
-            "address",
-            format!("{interface}:{}", node.port + 1),
-        ),
-        (&["cluster"], "advertise", node.address(node.port + 1)),
-    ];
-    settings.extend(
-        model
-            .cluster
-            .api
-            .as_ref()
-            .map(|_| (&["cluster"][..], "api", node.url())),
-    );
-    for (section, key, value) in settings {
-        config = model.set(config.expose(), section, key, &value)?;
-    }
+    let mut config = NodeConfig {
+        directory: model.directory.clone(),
+        text: config,
+    };
+    config.set_addresses(node)?;
 
     let mut contents = Vec::new();
     let sources = [
@@ -327,14 +338,16 @@ fn write_node(
                     SharedSecretLocation::Value(_) => None,
                 }),
         );
-    match node.home {
-        // On one machine, the nodes share a certificate, so that clients need no new one.
-        Some(_) => copied.extend([&model.tls.key, &model.tls.cert]),
-        None => {
-            let (key, certificate) = server_key_pair(&node.host)?;
-            contents.push((home.join("server.key"), key));
-            contents.push((home.join("server.crt"), SecretString::new(certificate)));
-        }
+    if node.home.is_some() && !authority.is_some_and(|authority| model.uses(authority)) {
+        // Without an authority, the nodes on one machine share a certificate, so that clients need no new one.
+        copied.extend([&model.tls.key, &model.tls.cert]);
+    } else {
+        let (key, chain) = new_key_pair(authority, &names_for(&node.host))?;
+        contents.push((home.join(KEY_FILE), key));
+        contents.push((
+            home.join(CERTIFICATE_FILE),
+            SecretString::new(encode_certificates(&chain)),
+        ));
     }
     copied.dedup();
     // A node on this machine shares the files that are outside of the model's directory.
@@ -346,23 +359,19 @@ fn write_node(
         ));
     }
     // Write the configuration last, because it marks the directory as complete.
-    contents.push((home.join(CONFIG_FILE), config));
+    contents.push((home.join(CONFIG_FILE), config.text));
     Ok(files::create_tree(&directories, &contents)?)
 }
 
-/// Adds the certificate and the URL of `node` to the files for clients in `directory`.
-fn announce_to_clients(directory: &Path, home: &Path, node: &PlannedNode) -> Result<(), Failure> {
+/// Adds the certificate and the URL of `node` to the files for clients in `directory`. Returns whether clients need that
+/// certificate, because no authority of this program has signed it.
+fn announce_to_clients(directory: &Path, home: &Path, node: &PlannedNode) -> Result<bool, Failure> {
+    let mut needs_trust = false;
     if node.home.is_none() {
-        let path = directory.join(SERVER_CERTIFICATES);
-        let (trusted, certificate) = (
-            files::read_text(&path)?,
-            files::read_text(&home.join("server.crt"))?,
-        );
-        if !trusted.expose().contains(certificate.expose().trim()) {
-            files::rewrite(
-                &path,
-                &format!("{}\n{}", trusted.expose().trim_end(), certificate.expose()),
-            )?;
+        let chain = read_certificates(&home.join(CERTIFICATE_FILE))?;
+        needs_trust = !has_keswick_issuer(&chain[0]);
+        for certificate in chain.iter().filter(|_| needs_trust) {
+            add_trusted(directory, certificate)?;
         }
     }
     let path = directory.join("admin.env");
@@ -375,7 +384,7 @@ fn announce_to_clients(directory: &Path, home: &Path, node: &PlannedNode) -> Res
             &format!("add {} to KES_SERVER in {}", node.url(), path.display()),
         ),
     }
-    Ok(())
+    Ok(needs_trust)
 }
 
 /// Waits until `node` responds to clients, and then adds it to the cluster of `client`.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, value_parser};
+use clap::{Args, Subcommand, value_parser};
 
 use crate::cli::args::flags::ConnectionFlags;
 
@@ -11,20 +11,23 @@ use crate::cli::args::flags::ConnectionFlags;
 #[command(
     override_usage = "kes init [options] [<directory>]",
     after_help = "The directory is 'kes-cluster' by default, and must be missing or empty. Nothing is started.\n\n\
-                  Examples:\n    $ kes init\n    $ kes init --nodes 3\n    $ kes init --root-key root.key\n    \
+                  Examples:\n    $ kes init\n    $ kes init --nodes 3\n    $ kes init --from kept/kes-cluster\n    \
                   $ kes init --hosts node1.example.org,node2.example.org,node3.example.org"
 )]
 pub(in crate::cli) struct InitArgs {
-    /// Number of nodes that run on this machine, and accept only local clients
-    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = value_parser!(u16).range(1..=7))]
-    pub(in crate::cli) nodes: u16,
+    /// Number of nodes that run on this machine, and accept only local clients; 1 by default
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(1..=7))]
+    pub(in crate::cli) nodes: Option<u16>,
     /// Comma-separated names or IP addresses of machines that each run one node as a service
     #[arg(long, value_name = "HOSTS", conflicts_with = "nodes")]
     pub(in crate::cli) hosts: Vec<String>,
-    /// Port for clients. The next port is for other nodes; each further local node adds 10
-    #[arg(long, value_name = "PORT", default_value = "7373", value_parser = value_parser!(u16).range(1..=65_400))]
-    pub(in crate::cli) port: u16,
-    /// Use the root key in this file instead of a new one, to restore a snapshot into the new cluster
+    /// Port for clients, 7373 by default. The next port is for other nodes; each further local node adds 10
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..=i64::from(super::layout::PORT_MAX)))]
+    pub(in crate::cli) port: Option<u16>,
+    /// Prepare the restore of a lost cluster: keep the secrets, settings and nodes of this directory of 'kes init'
+    #[arg(long, value_name = "DIR")]
+    pub(in crate::cli) from: Option<PathBuf>,
+    /// Use the root key in this file. Without '--from', the admin and the certificates are new, as for a rehearsal
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) root_key: Option<PathBuf>,
     #[arg(hide = true, num_args = 0..)]
@@ -36,7 +39,7 @@ pub(in crate::cli) struct InitArgs {
 #[command(
     override_usage = "kes cluster add [options] <name>",
     after_help = "Extends a directory of 'kes init'. The new node gets a copy of another node's configuration, and is added\n\
-                  to 'cluster.members' of all nodes in the directory, to admin.env and to servers.crt. The command prints\n\
+                  to 'cluster.members' of all nodes in the directory, and to admin.env. The command prints\n\
                   how to start the node, and waits for it for an hour. Repeat the command if it was interrupted.\n\n\
                   Examples:\n    $ kes cluster add node2\n    $ kes cluster add --host node4.example.org node4"
 )]
@@ -77,6 +80,41 @@ pub(in crate::cli) struct SaveIdArgs {
     pub(in crate::cli) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
     pub(in crate::cli) rest: Vec<PathBuf>,
+}
+
+/// The commands under `kes cert`.
+#[derive(Subcommand)]
+pub(in crate::cli) enum CertCommand {
+    Renew(RenewArgs),
+}
+
+/// Renew the certificates that nodes present to clients
+#[derive(Args)]
+#[command(
+    override_usage = "kes cert renew [options] [<node>...]",
+    after_help = "Changes a directory of 'kes init', and prints what to copy to other machines. The certificates keep their\n\
+                  names and addresses, and clients need no change. A directory without an authority first gets one, as with\n\
+                  '--new-authority'.\n\n\
+                  Examples:\n    $ kes cert renew\n    $ kes cert renew node2\n    $ kes cert renew --new-authority"
+)]
+pub(in crate::cli) struct RenewArgs {
+    /// Directory that 'kes init' has written
+    #[arg(long, value_name = "DIR", default_value = super::DEFAULT_DIRECTORY)]
+    pub(in crate::cli) directory: PathBuf,
+    /// Step 1 of replacing the authority: create a new one, and add it to servers.crt
+    #[arg(long, group = "step", conflicts_with = "nodes")]
+    pub(in crate::cli) new_authority: bool,
+    /// Step 2, when all clients have that file: renew with the new authority
+    #[arg(long, group = "step")]
+    pub(in crate::cli) switch: bool,
+    /// Step 3, when all nodes have switched: remove the former authority and certificates from servers.crt
+    #[arg(long, group = "step", conflicts_with = "nodes")]
+    pub(in crate::cli) drop_old: bool,
+    /// With '--drop-old', continue although a node is not reached
+    #[arg(short, long, requires = "drop_old")]
+    pub(in crate::cli) force: bool,
+    #[arg(hide = true, num_args = 0..)]
+    pub(in crate::cli) nodes: Vec<String>,
 }
 
 /// Checks a cluster ID, and returns it in lower case.

@@ -12,6 +12,12 @@ use crate::cli::terminal::output::quote;
 /// Distance between the ports of two nodes on one machine.
 pub(super) const PORT_STEP: u16 = 10;
 
+/// Port for clients, unless `--port` is given.
+const DEFAULT_PORT: u16 = 7373;
+
+/// Highest port of the first node, which leaves ports for further ones.
+pub(super) const PORT_MAX: u16 = 65_400;
+
 /// A node of the new cluster.
 pub(super) struct PlannedNode {
     pub(super) name: String,
@@ -25,14 +31,46 @@ pub(super) struct PlannedNode {
 
 /// Returns the nodes that `args` asks for, or the message of a usage error. `directory` is absolute.
 pub(super) fn plan(args: &InitArgs, directory: &str) -> Result<Vec<PlannedNode>, String> {
+    plan_with_port(args, directory, args.port.unwrap_or(DEFAULT_PORT))
+}
+
+/// Returns the nodes like [`plan`], but takes from the `former` nodes what `args` leaves open.
+pub(super) fn plan_like(
+    args: &InitArgs,
+    directory: &str,
+    former: &[PlannedNode],
+) -> Result<Vec<PlannedNode>, String> {
+    if args.nodes.is_some() || !args.hosts.is_empty() {
+        return plan_with_port(
+            args,
+            directory,
+            args.port.unwrap_or(former[0].port.min(PORT_MAX)),
+        );
+    }
+    Ok(Vec::from_iter((0..).zip(former).map(|(index, old)| {
+        PlannedNode {
+            name: old.name.clone(),
+            host: old.host.clone(),
+            port: args.port.map_or(old.port, |port| {
+                port + old.home.as_ref().map_or(0, |_| PORT_STEP * index)
+            }),
+            home: old
+                .home
+                .as_ref()
+                .map(|_| format!("{directory}/{}", old.name)),
+        }
+    })))
+}
+
+fn plan_with_port(args: &InitArgs, directory: &str, port: u16) -> Result<Vec<PlannedNode>, String> {
     let nodes = match args.hosts.is_empty() {
-        true => Vec::from_iter((1..=args.nodes).map(|number| PlannedNode {
+        true => Vec::from_iter((1..=args.nodes.unwrap_or(1)).map(|number| PlannedNode {
             name: format!("node{number}"),
             host: "127.0.0.1".to_owned(),
-            port: args.port + PORT_STEP * (number - 1),
+            port: port + PORT_STEP * (number - 1),
             home: Some(format!("{directory}/node{number}")),
         })),
-        false => services(args)?,
+        false => services(args, port)?,
     };
     match nodes.len() {
         0 => Err("no host specified".to_owned()),
@@ -41,7 +79,7 @@ pub(super) fn plan(args: &InitArgs, directory: &str) -> Result<Vec<PlannedNode>,
     }
 }
 
-fn services(args: &InitArgs) -> Result<Vec<PlannedNode>, String> {
+fn services(args: &InitArgs, port: u16) -> Result<Vec<PlannedNode>, String> {
     let mut seen = HashSet::new();
     let hosts = args
         .hosts
@@ -55,7 +93,7 @@ fn services(args: &InitArgs) -> Result<Vec<PlannedNode>, String> {
         Ok(PlannedNode {
             name: format!("node{number}"),
             host: host.to_owned(),
-            port: args.port,
+            port,
             home: None,
         })
     });

@@ -1,29 +1,37 @@
-//! `kes init`: writes everything that a new cluster needs into one directory. `kes cluster add` and
-//! `kes cluster save-id` change these files later.
+//! `kes init`: writes everything that a new cluster needs into one directory. `kes cluster add`,
+//! `kes cluster save-id` and `kes cert renew` change these files later.
 
 pub(super) mod add_node;
 pub(super) mod args;
+mod certificates;
+mod from_directory;
 mod layout;
+mod node_config;
+pub(super) mod renew;
 pub(super) mod save_id;
 #[cfg(test)]
 mod tests;
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::RootKey;
-use keswick_crypto::tls::certificate::CertificateRequest;
+use keswick_crypto::tls::pem;
 
+use self::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
+    new_key_pair,
+};
+use self::from_directory::{POSTPONED_MARKER, Prepared};
 use self::layout::PlannedNode;
 use super::args::InitArgs;
 use super::args::positional::Arguments;
 use super::environment_file::{EnvironmentFile, SERVER_CERTIFICATES, absolute_directory};
 use super::failure::Failure;
 use super::files;
-use super::identity::{IdentityError, api_key_line, key_pair};
+use super::identity::{IdentityError, api_key_line};
 use super::terminal::output::{Output, shell_word};
 use crate::node::read_root_key_file;
 
@@ -31,6 +39,9 @@ const DEFAULT_DIRECTORY: &str = "kes-cluster";
 
 /// Name of the configuration file in the directory of a node.
 const CONFIG_FILE: &str = "config.yml";
+
+const ROOT_KEY_FILE: &str = "root.key";
+const ADMIN_KEY_FILE: &str = "admin.apikey";
 
 /// Runs `kes init`.
 pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
@@ -55,15 +66,33 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
             "'{given}' is not empty, and nothing was changed; for another cluster, run 'kes init <directory>'"
         )));
     }
-    let root_key = match &args.root_key {
-        Some(file) => read_root_key_file(file).map_err(|error| {
-            Failure::Refused(error.to_string().replacen("--key", "--root-key", 1))
-        })?,
-        None => RootKey::generate().map_err(IdentityError::from)?,
-    };
+    let root_key = args.root_key.as_deref().map(read_root_key_file).transpose();
+    let root_key = root_key
+        .map_err(|error| Failure::Refused(error.to_string().replacen("--key", "--root-key", 1)))?;
+    let to_file = |key: RootKey| SecretString::new([key.to_text().expose(), "\n"].concat());
+    let shown = shell_word(given.trim_end_matches('/'));
+    if let Some(kept) = &args.from {
+        let prepared =
+            from_directory::prepare(args, kept, directory, root_key.map(to_file).as_ref())?;
+        return Ok(restore_instructions(&prepared, &shown));
+    }
+    let note = root_key.as_ref().map_or("", |_| {
+        "\nThe admin and the certificates are new, so existing clients reject this cluster. To keep them, use '--from' instead.\n"
+    });
+    let root_key = root_key
+        .map_or_else(RootKey::generate, Ok)
+        .map_err(IdentityError::from)?;
+    files::create_tree(
+        &directories(&root, &nodes),
+        &generate(&nodes, directory, &to_file(root_key))?,
+    )?;
+    Ok(instructions(&nodes, &shown) + note)
+}
 
-    let mut directories = Vec::from_iter((!root.is_dir()).then(|| root.clone()));
-    for node in &nodes {
+/// Returns the directories that have to be created for the `nodes` in `root`, parents first.
+fn directories(root: &Path, nodes: &[PlannedNode]) -> Vec<PathBuf> {
+    let mut directories = Vec::from_iter((!root.is_dir()).then(|| root.to_owned()));
+    for node in nodes {
         directories.push(root.join(&node.name));
         directories.extend(
             node.home
@@ -71,67 +100,50 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
                 .map(|home| Path::new(home).join("snapshots")),
         );
     }
-    files::create_tree(&directories, &generate(&nodes, directory, &root_key)?)?;
-    Ok(instructions(
-        &nodes,
-        &shell_word(given.trim_end_matches('/')),
-    ))
+    directories
 }
 
 /// Returns the path and content of each file.
 fn generate(
     nodes: &[PlannedNode],
     directory: &str,
-    root_key: &RootKey,
-) -> Result<Vec<(PathBuf, SecretString)>, IdentityError> {
-    let admin = ApiKey::generate()?;
-    let (mut files, mut certificates) = (Vec::new(), String::new());
-    let mut add = |name: &str, parts: &[&str]| {
+    root_key: &SecretString,
+) -> Result<Vec<(PathBuf, SecretString)>, Failure> {
+    let (admin, authority) = (
+        ApiKey::generate().map_err(IdentityError::from)?,
+        new_authority()?,
+    );
+    let mut files = Vec::new();
+    let mut add = |name: &str, text: &str| {
         files.push((
-            PathBuf::from(format!("{directory}/{name}")),
-            SecretString::new(parts.concat()),
-        ));
+            Path::new(directory).join(name),
+            SecretString::new(text.to_owned()),
+        ))
     };
     for node in nodes {
-        let (name, (key, certificate)) = (&node.name, server_key_pair(&node.host)?);
-        add(
-            &format!("{name}/config.yml"),
-            &[&node.config(nodes, &admin.identity())],
+        let (name, (key, chain)) = (
+            &node.name,
+            new_key_pair(Some(&authority), &names_for(&node.host))?,
         );
         add(
-            &format!("{name}/root.key"),
-            &[root_key.to_text().expose(), "\n"],
+            &format!("{name}/{CONFIG_FILE}"),
+            &node.config(nodes, &admin.identity()),
         );
-        add(&format!("{name}/server.key"), &[key.expose()]);
-        add(&format!("{name}/server.crt"), &[&certificate]);
-        certificates.push_str(&certificate);
+        add(&format!("{name}/{ROOT_KEY_FILE}"), root_key.expose());
+        add(&format!("{name}/{KEY_FILE}"), key.expose());
+        add(
+            &format!("{name}/{CERTIFICATE_FILE}"),
+            &encode_certificates(&chain),
+        );
     }
-    add(SERVER_CERTIFICATES, &[&certificates]);
-    add("admin.apikey", &[api_key_line(&admin).expose()]);
-    add("admin.env", &[&admin_environment(nodes, directory)]);
-    Ok(files)
-}
-
-/// Returns a private key and a self-signed certificate for `host` and for clients on the same machine, both as PEM.
-fn server_key_pair(host: &str) -> Result<(SecretString, String), IdentityError> {
-    let (mut dns, mut ips) = (
-        vec!["localhost".to_owned()],
-        vec![IpAddr::from(Ipv4Addr::LOCALHOST)],
+    add(AUTHORITY_FILE, authority.to_pem().expose());
+    add(
+        SERVER_CERTIFICATES,
+        &pem::encode_certificate(authority.certificate()),
     );
-    match host.parse() {
-        Ok(ip) => ips.push(ip),
-        Err(_) => dns.push(host.to_owned()),
-    }
-    dns.dedup();
-    ips.dedup();
-    let request = CertificateRequest {
-        common_name: None,
-        dns: &dns,
-        ips: &ips,
-        not_after: key_pair::LONG_LIFETIME,
-        server_auth: true,
-    };
-    key_pair::encode(&ApiKey::generate()?, &request)
+    add(ADMIN_KEY_FILE, api_key_line(&admin).expose());
+    add("admin.env", &admin_environment(nodes, directory));
+    Ok(files)
 }
 
 /// Returns the shell commands that let `kes` act as the admin.
@@ -140,7 +152,7 @@ fn admin_environment(nodes: &[PlannedNode], directory: &str) -> String {
         purpose: "Lets 'kes' act as the admin of this cluster. Load it with: . ./admin.env",
         directory,
         servers: &Vec::from_iter(nodes.iter().map(PlannedNode::url)),
-        api_key_file: "admin.apikey",
+        api_key_file: ADMIN_KEY_FILE,
         ca_file: Some(SERVER_CERTIFICATES),
     };
     file.for_kes()
@@ -181,26 +193,68 @@ fn start_command(
     }
 }
 
-/// Returns what was written, and the next commands. `directory` is quoted for a shell.
-fn instructions(nodes: &[PlannedNode], directory: &str) -> String {
-    let starts = nodes.iter().map(|node| start_command(node, directory));
-    let place = match nodes.iter().any(|node| node.home.is_some()) {
-        true => "in a terminal of its own",
-        false => "on its machine, with the package and a copy of the node's directory",
-    };
-    let save_id = match nodes.iter().any(|node| node.home.is_some()) {
-        true => format!("kes cluster save-id {directory}"),
-        false => "sudo kes cluster save-id --id ID /etc/kes/config.yml   # on each machine, with the ID from step 2".to_owned(),
+/// Returns the first two steps of the instructions. `directory` is quoted for a shell.
+fn start_steps(nodes: &[PlannedNode], directory: &str) -> String {
+    let starts = String::from_iter(nodes.iter().map(|node| start_command(node, directory)));
+    let place = match nodes[0].home {
+        Some(_) => "in a terminal of its own",
+        None => "on its machine, with the package and a copy of the node's directory",
     };
     format!(
-        "Created {directory}. Keep these two files secret, and copy them to a safe place:\n\n    \
-         {directory}/node1/root.key   encrypts all keys and snapshots; without it, they are lost\n    \
-         {directory}/admin.apikey     permits everything\n\n\
-         1. Start each node {place}:\n\n{}\n\
+        "1. Start each node {place}:\n\n{starts}\n\
          2. Use the cluster as the admin:\n\n    \
-         . {directory}/admin.env && kes cluster status --wait\n\n\
-         3. Prevent the nodes from ever founding another cluster:\n\n    \
-         {save_id}\n",
-        String::from_iter(starts)
+         . {directory}/admin.env && kes cluster status --wait\n\n"
+    )
+}
+
+fn save_id_step(nodes: &[PlannedNode], directory: &str) -> String {
+    let command = match nodes[0].home {
+        Some(_) => &format!("kes cluster save-id {directory}"),
+        None => {
+            "sudo kes cluster save-id --id ID /etc/kes/config.yml   # on each machine, with the ID that 'kes cluster status' shows now"
+        }
+    };
+    format!("Prevent the nodes from ever founding another cluster:\n\n    {command}\n")
+}
+
+/// Returns what was written, and the next commands. `directory` is quoted for a shell.
+fn instructions(nodes: &[PlannedNode], directory: &str) -> String {
+    format!(
+        "Created {directory}. Copy the whole directory to a safe place, and again after each change: a restore needs it.\n\
+         Keep it secret, above all these files:\n\n    \
+         {directory}/node1/root.key   encrypts all keys and snapshots; without it, they are lost\n    \
+         {directory}/admin.apikey     permits everything\n    \
+         {directory}/authority.key    signs the certificates that clients trust; no node or client needs it\n\n{}3. {}",
+        start_steps(nodes, directory),
+        save_id_step(nodes, directory)
+    )
+}
+
+/// Returns the next commands after `kes init --from`. `directory` is quoted for a shell.
+fn restore_instructions(
+    Prepared {
+        nodes,
+        has_postponed_settings,
+    }: &Prepared,
+    directory: &str,
+) -> String {
+    let enable = format!("sed -i 's/^{POSTPONED_MARKER}//'");
+    let on_machines = match nodes[0].home {
+        Some(_) => "",
+        None => &format!("    sudo {enable} /etc/kes/config.yml   # on each machine\n"),
+    };
+    let last_step = match has_postponed_settings {
+        true => &format!(
+            "\n5. Enable the sections 'keys' and 'aws_kms' again, which would have hindered the restore:\n\n    \
+             {enable} {directory}/*/config.yml\n{on_machines}    kes reload\n"
+        ),
+        false => "",
+    };
+    format!(
+        "Created {directory} for a restore. Stop the former cluster for good, and give the nodes empty data directories.\n\
+         If the root key was rotated after the directory was kept, begin again with '--root-key'.\n\n{}\
+         3. Restore the latest snapshot:\n\n    kes cluster snapshot restore FILE\n\n4. {}{last_step}",
+        start_steps(nodes, directory),
+        save_id_step(nodes, directory)
     )
 }

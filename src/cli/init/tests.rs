@@ -16,9 +16,10 @@ fn init_with(
 ) -> Result<String, String> {
     let args = InitArgs {
         root_key,
-        nodes: 1,
+        nodes: None,
+        from: None,
         hosts: hosts.iter().map(ToString::to_string).collect(),
-        port: 7373,
+        port: None,
         rest: vec![directory.display().to_string()],
     };
     initialize(&args).map_err(|failure| failure.to_string())
@@ -88,5 +89,68 @@ fn a_cluster_for_a_restore_gets_the_given_root_key() {
     assert_eq!(
         read(old.join("node1/root.key")),
         read(new.join("node3/root.key"))
+    );
+}
+
+#[test]
+fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_key() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| parent.path().join(name);
+    let read = |name: &str| fs::read_to_string(path(name)).expect("a file");
+    let restore = |name: &str, host: &str| {
+        let (hosts, rest) = (
+            vec![host.to_owned()],
+            vec![path(name).display().to_string()],
+        );
+        let args = InitArgs {
+            nodes: None,
+            hosts,
+            port: None,
+            from: Some(path("old")),
+            root_key: None,
+            rest,
+        };
+        initialize(&args).map_err(|failure| failure.to_string())
+    };
+    init(&path("old"), &["a,b,c"]).expect("files");
+    let more = format!(
+        "  id: '{:032}'\n  join_secret:\n    file: /etc/kes/join.secret\nkeys:\n  - name: ${{UNSET}}\n",
+        7
+    );
+    fs::write(
+        path("old/node1/config.yml"),
+        read("old/node1/config.yml") + &more,
+    )
+    .expect("written");
+    fs::write(path("old/node1/join.secret"), "secret").expect("written");
+    restore("new", "d").expect("files");
+    for file in [
+        "admin.apikey",
+        "authority.key",
+        "servers.crt",
+        "node1/root.key",
+        "node1/join.secret",
+    ] {
+        assert_eq!(
+            read(&format!("new/{file}")),
+            read(&format!("old/{file}")),
+            "{file}"
+        );
+    }
+    let config = config::load(&path("new/node1/config.yml")).expect("a configuration");
+    let cluster = config.cluster.expect("a cluster");
+    assert!(config.keys.is_empty() && cluster.id.is_none() && cluster.join_secrets.is_some());
+    assert_eq!(cluster.members, [("node1".to_owned(), "d:7374".to_owned())]);
+    let [trusted, chain] = ["old/servers.crt", "new/node1/server.crt"]
+        .map(|file| certificates::read_certificates(&path(file)).expect("certificates"));
+    assert_eq!(
+        ["a", "d", "e"].map(|host| certificates::verifies(&trusted, &chain, Some(host))),
+        [true, true, false]
+    );
+
+    fs::remove_file(path("old/node1/root.key")).expect("removed");
+    assert!(
+        restore("third", "d").is_err_and(|error| error.contains("--root-key"))
+            && !path("third").exists()
     );
 }

@@ -3,12 +3,16 @@
 use keswick_client::ClientError;
 use keswick_wire::error::NOT_ALLOWED;
 
-use crate::cli::connect::ConnectError;
+use crate::cli::connect::{ConnectError, used_identity};
 use crate::cli::failure::Failure;
 
 /// Returns what the user can do about `failure`, or `None` if there is nothing to add to its message.
-pub(in crate::cli) fn hint_for(failure: &Failure) -> Option<&'static str> {
-    match failure {
+pub(in crate::cli) fn hint_for(failure: &Failure) -> Option<String> {
+    // Many commands wrap the server's message in their own.
+    if failure.to_string().contains(NOT_ALLOWED) {
+        return denial_hint();
+    }
+    let hint = match failure {
         Failure::Connect(ConnectError::NoCredentials) => Some(
             "KES_API_KEY works as well. After 'kes init', load the file 'admin.env' into this shell",
         ),
@@ -17,7 +21,17 @@ pub(in crate::cli) fn hint_for(failure: &Failure) -> Option<&'static str> {
         }
         Failure::Server { source, .. } => hint_for_request(source),
         _ => None,
-    }
+    };
+    hint.map(str::to_owned)
+}
+
+/// Says as whom the user has acted, or returns `None` if that is unknown.
+fn denial_hint() -> Option<String> {
+    Some(format!(
+        "you acted as the identity {}; 'kes identity info' shows its policy, and the error log of the server names the missing \
+         rule. To act as the admin, load 'admin.env'",
+        used_identity()?
+    ))
 }
 
 fn hint_for_request(error: &ClientError) -> Option<&'static str> {
@@ -32,9 +46,6 @@ fn hint_for_request(error: &ClientError) -> Option<&'static str> {
             "check that the server runs, and that KES_SERVER has its address"
         }
         ClientError::Api { status: 503, .. } => "'kes diagnose' shows the cause",
-        ClientError::Api { message, .. } if message == NOT_ALLOWED => {
-            "the error log of the server names the missing policy or rule"
-        }
         ClientError::Api {
             status: 400,
             message,

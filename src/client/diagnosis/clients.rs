@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use keswick_base::text::duration::display_seconds;
 use keswick_wire::diagnosis::{ClientProblemKind as Kind, ClientProblemSummary};
+use keswick_wire::error::TLS_ALERT_PREFIX;
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{Finding, Severity};
@@ -78,6 +79,9 @@ fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
             message,
             if latest.is_resolved {
                 "check that the client works again"
+            } else if rejects_server_certificate(latest) {
+                "the client rejects the server's certificate: give it the current servers.crt, and check the name that it \
+                 connects to; see 'Clients that no longer connect' in operate/certificates.md"
             } else {
                 action(latest.kind)
             },
@@ -96,8 +100,20 @@ fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
         {
             Warning
         }
+        _ if count >= REPEATED && rejects_server_certificate(latest) => Warning,
         _ => Note,
     }
+}
+
+/// Returns whether the client has ended its handshake with a TLS alert about a certificate.
+fn rejects_server_certificate(problem: &ClientProblemSummary) -> bool {
+    let alert = problem
+        .message
+        .strip_prefix(TLS_ALERT_PREFIX)
+        .filter(|_| problem.kind == Kind::Handshake);
+    alert.is_some_and(|alert| {
+        alert.contains("Certificate") || matches!(alert, "UnknownCA" | "DecryptError")
+    })
 }
 
 fn action(kind: Kind) -> &'static str {

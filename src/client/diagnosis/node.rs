@@ -207,7 +207,7 @@ fn server_certificate(report: &NodeReport) -> Option<Finding> {
         "the certificate in 'tls.cert' {verb} at {}",
         Timestamp::from_seconds(end)
     );
-    let action = "replace the file; see 'Renewed certificates' in operate/server.md";
+    let action = "run 'kes cert renew', or replace the file; see operate/certificates.md";
     let severity = Severity::critical_if(left < 3 * DAY);
     (left < 14 * DAY).then(|| Finding::new(severity, "server_certificate", message, action))
 }

@@ -88,6 +88,23 @@ pub fn self_signed(
     key: &ApiKey,
     request: &CertificateRequest<'_>,
 ) -> Result<CertificateDer<'static>, CertificateError> {
+    let mut params = parameters(key, request)?;
+    // Avoid `IsCa::ExplicitNoCa`, which would add a subject key identifier.
+    let mut no_ca = CustomExtension::from_oid_content(&BASIC_CONSTRAINTS, EMPTY_SEQUENCE.to_vec());
+    no_ca.set_criticality(true);
+    params.custom_extensions = vec![no_ca];
+
+    let certificate = params
+        .self_signed(&Signer::new(key))
+        .map_err(CertificateError::Signing)?;
+    Ok(certificate.der().clone())
+}
+
+/// Converts `request` for `key`, without the extension that says whether the certificate is that of a CA.
+pub(super) fn parameters(
+    key: &ApiKey,
+    request: &CertificateRequest<'_>,
+) -> Result<CertificateParams, CertificateError> {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
     params.serial_number = Some(SerialNumber::from(random::array::<16>()?.to_vec()));
@@ -102,19 +119,7 @@ pub fn self_signed(
             .extended_key_usages
             .push(ExtendedKeyUsagePurpose::ServerAuth);
     }
-    // Avoid `IsCa::ExplicitNoCa`, which would add a subject key identifier.
-    let mut no_ca = CustomExtension::from_oid_content(&BASIC_CONSTRAINTS, EMPTY_SEQUENCE.to_vec());
-    no_ca.set_criticality(true);
-    params.custom_extensions = vec![no_ca];
-
-    let signer = Signer {
-        key_pair: key.key_pair(),
-        public_key: key.public_key(),
-    };
-    let certificate = params
-        .self_signed(&signer)
-        .map_err(CertificateError::Signing)?;
-    Ok(certificate.der().clone())
+    Ok(params)
 }
 
 /// Returns the expiry time of a certificate in seconds since 1970.
@@ -169,9 +174,18 @@ fn alternative_names(request: &CertificateRequest<'_>) -> Result<Vec<SanType>, C
 }
 
 /// Signs certificates without copying the secret key. rcgen's own key pair type keeps a copy that is never wiped.
-struct Signer {
+pub(super) struct Signer {
     key_pair: Ed25519KeyPair,
     public_key: [u8; 32],
+}
+
+impl Signer {
+    pub(super) fn new(key: &ApiKey) -> Self {
+        Self {
+            key_pair: key.key_pair(),
+            public_key: key.public_key(),
+        }
+    }
 }
 
 impl PublicKeyData for Signer {
@@ -250,7 +264,7 @@ pub fn has_dns_or_ip_san(certificate_der: &[u8]) -> Result<bool, CertificateErro
     }
 }
 
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
+pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     let (rest, certificate) =
         X509Certificate::from_der(der).map_err(|_| CertificateError::Malformed)?;
     if !rest.is_empty() {

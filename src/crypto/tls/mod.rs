@@ -1,5 +1,6 @@
 //! Certificates and private keys for TLS.
 
+pub mod authority;
 pub mod certificate;
 pub mod chain;
 pub mod pem;

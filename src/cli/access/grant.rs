@@ -1,0 +1,307 @@
+//! `kes access grant`. A repeated command changes only what its flags ask for, and the servers and trusted certificates.
+
+use std::path::{Path, PathBuf};
+
+use keswick_access::authz::policy::Policy;
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::{Client, ClientError};
+use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
+use keswick_wire::policy::{Patterns, PolicyResponse};
+use keswick_wire::policy_request::WritePolicyRequest;
+use serde_json::json;
+
+use super::args::GrantArgs;
+use super::credentials::{Credentials, read_environment};
+use super::preset::{self, Preset};
+use super::{application, login_roles_of};
+use crate::cli::args::positional::Arguments;
+use crate::cli::connect;
+use crate::cli::environment_file::{DEFAULT_KEY, WrittenEnvironment};
+use crate::cli::failure::{Failure, OrFailure};
+use crate::cli::terminal::output::{Output, print_labeled_error, quote, shell_word};
+
+/// Runs `kes access grant`.
+pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes access grant", &args.rest);
+    let name = application(&mut arguments)?;
+    let keys = preset::key_patterns(&args.keys).map_err(|message| arguments.usage(message))?;
+    let usual_directory = PathBuf::from(format!("{name}-access"));
+    let directory = args.out.as_ref().unwrap_or(&usual_directory);
+    let credentials = Credentials::read_or_generate(directory)?;
+    if credentials.is_new && keys.is_empty() && args.preset.is_none() && args.out.is_none() {
+        return Err(arguments.usage(format!(
+            "there are no credentials in '{name}-access'; use '--keys' for a new application, or '--out' for another directory"
+        )));
+    }
+    let identity = credentials.key.identity();
+    let client = connect::connect(&args.connection)?.client;
+    let grant = Grant {
+        client: &client,
+        name,
+        identity: identity.as_str(),
+        context: format!("failed to give {} access: ", quote(name)),
+    };
+    let policy = match client.get_policy(name).await {
+        Err(error) if error.is_api(404, POLICY_NOT_FOUND) => None,
+        policy => Some(policy.or_failure(&grant.context)?),
+    };
+    // A further identity of the application gets the settings of the first one, if those are at hand.
+    let usual = policy
+        .as_ref()
+        .and_then(|_| read_environment(&usual_directory).ok()?);
+    let environment = credentials.environment.as_ref().or(usual.as_ref());
+    let wanted = Wanted::new(args.preset, keys, policy.as_ref(), environment)
+        .map_err(|message| arguments.usage(message))?;
+    let mut changes = grant.rule_changes(policy.as_ref(), &wanted.rules, args.force)?;
+    let has_rules = changes.is_empty();
+    let is_assigned = !credentials.is_new && grant.is_assigned(directory, args.reuse).await?;
+    // Change the server before writing the files. An API key in a file that has no access was then revoked, and was not left
+    // behind by an interrupted command.
+    let is_granted = grant
+        .change_server((!has_rules).then_some(&wanted.rules), is_assigned)
+        .await?;
+    changes.extend((!is_assigned).then(|| "gave the identity access".to_owned()));
+    changes.retain(|_| is_granted);
+    let written = credentials.write(name, wanted.default_key.as_deref(), client.endpoints());
+    if written.is_err() && credentials.is_new && !directory.join("apikey").exists() {
+        // Ignore the error: the API key is lost, so the assignment gives no client access.
+        let _ = client.delete_identity(identity.as_str()).await;
+    }
+    changes.extend(written?);
+    wanted.warn_if_default_key_is_denied();
+    let roles = login_roles_of(&client, name).await;
+    if !roles.is_empty() {
+        let label = if has_rules { "NOTE:" } else { "WARNING:" };
+        print_labeled_error(
+            label,
+            &format!(
+                "these login roles, and their unexpired tokens, also have this policy: {}",
+                roles.join(", ")
+            ),
+        );
+    }
+
+    let (output, shown) = (Output::detect(), directory.to_string_lossy());
+    if args.json {
+        let report = json!({
+            "policy": name, "identity": identity.as_str(), "allow": wanted.rules.allow.0, "directory": shown, "granted": is_granted,
+            "changes": changes, "login_roles": roles,
+        });
+        output.print_json(&report, true)?;
+    } else if is_granted {
+        let is_first = credentials.is_new && policy.is_none();
+        output.print(&grant.summary(&wanted, (!is_first).then_some(&changes), directory))?;
+    } else {
+        output.print(&grant.configuration(&wanted.rules))?;
+    }
+    is_granted.then_some(()).ok_or_else(|| Failure::Refused(format!(
+        "the credentials are in '{shown}', but have no access yet: a server without a cluster has its policies in its \
+         configuration. Add this policy there, and run 'kes reload'"
+    )))
+}
+
+/// What the application has after the command.
+struct Wanted {
+    rules: WritePolicyRequest,
+    /// MinIO's default key, or `None` if the application is no object store.
+    default_key: Option<String>,
+}
+
+impl Wanted {
+    /// Completes the `given` preset and `keys` from the existing `policy` and `environment`, or returns a usage error.
+    fn new<'a>(
+        given: Option<Preset>,
+        mut keys: Vec<&'a str>,
+        policy: Option<&'a PolicyResponse>,
+        environment: Option<&WrittenEnvironment>,
+    ) -> Result<Self, &'static str> {
+        let object_store = environment
+            .filter(|file| file.is_for_object_store())
+            .map(|_| Preset::ObjectStore);
+        let preset = given
+            .or(policy.and_then(Preset::of))
+            .or(object_store)
+            .unwrap_or(Preset::Encrypt);
+        let unchanged = policy.filter(|_| given.is_none() && keys.is_empty());
+        if keys.is_empty() && preset != Preset::Monitor {
+            keys = policy.map(preset::keys_of).unwrap_or_default();
+        }
+        let (allow, deny) = match (unchanged, preset, keys.is_empty()) {
+            (Some(policy), ..) => (policy.allow.clone(), policy.deny.clone()),
+            (None, Preset::Monitor, false) => {
+                return Err(
+                    "the preset 'monitor' uses no keys; leave out '--keys', or choose another '--preset'",
+                );
+            }
+            (None, Preset::Encrypt | Preset::ObjectStore, true) => {
+                return Err("no keys specified; use '--keys'");
+            }
+            (None, ..) => (preset.allowed_paths(&keys), Patterns::default()),
+        };
+        // Only '--preset' removes the variables of MinIO, whatever has happened to the policy.
+        let default_key =
+            (given.or(object_store).unwrap_or(preset) == Preset::ObjectStore).then(|| {
+                let kept = environment.and_then(WrittenEnvironment::default_key);
+                kept.map_or_else(
+                    || preset::default_key(keys.first().unwrap_or(&"*")),
+                    str::to_owned,
+                )
+            });
+        Ok(Self {
+            rules: WritePolicyRequest { allow, deny },
+            default_key,
+        })
+    }
+
+    fn warn_if_default_key_is_denied(&self) {
+        let policy = Policy::new(self.rules.allow.0.clone(), self.rules.deny.0.clone());
+        if let Some(key) = &self.default_key
+            && !policy.allows(format!("/v1/key/generate/{key}"))
+        {
+            print_labeled_error(
+                "WARNING:",
+                &format!(
+                    "the policy does not allow MinIO's default key '{key}'. If objects use that key, add it to '--keys'. Otherwise \
+                 change {DEFAULT_KEY} in 'env'"
+                ),
+            );
+        }
+    }
+}
+
+/// Returns the `items` as indented lines.
+fn indented<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
+    items
+        .into_iter()
+        .map(|item| format!("    {}\n", escape_for_display(item)))
+        .collect()
+}
+
+/// The access that one identity is about to get.
+struct Grant<'a> {
+    client: &'a Client,
+    /// Name of the application and of its policy.
+    name: &'a str,
+    identity: &'a str,
+    /// Start of all error messages.
+    context: String,
+}
+
+impl Grant<'_> {
+    /// Describes how `rules` differ from the existing `policy`. Fails if they would replace other rules, unless `force` is set.
+    fn rule_changes(
+        &self,
+        policy: Option<&PolicyResponse>,
+        rules: &WritePolicyRequest,
+        force: bool,
+    ) -> Result<Vec<String>, Failure> {
+        let Some(policy) = policy else {
+            return Ok(vec!["created the policy".to_owned()]);
+        };
+        let differences = [
+            ("new rule", &rules.allow, &policy.allow),
+            ("removed rule", &policy.allow, &rules.allow),
+            ("removed 'deny' rule", &policy.deny, &rules.deny),
+        ];
+        let changes = Vec::from_iter(differences.iter().flat_map(|(kind, one, other)| {
+            one.0
+                .difference(&other.0)
+                .map(move |rule| format!("{kind} {rule}"))
+        }));
+        match changes.is_empty() || force {
+            true => Ok(changes),
+            false => Err(self.refused(&format!(
+                "a policy of this name has other rules; see 'kes policy show {}'. Use '--force' to replace them, with these changes:\n{}",
+                self.name, indented(&changes).trim_end()
+            ))),
+        }
+    }
+
+    /// Writes the `rules`, if any, and assigns the policy. Returns `false` if the server has no cluster and needs a change.
+    async fn change_server(
+        &self,
+        rules: Option<&WritePolicyRequest>,
+        is_assigned: bool,
+    ) -> Result<bool, Failure> {
+        let changed = async {
+            if let Some(rules) = rules {
+                self.client.write_policy(self.name, rules).await?;
+            }
+            match is_assigned {
+                true => Ok(()),
+                false => self.client.assign_policy(self.name, self.identity).await,
+            }
+        };
+        match changed.await {
+            Err(ClientError::NotClustered) => Ok(false),
+            changed => changed.map(|()| true).or_failure(&self.context),
+        }
+    }
+
+    /// Returns the result for people. `changes` is `None` for a new application.
+    fn summary(&self, wanted: &Wanted, changes: Option<&[String]>, directory: &Path) -> String {
+        let changes = match changes {
+            None => "",
+            Some([]) => "Nothing has changed.\n",
+            Some(changes) => &format!(
+                "Changes, of which those to files need a restart of the application:\n\n{}\n",
+                indented(changes)
+            ),
+        };
+        let denied = (!wanted.rules.deny.is_empty())
+            .then(|| format!("It denies:\n\n{}\n", indented(&wanted.rules.deny.0)));
+        let default_key = wanted
+            .default_key
+            .as_ref()
+            .map(|key| format!("MinIO's default key is '{key}'.\n"));
+        format!(
+            "Identity {} has the policy {}, which allows:\n\n{}\n{}{changes}Keep its credentials secret. Load them with:\n\n    . {}\n",
+            self.identity,
+            quote(self.name),
+            indented(&wanted.rules.allow.0),
+            String::from_iter(denied.into_iter().chain(default_key)),
+            shell_word(&directory.join("env").to_string_lossy())
+        )
+    }
+
+    /// Returns whether the identity in `directory` has the policy. Fails if it has other rights, or may have been revoked.
+    async fn is_assigned(&self, directory: &Path, reuse: bool) -> Result<bool, Failure> {
+        let directory = directory.display();
+        match self.client.describe_identity(self.identity).await {
+            Ok(known) if known.policy == self.name => Ok(true),
+            Ok(known) => {
+                let owner = if known.admin {
+                    "the admin"
+                } else {
+                    &quote(&known.policy)
+                };
+                Err(self.refused(&format!("'{directory}' has the credentials of {owner}; choose another directory with '--out'")))
+            }
+            Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {
+                // A server without a cluster gets no assignment from this command, so nothing can be revived there.
+                match reuse || matches!(self.client.cluster_status().await, Err(ClientError::NotClustered)) {
+                    true => Ok(false),
+                    false => Err(self.refused(&format!(
+                        "the API key in '{directory}' was revoked, or is for another cluster. For a new API key, delete the \
+                         directory or choose another one with '--out'. To give this one access, use '--reuse'"
+                    ))),
+                }
+            }
+            Err(error) => Err(error).or_failure(&self.context),
+        }
+    }
+
+    /// Returns the policy as a section of a server's configuration.
+    fn configuration(&self, rules: &WritePolicyRequest) -> String {
+        let allow = String::from_iter(rules.allow.0.iter().map(|path| format!("    - {path}\n")));
+        format!(
+            "policy:\n  {}:\n    allow:\n{allow}    identities:\n    - {}\n",
+            self.name,
+            quote(self.identity)
+        )
+    }
+
+    fn refused(&self, problem: &str) -> Failure {
+        Failure::Refused(format!("{}{problem}", self.context))
+    }
+}

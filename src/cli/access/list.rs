@@ -1,0 +1,120 @@
+//! `kes access ls`: lists every policy as an application, with the identities and login roles that have it.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, stream};
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::{Client, ClientError};
+use keswick_wire::error::POLICY_NOT_FOUND;
+use serde::Serialize;
+
+use super::args::AccessListArgs;
+use super::preset::{Preset, keys_of};
+use crate::cli::args::positional::Arguments;
+use crate::cli::connect;
+use crate::cli::failure::{Failure, OrFailure as _};
+use crate::cli::identity::assignments::{self, CONCURRENT_REQUESTS};
+use crate::cli::terminal::output::{Output, Style};
+
+/// One application, in the form of the JSON output.
+#[derive(Default, Serialize)]
+struct Application {
+    name: String,
+    /// Name of the preset, `custom`, or `None` if login roles name a policy that doesn't exist.
+    preset: Option<&'static str>,
+    /// Key patterns of the preset.
+    keys: Vec<String>,
+    identities: Vec<String>,
+    login_roles: Vec<String>,
+}
+
+/// Runs `kes access ls`.
+pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
+    Arguments::new("kes access ls", &args.rest).finish()?;
+    let client = connect::connect(&args.connection)?.client;
+    let applications = fetch(&client)
+        .await
+        .or_failure("failed to list the applications: ")?;
+    let output = Output::detect();
+    if args.json {
+        return output.print_json(&applications, true);
+    }
+    let header = ["Application", "Preset", "Keys", "Identities", "Login roles"].map(str::to_owned);
+    let list = |items: &[String]| {
+        if items.is_empty() {
+            "-".to_owned()
+        } else {
+            items.join(",")
+        }
+    };
+    let rows = Vec::from_iter(applications.iter().map(|application| {
+        [
+            application.name.clone(),
+            application.preset.unwrap_or("(no policy)").to_owned(),
+            list(&application.keys),
+            application.identities.len().to_string(),
+            list(&application.login_roles),
+        ]
+    }));
+    let widths = [0, 1, 2, 3, 4].map(|column| {
+        rows.iter()
+            .chain([&header])
+            .map(|row| row[column].len())
+            .fold(0, usize::max)
+    });
+    let line = |row: &[String; 5]| {
+        let cells = String::from_iter(
+            row.iter()
+                .zip(widths)
+                .map(|(cell, width)| format!("{cell:width$}  ")),
+        );
+        escape_for_display(cells.trim_end()).into_owned()
+    };
+    let lines = String::from_iter(rows.iter().map(|row| line(row) + "\n"));
+    output.print(&format!(
+        "{}\n{lines}",
+        output.paint(Style::UNDERLINE, &line(&header))
+    ))
+}
+
+/// Returns all applications, sorted by name.
+async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
+    let (names, mut all) = (
+        client.list_policies("*").await?,
+        BTreeMap::<_, Application>::new(),
+    );
+    let mut policies = stream::iter(names.iter().map(|name| client.get_policy(name)))
+        .buffered(CONCURRENT_REQUESTS);
+    while let Some(policy) = policies.next().await {
+        let policy = match policy {
+            // The policy was deleted after it was listed.
+            Err(error) if error.is_api(404, POLICY_NOT_FOUND) => continue,
+            policy => policy?,
+        };
+        let (preset, application) = (
+            Preset::of(&policy),
+            all.entry(policy.name.clone()).or_default(),
+        );
+        application.preset = Some(preset.map_or("custom", Preset::name));
+        application.keys = preset
+            .iter()
+            .flat_map(|_| keys_of(&policy))
+            .map(str::to_owned)
+            .collect();
+    }
+    for assignment in assignments::describe(client, &client.list_identities("*").await?).await? {
+        if let Some(application) = all.get_mut(&assignment.description.policy) {
+            application.identities.push(assignment.identity);
+        }
+    }
+    for (policy, roles) in client.login_roles("").await? {
+        all.entry(policy).or_default().login_roles = roles;
+    }
+    Ok(all
+        .into_iter()
+        .map(|(name, application)| Application {
+            name,
+            ..application
+        })
+        .collect())
+}

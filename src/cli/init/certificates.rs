@@ -1,0 +1,194 @@
+//! The certificate authority, the trusted certificates and the nodes' key pairs in a directory of `kes init`.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::secret::SecretString;
+use keswick_crypto::api_key::ApiKey;
+use keswick_crypto::tls::authority::{Authority, ServerNames};
+use keswick_crypto::tls::certificate::{self, CertificateRequest};
+use keswick_crypto::tls::pem;
+use keswick_crypto::tls::server_verifier::TrustedServerVerifier;
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use crate::cli::environment_file::SERVER_CERTIFICATES;
+use crate::cli::failure::Failure;
+use crate::cli::files;
+use crate::cli::identity::{IdentityError, key_pair};
+use crate::cli::terminal::output::print_labeled_error;
+
+/// Name of the file with the key and the certificate of the authority. It never leaves the admin's directory.
+pub(super) const AUTHORITY_FILE: &str = "authority.key";
+
+/// Name of the file of an authority that signs nothing yet, because clients may not trust it.
+pub(super) const NEXT_AUTHORITY_FILE: &str = "next-authority.key";
+
+/// Name of the TLS key in the directory of a node.
+pub(super) const KEY_FILE: &str = "server.key";
+
+/// Name of the file with a node's certificate, followed by that of its authority.
+pub(super) const CERTIFICATE_FILE: &str = "server.crt";
+
+pub(super) type Certificate = CertificateDer<'static>;
+
+/// Creates an authority for 30 years.
+pub(super) fn new_authority() -> Result<Authority, IdentityError> {
+    Ok(Authority::generate(Duration::from_secs(30 * 31_557_600))?)
+}
+
+/// Reads the authority in the file `path`. Returns `None` if there is no such file.
+pub(super) fn read_authority(path: &Path) -> Result<Option<Authority>, Failure> {
+    if !files::exists(path)? {
+        return Ok(None);
+    }
+    let authority = Authority::from_pem(files::read(path)?.expose());
+    authority.map(Some).ok_or_else(|| {
+        Failure::Refused(format!(
+            "'{}' is damaged, or not from 'kes init'; restore the file, or move it away",
+            path.display()
+        ))
+    })
+}
+
+/// Returns the authority of `directory`, or `None` if its key is missing or the clients don't trust it.
+pub(super) fn trusted_authority(directory: &Path) -> Result<Option<Authority>, Failure> {
+    let Some(authority) = read_authority(&directory.join(AUTHORITY_FILE))? else {
+        return Ok(None);
+    };
+    let trusted = read_certificates(&directory.join(SERVER_CERTIFICATES))?;
+    Ok(trusted
+        .contains(authority.certificate())
+        .then_some(authority))
+}
+
+/// Reads the certificates in the file `path`, of which there is at least one.
+pub(super) fn read_certificates(path: &Path) -> Result<Vec<Certificate>, IdentityError> {
+    pem::certificates(files::read(path)?.expose()).map_err(|source| IdentityError::Certificate {
+        path: path.to_owned(),
+        source,
+    })
+}
+
+pub(super) fn encode_certificates(certificates: &[Certificate]) -> String {
+    certificates
+        .iter()
+        .map(|der| pem::encode_certificate(der))
+        .collect()
+}
+
+/// Appends `certificate` to the file for clients in `directory`, unless the file has it.
+pub(super) fn add_trusted(directory: &Path, certificate: &Certificate) -> Result<(), Failure> {
+    let path = directory.join(SERVER_CERTIFICATES);
+    if !read_certificates(&path)?.contains(certificate) {
+        let (old, new) = (
+            files::read_text(&path)?,
+            pem::encode_certificate(certificate),
+        );
+        files::rewrite(&path, &format!("{}\n{new}", old.expose().trim_end()))?;
+    }
+    Ok(())
+}
+
+/// Returns whether a client with the `trusted` certificates accepts `chain` for `host`, or for any of its names without a
+/// `host`. Ignores the expiry, because an expired certificate can be renewed.
+pub(super) fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Option<&str>) -> bool {
+    let verify = || {
+        let (own, issuers) = chain.split_first()?;
+        let host = match host {
+            Some(host) => host.to_owned(),
+            None => ServerNames::of(own)
+                .ok()?
+                .to_list()
+                .pop()?
+                .replace('*', "any"),
+        };
+        let seconds = certificate::not_after(own)
+            .ok()?
+            .min(Timestamp::now().seconds);
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds.unsigned_abs()));
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let verifier = TrustedServerVerifier::new(trusted.to_vec(), Vec::new(), &provider).ok()?;
+        verifier
+            .verify_server_cert(own, issuers, &ServerName::try_from(host).ok()?, &[], time)
+            .ok()
+    };
+    verify().is_some()
+}
+
+/// Returns whether `authority` has signed `certificate`.
+pub(super) fn is_signed_by(authority: &Authority, certificate: &Certificate) -> bool {
+    verifies(
+        std::slice::from_ref(authority.certificate()),
+        std::slice::from_ref(certificate),
+        None,
+    )
+}
+
+/// Returns the names for `host`, and for clients on the same machine.
+pub(super) fn names_for(host: &str) -> ServerNames {
+    ServerNames::default()
+        .with("localhost")
+        .with("127.0.0.1")
+        .with(host)
+}
+
+/// Returns a new private key as PEM, and its chain of certificates. Without an `authority`, the certificate is self-signed.
+pub(super) fn new_key_pair(
+    authority: Option<&Authority>,
+    names: &ServerNames,
+) -> Result<(SecretString, Vec<Certificate>), Failure> {
+    let request = CertificateRequest {
+        common_name: None,
+        dns: &names.dns,
+        ips: &names.ips,
+        not_after: key_pair::LONG_LIFETIME,
+        server_auth: true,
+    };
+    let key = ApiKey::generate().map_err(IdentityError::from)?;
+    let chain = match authority {
+        None => certificate::self_signed(&key, &request).map(|own| vec![own]),
+        Some(authority) => {
+            check_lifetime(authority)?;
+            authority
+                .sign(&key, &request)
+                .map(|own| vec![own, authority.certificate().clone()])
+        }
+    };
+    Ok((
+        pem::encode_private_key(key.to_pkcs8_der().expose()),
+        chain.map_err(IdentityError::from)?,
+    ))
+}
+
+/// Returns when `certificate` expires.
+pub(super) fn expiry(certificate: &Certificate) -> Result<Timestamp, IdentityError> {
+    Ok(Timestamp::from_seconds(certificate::not_after(
+        certificate,
+    )?))
+}
+
+/// Fails if `authority` has expired, and warns if it shortens the lifetime of a new certificate.
+fn check_lifetime(authority: &Authority) -> Result<(), Failure> {
+    let (end, advice) = (
+        expiry(authority.certificate())?,
+        "replace it with 'kes cert renew --new-authority'",
+    );
+    let seconds_left = end.seconds - Timestamp::now().seconds;
+    if seconds_left <= 0 {
+        return Err(Failure::Refused(format!(
+            "the certificate authority expired at {end}; {advice}"
+        )));
+    }
+    if seconds_left.unsigned_abs() < key_pair::LONG_LIFETIME.as_secs() {
+        print_labeled_error(
+            "WARNING:",
+            &format!(
+                "the new certificate is cut short, because its authority expires at {end}; {advice}"
+            ),
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,326 @@
+//! `kes init --from`: prepares an empty cluster for a restore. It has the secrets and the settings of a kept directory, so that
+//! the admin and all clients keep their credentials. The kept directory is only read.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
+
+use super::args::InitArgs;
+use super::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE,
+    encode_certificates, new_key_pair, read_certificates, trusted_authority, verifies,
+};
+use super::layout::{self, PlannedNode};
+use super::node_config::NodeConfig;
+use super::{ADMIN_KEY_FILE, CONFIG_FILE, ROOT_KEY_FILE, admin_environment, directories};
+use crate::cli::environment_file::SERVER_CERTIFICATES;
+use crate::cli::failure::Failure;
+use crate::cli::files;
+use crate::cli::identity::{IdentityError, read_api_key};
+use crate::cli::terminal::output::{print_labeled_error, quote};
+use crate::config::edit;
+
+/// Start of the comments with the settings that create keys. A restore needs an empty cluster.
+pub(super) const POSTPONED_MARKER: &str = "#after-restore# ";
+
+/// Directory of the files of a node that runs as a service.
+const SERVICE_HOME: &str = "/etc/kes";
+
+/// The cluster that was prepared.
+pub(super) struct Prepared {
+    pub(super) nodes: Vec<PlannedNode>,
+    /// Whether a configuration has a [`POSTPONED_MARKER`].
+    pub(super) has_postponed_settings: bool,
+}
+
+/// Writes the new `directory`, which is absolute, from the directory `kept`. `root_key` replaces the kept root key file.
+pub(super) fn prepare(
+    args: &InitArgs,
+    kept: &Path,
+    directory: &str,
+    root_key: Option<&SecretString>,
+) -> Result<Prepared, Failure> {
+    let configs = NodeConfig::read_all(kept)?;
+    let former: Vec<_> = configs
+        .iter()
+        .map(NodeConfig::node)
+        .collect::<Result<_, _>>()?;
+    let nodes = layout::plan_like(args, directory, &former)
+        .map_err(|message| Failure::usage("kes init", message))?;
+    let has_moved = !nodes
+        .iter()
+        .map(|node| (&node.name, node.url()))
+        .eq(former.iter().map(|node| (&node.name, node.url())));
+    let mut new = NewDirectory {
+        kept,
+        authority: trusted_authority(kept)?,
+        trusted: read_certificates(&kept.join(SERVER_CERTIFICATES))?,
+        files: BTreeMap::new(),
+        warnings: Vec::new(),
+    };
+    let mut has_postponed_settings = false;
+    for (index, node) in nodes.iter().enumerate() {
+        let on_same_host = former
+            .iter()
+            .position(|old| old.home.is_none() && old.host == node.host);
+        let model = on_same_host.unwrap_or(index % former.len());
+        let mut config = configs[model].clone();
+        new.add_root_key(&mut config, node, root_key)?;
+        new.add_key_pair(&mut config, &former[model], node)?;
+        move_data(&mut config, &former[model], node)?;
+        new.add_named_files(&mut config, &former[model], node)?;
+        if has_moved {
+            move_addresses(&mut config, node, &nodes)?;
+        }
+        config.comment_out("cluster.id", "# ")?;
+        config.comment_out("keys", POSTPONED_MARKER)?;
+        config.comment_out("aws_kms", POSTPONED_MARKER)?;
+        has_postponed_settings |= config.text.expose().contains(POSTPONED_MARKER);
+        new.add_text(node, CONFIG_FILE, config.text.expose());
+    }
+    if former
+        .iter()
+        .any(|old| nodes.iter().all(|node| node.url() != old.url()))
+    {
+        new.warnings.push("the nodes have other addresses: point the former names at them, or update each client after the restore \
+                           ('kes access grant APPLICATION')".to_owned());
+    }
+    new.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
+    new.write(Path::new(directory), &nodes)?;
+    Ok(Prepared {
+        nodes,
+        has_postponed_settings,
+    })
+}
+
+/// Returns the path at which `node` finds the `file` of its directory.
+fn installed_path(node: &PlannedNode, file: &str) -> String {
+    format!("{}/{file}", node.home.as_deref().unwrap_or(SERVICE_HOME))
+}
+
+/// Gives `node` its own paths for what a server writes. A service that replaces a service keeps its paths.
+fn move_data(
+    config: &mut NodeConfig,
+    former: &PlannedNode,
+    node: &PlannedNode,
+) -> Result<(), Failure> {
+    for (setting, local, of_service) in [
+        ("cluster.path", "data", "/var/lib/kes/data"),
+        (
+            "cluster.snapshots.directory",
+            "snapshots",
+            "/var/backups/kes",
+        ),
+        ("audit.file.path", "audit.jsonl", "/var/log/kes/audit.jsonl"),
+    ] {
+        let Some(path) = config.get(setting) else {
+            continue;
+        };
+        match (&former.home, &node.home) {
+            (None, None) => {}
+            // Snapshots on another disk stay there.
+            (Some(home), Some(_)) if local == "snapshots" && !path.starts_with(home) => {}
+            (_, Some(_)) => config.set(setting, &installed_path(node, local))?,
+            (Some(_), None) => config.set(setting, of_service)?,
+        }
+    }
+    Ok(())
+}
+
+/// Makes `config` that of `node` in a cluster of the `members`.
+fn move_addresses(
+    config: &mut NodeConfig,
+    node: &PlannedNode,
+    members: &[PlannedNode],
+) -> Result<(), Failure> {
+    config.set_addresses(node)?;
+    for member in members {
+        config.set(
+            &format!("cluster.members.{}", member.name),
+            &member.address(member.port + 1),
+        )?;
+    }
+    let listed = edit::settings(config.text.expose(), &["cluster", "members"]);
+    for (name, _) in listed.map_err(|error| config.refused(&error))? {
+        if members.iter().all(|member| member.name != name) {
+            config.comment_out(&format!("cluster.members.{name}"), "# ")?;
+        }
+    }
+    config.comment_out("cluster.routes", "# ")?;
+    config.comment_out("cluster.site", "# ")
+}
+
+/// The content of the new directory, before it is written.
+struct NewDirectory<'a> {
+    kept: &'a Path,
+    authority: Option<Authority>,
+    trusted: Vec<Certificate>,
+    /// Contents by their path in the directory.
+    files: BTreeMap<PathBuf, SecretBytes>,
+    warnings: Vec<String>,
+}
+
+impl NewDirectory<'_> {
+    fn add_text(&mut self, node: &PlannedNode, file: &str, text: &str) {
+        self.files.insert(
+            Path::new(&node.name).join(file),
+            SecretBytes::new(text.into()),
+        );
+    }
+
+    fn add_root_key(
+        &mut self,
+        config: &mut NodeConfig,
+        node: &PlannedNode,
+        given: Option<&SecretString>,
+    ) -> Result<(), Failure> {
+        let (file, content) = match (
+            given,
+            config.get("cluster.root_key.file").map(PathBuf::from),
+        ) {
+            (Some(given), _) => (ROOT_KEY_FILE.to_owned(), given.clone()),
+            // The configuration has the key itself, or names a variable.
+            (None, None) => return Ok(()),
+            (None, Some(path)) => {
+                let file = path.file_name().unwrap_or_default();
+                let content = files::read_text(&config.directory.join(file)).map_err(|error| {
+                    Failure::Refused(format!(
+                        "{error}; give the root key of the snapshot with '--root-key'"
+                    ))
+                })?;
+                (file.to_string_lossy().into_owned(), content)
+            }
+        };
+        self.add_text(node, &file, content.expose());
+        config.set("cluster.root_key.file", &installed_path(node, &file))?;
+        config.comment_out("cluster.root_key.value", "# ")
+    }
+
+    /// Gives `node` a certificate that the clients trust, if that is possible. It keeps the names of the `former` node.
+    fn add_key_pair(
+        &mut self,
+        config: &mut NodeConfig,
+        former: &PlannedNode,
+        node: &PlannedNode,
+    ) -> Result<(), Failure> {
+        let PlannedNode { name, host, .. } = node;
+        if config.get("tls.cert") != Some(installed_path(former, CERTIFICATE_FILE)) {
+            self.warnings.push(format!(
+                "{name} keeps your own 'tls.cert', which must exist and be valid for {host}"
+            ));
+            return Ok(());
+        }
+        let chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
+        let authority = self
+            .authority
+            .as_ref()
+            .filter(|_| has_keswick_issuer(&chain[0]) || self.trusted.contains(&chain[0]));
+        let (key, chain) = match authority.is_none() && verifies(&self.trusted, &chain, Some(host))
+        {
+            true => (files::read_text(&config.directory.join(KEY_FILE))?, chain),
+            false => new_key_pair(
+                authority,
+                &ServerNames::of(&chain[0])
+                    .map_err(IdentityError::from)?
+                    .with(host),
+            )?,
+        };
+        if !verifies(&self.trusted, &chain, Some(host)) {
+            self.trusted.push(chain[0].clone());
+            self.warnings.push(format!(
+                "clients will reject {name}, because the kept directory can provide no trusted certificate for {host}. Give them \
+                 the new {SERVER_CERTIFICATES}, or install a certificate of your own CA"
+            ));
+        }
+        self.add_text(node, KEY_FILE, key.expose());
+        self.add_text(node, CERTIFICATE_FILE, &encode_certificates(&chain));
+        config.set("tls.key", &installed_path(node, KEY_FILE))?;
+        config.set("tls.cert", &installed_path(node, CERTIFICATE_FILE))
+    }
+
+    /// Copies the other kept files that `config` names, such as join secrets, and adjusts their paths.
+    fn add_named_files(
+        &mut self,
+        config: &mut NodeConfig,
+        former: &PlannedNode,
+        node: &PlannedNode,
+    ) -> Result<(), Failure> {
+        let home = Path::new(former.home.as_deref().unwrap_or(SERVICE_HOME));
+        // Nodes on one machine may share files beside their directories.
+        let shared = former
+            .home
+            .as_ref()
+            .and(home.parent())
+            .map(|parent| (self.kept.to_owned(), parent));
+        let escaped = |path: &str| quote(path).trim_matches('"').to_owned();
+        let audit_log = config.get("audit.file.path").map(PathBuf::from);
+        for (folder, spelled) in [(config.directory.clone(), home)].into_iter().chain(shared) {
+            for entry in fs::read_dir(&folder).map_err(files::failed("open", &folder))? {
+                let entry = entry.map_err(files::failed("read", &folder))?;
+                let (file, path) = (
+                    entry.file_name().to_string_lossy().into_owned(),
+                    spelled.join(entry.file_name()),
+                );
+                let (old, target) = (
+                    escaped(&path.to_string_lossy()),
+                    Path::new(&node.name).join(&file),
+                );
+                let is_needed = config.text.expose().contains(&old)
+                    && Some(path) != audit_log
+                    && !file.ends_with(AUTHORITY_FILE);
+                if is_needed && entry.path().is_file() {
+                    self.files
+                        .entry(target)
+                        .or_insert(files::read(&entry.path())?);
+                    config.text = SecretString::new(
+                        config
+                            .text
+                            .expose()
+                            .replace(&old, &escaped(&installed_path(node, &file))),
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_admin_files(&mut self, config: &NodeConfig, environment: String) -> Result<(), Failure> {
+        for file in [ADMIN_KEY_FILE, AUTHORITY_FILE, NEXT_AUTHORITY_FILE] {
+            if files::exists(&self.kept.join(file))? {
+                self.files
+                    .insert(file.into(), files::read(&self.kept.join(file))?);
+            }
+        }
+        let admin = read_api_key(&self.kept.join(ADMIN_KEY_FILE)).ok();
+        if admin.map(|key| key.identity().to_string()) != config.get("admin.identity") {
+            self.warnings.push(format!(
+                "{ADMIN_KEY_FILE} is missing, or does not match 'admin.identity'. Copy the admin's key there, or see 'A lost admin \
+                 key' in use/access.md"
+            ));
+        }
+        for (file, text) in [
+            ("admin.env", environment),
+            (SERVER_CERTIFICATES, encode_certificates(&self.trusted)),
+        ] {
+            self.files
+                .insert(file.into(), SecretBytes::new(text.into_bytes()));
+        }
+        Ok(())
+    }
+
+    fn write(&self, root: &Path, nodes: &[PlannedNode]) -> Result<(), Failure> {
+        let paths = Vec::from_iter(self.files.keys().map(|file| root.join(file)));
+        let contents = paths
+            .iter()
+            .map(PathBuf::as_path)
+            .zip(self.files.values().map(SecretBytes::expose));
+        files::create_tree_of_bytes(&directories(root, nodes), &Vec::from_iter(contents))?;
+        for warning in &self.warnings {
+            print_labeled_error("WARNING:", warning);
+        }
+        Ok(())
+    }
+}

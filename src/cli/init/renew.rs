@@ -1,0 +1,422 @@
+//! `kes cert renew`: renews the certificates of the nodes in a directory of `kes init`, or replaces their authority.
+//!
+//! A new authority takes three steps: clients trust it, the nodes switch to it, and clients drop what they trusted before.
+//! Each step has its own flag, so that a repeated command never starts the next one.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use keswick_client::tls::presented_certificate;
+use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
+use keswick_crypto::tls::certificate::{is_ca, subject_of};
+
+use super::DEFAULT_DIRECTORY;
+use super::args::RenewArgs;
+use super::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE, add_trusted,
+    encode_certificates, expiry, is_signed_by, new_authority, new_key_pair, read_authority,
+    read_certificates, verifies,
+};
+use super::layout::PlannedNode;
+use super::node_config::NodeConfig;
+use crate::cli::environment_file::SERVER_CERTIFICATES;
+use crate::cli::failure::Failure;
+use crate::cli::files;
+use crate::cli::identity::IdentityError;
+use crate::cli::terminal::output::{Output, print_labeled_error, quote, shell_word};
+
+/// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as a whole.
+const FORMER_PAIRS: &str = "former-certificates";
+
+/// Timeout for connecting to a node, and for its handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Runs `kes cert renew`.
+pub(in crate::cli) fn run(args: &RenewArgs) -> Result<(), Failure> {
+    let directory = Directory::read(&args.directory, &args.nodes)?;
+    let has_next = files::exists(&directory.path.join(NEXT_AUTHORITY_FILE))?;
+    let text = match &directory.authority {
+        _ if args.new_authority => directory.introduce_authority()?,
+        _ if args.switch && has_next => directory.switch_authority()?,
+        _ if args.drop_old && has_next => {
+            return Err(refused(
+                "the nodes do not use the new authority yet; use '--switch' first",
+            ));
+        }
+        Some(authority) if args.drop_old => directory.drop_old(authority, args.force)?,
+        Some(authority) => directory.renew(authority)?,
+        None if !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der)) => {
+            return Err(refused(&format!(
+                "{} is missing; put it back, or replace the authority with '--new-authority'",
+                directory.shown(AUTHORITY_FILE)
+            )));
+        }
+        None if args.switch || args.drop_old => {
+            return Err(refused(
+                "there is no authority yet; run the command without this flag first",
+            ));
+        }
+        None => directory.introduce_authority()?,
+    };
+    Output::detect().print(&text)
+}
+
+fn refused(problem: &str) -> Failure {
+    Failure::Refused(format!("{problem}. Nothing was changed"))
+}
+
+fn subject(certificate: &Certificate) -> String {
+    quote(&subject_of(certificate).unwrap_or_default())
+}
+
+/// A node whose certificate this command may replace.
+struct Node {
+    config: NodeConfig,
+    place: PlannedNode,
+    /// The certificate in the node's directory.
+    certificate: Certificate,
+    /// The certificates that earlier renewals have replaced.
+    former: Vec<Certificate>,
+    /// Whether the node reads the files in its directory, so that nothing has to be copied.
+    is_local: bool,
+    /// The certificate of the running node, or `None` if the node was not reached.
+    presented: Option<Certificate>,
+}
+
+/// A directory of `kes init`, with the selected nodes.
+struct Directory<'a> {
+    path: &'a Path,
+    authority: Option<Authority>,
+    trusted: Vec<Certificate>,
+    nodes: Vec<Node>,
+}
+
+impl<'a> Directory<'a> {
+    /// Reads and checks the nodes with the given `names`, or all nodes if there are none.
+    fn read(path: &'a Path, names: &[String]) -> Result<Self, Failure> {
+        let mut configs = NodeConfig::read_all(path)?;
+        let is_named = |config: &NodeConfig, name: &String| {
+            config.directory.file_name() == Some(name.as_ref())
+        };
+        if let Some(name) = names
+            .iter()
+            .find(|name| !configs.iter().any(|config| is_named(config, name)))
+        {
+            return Err(refused(&format!(
+                "'{}' has no node {}",
+                path.display(),
+                quote(name)
+            )));
+        }
+        configs
+            .retain(|config| names.is_empty() || names.iter().any(|name| is_named(config, name)));
+        let mut directory = Self {
+            path,
+            authority: read_authority(&path.join(AUTHORITY_FILE))?,
+            trusted: read_certificates(&path.join(SERVER_CERTIFICATES))?,
+            nodes: Vec::new(),
+        };
+        for config in configs {
+            let mut node = directory.read_node(config)?;
+            node.presented = directory.check_running_node(&node)?;
+            directory.nodes.push(node);
+        }
+        Ok(directory)
+    }
+
+    fn read_node(&self, config: NodeConfig) -> Result<Node, Failure> {
+        let (place, file) = (config.node()?, config.directory.join(CERTIFICATE_FILE));
+        let (name, mut chain) = (&place.name, read_certificates(&file)?);
+        let reads = |setting, file| {
+            config.get(setting).is_some_and(|path| {
+                files::is_same_file(path.as_ref(), &config.directory.join(file))
+            })
+        };
+        let is_local = reads("tls.cert", CERTIFICATE_FILE) && reads("tls.key", KEY_FILE);
+        if place.home.is_some() && !is_local {
+            return Err(refused(&format!(
+                "'tls.key' and 'tls.cert' of {name} do not name the files in {}",
+                self.shown(name)
+            )));
+        }
+        if !verifies(&self.trusted, &chain, None) {
+            return Err(refused(&format!(
+                "{} does not verify {}, so it is unknown what clients trust. If you use your own CA, renew the certificate there",
+                self.shown(SERVER_CERTIFICATES),
+                file.display()
+            )));
+        }
+        let certificate = chain.swap_remove(0);
+        if !has_keswick_issuer(&certificate) && !self.trusted.contains(&certificate) {
+            return Err(refused(&format!(
+                "{} is from your own CA; renew it there",
+                file.display()
+            )));
+        }
+        let mut former = Vec::new();
+        for (_, path) in self.former_pairs(name)? {
+            former.push(read_certificates(&path)?.swap_remove(0));
+        }
+        Ok(Node {
+            config,
+            place,
+            certificate,
+            former,
+            is_local,
+            presented: None,
+        })
+    }
+
+    /// Returns the certificate that `node` presents, or `None` if it is not reached. Fails if the certificate is not from
+    /// this directory.
+    fn check_running_node(&self, node: &Node) -> Result<Option<Certificate>, Failure> {
+        let (
+            PlannedNode {
+                name, host, port, ..
+            },
+            url,
+        ) = (&node.place, node.place.url());
+        let presented = match presented_certificate(host, *port, CONNECT_TIMEOUT) {
+            Ok(presented) => presented,
+            Err(error) => {
+                if !node.is_local {
+                    let warning = format!(
+                        "it is unknown which certificate {name} uses ({url}: {error}); do not install new files over those of your own CA"
+                    );
+                    print_labeled_error("WARNING:", &warning);
+                }
+                return Ok(None);
+            }
+        };
+        let is_signed = self
+            .authority
+            .as_ref()
+            .is_some_and(|authority| is_signed_by(authority, &presented));
+        match is_signed || presented == node.certificate || node.former.contains(&presented) {
+            true => Ok(Some(presented)),
+            false => Err(refused(&format!(
+                "{name} at {url} presents another certificate ({}) than this directory has. If it is your own, renew it with \
+                 your CA. If the node was removed, delete {}",
+                subject(&presented),
+                self.shown(name)
+            ))),
+        }
+    }
+
+    /// Returns the number and the certificate file of each replaced key pair of the node `name`.
+    fn former_pairs(&self, name: &str) -> Result<Vec<(u32, PathBuf)>, Failure> {
+        let folder = self.path.join(FORMER_PAIRS);
+        if !files::exists(&folder)? {
+            return Ok(Vec::new());
+        }
+        let entries = fs::read_dir(&folder).map_err(files::failed("open", &folder))?;
+        Ok(Vec::from_iter(entries.flatten().filter_map(|entry| {
+            let file = entry.file_name();
+            let number = file
+                .to_str()?
+                .strip_prefix(name)?
+                .strip_prefix('.')?
+                .strip_suffix(".crt")?;
+            Some((number.parse().ok()?, entry.path()))
+        })))
+    }
+
+    /// Creates the next authority unless it exists, and adds it to the file for clients.
+    fn introduce_authority(&self) -> Result<String, Failure> {
+        let path = self.path.join(NEXT_AUTHORITY_FILE);
+        let next = match read_authority(&path)? {
+            Some(next) => next,
+            None => {
+                let next = new_authority()?;
+                files::write_private(&path, next.to_pem().expose().as_bytes(), false)?;
+                next
+            }
+        };
+        add_trusted(self.path, next.certificate())?;
+        Ok(format!(
+            "No certificate was renewed yet: clients must first trust the new authority {}.\n\n1. {}\n\
+             2. When all of them have it, let the nodes switch to the new authority:\n\n    {}\n",
+            subject(next.certificate()),
+            self.step_for_clients(),
+            self.command("--switch")
+        ))
+    }
+
+    /// Makes the next authority the current one, and renews the certificates with it.
+    fn switch_authority(&self) -> Result<String, Failure> {
+        let (from, to) = (
+            self.path.join(NEXT_AUTHORITY_FILE),
+            self.path.join(AUTHORITY_FILE),
+        );
+        let next = read_authority(&from)?.ok_or_else(|| refused("there is no new authority"))?;
+        self.check_trusted(&next)?;
+        fs::rename(&from, &to).map_err(files::failed("rename", &from))?;
+        files::sync_parent(&to)?;
+        let renewed = self.renew(&next)?;
+        Ok(format!(
+            "{renewed}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe place.\n"
+        ))
+    }
+
+    fn check_trusted(&self, authority: &Authority) -> Result<(), Failure> {
+        match self.trusted.contains(authority.certificate()) {
+            true => Ok(()),
+            false => Err(refused(&format!(
+                "{} lacks the authority, so clients would reject its certificates; begin with '--new-authority'",
+                self.shown(SERVER_CERTIFICATES)
+            ))),
+        }
+    }
+
+    fn renew(&self, authority: &Authority) -> Result<String, Failure> {
+        self.check_trusted(authority)?;
+        for node in &self.nodes {
+            Output::detect().print(&self.renew_node(authority, node)?)?;
+        }
+        let next_step = if files::exists(&self.path.join(NEXT_AUTHORITY_FILE))? {
+            format!(
+                "The former authority has signed. Once clients trust the new one, run:\n\n    {}\n",
+                self.command("--switch")
+            )
+        } else if self
+            .trusted
+            .iter()
+            .any(|der| self.is_outdated(authority, der))
+        {
+            format!(
+                "Clients still accept the former certificates. To end that, run this when all nodes have new ones:\n\n    {}\n",
+                self.command("--drop-old")
+            )
+        } else {
+            "Clients need no change.\n".to_owned()
+        };
+        Ok(format!(
+            "\nA running node uses new files within seconds. The former ones are in {}.\n{next_step}",
+            self.shown(FORMER_PAIRS)
+        ))
+    }
+
+    /// Replaces the key pair of `node`, and returns what the user must know.
+    fn renew_node(&self, authority: &Authority, node: &Node) -> Result<String, Failure> {
+        let PlannedNode { name, host, .. } = &node.place;
+        let names = ServerNames::of(&node.certificate).map_err(IdentityError::from)?;
+        let (key, chain) = new_key_pair(Some(authority), &names)?;
+        let [key_file, certificate_file] =
+            [KEY_FILE, CERTIFICATE_FILE].map(|file| node.config.directory.join(file));
+        let number = self
+            .former_pairs(name)?
+            .into_iter()
+            .max()
+            .map_or(1, |(last, _)| last.saturating_add(1));
+        let folder = self.path.join(FORMER_PAIRS);
+        let former = [
+            (
+                folder.join(format!("{name}.{number}.crt")),
+                files::read_text(&certificate_file)?,
+            ),
+            (
+                folder.join(format!("{name}.{number}.key")),
+                files::read_text(&key_file)?,
+            ),
+        ];
+        files::create_tree((!folder.is_dir()).then_some(folder).as_slice(), &former)?;
+        files::rewrite_all(&[
+            (&certificate_file, &encode_certificates(&chain)),
+            (&key_file, key.expose()),
+        ])?;
+        let renewed = format!(
+            "Renewed {name} until {}, for {}",
+            expiry(&chain[0])?,
+            quote(&names.to_list().join(", "))
+        );
+        if node.is_local {
+            return Ok(renewed + "\n");
+        }
+        let install = |setting, file| {
+            let target = node
+                .config
+                .get(setting)
+                .unwrap_or_else(|| format!("/etc/kes/{file}"));
+            format!(
+                "    sudo install --backup=numbered -o kes -g kes -m 0600 {}/{file} {}\n",
+                self.shown(name),
+                shell_word(&target)
+            )
+        };
+        Ok(format!(
+            "{renewed}. Copy two files to {host}, and run there:\n{}{}",
+            install("tls.key", KEY_FILE),
+            install("tls.cert", CERTIFICATE_FILE)
+        ))
+    }
+
+    /// Returns whether the `trusted` certificate is a former authority, or that of a server which `authority` has not signed.
+    fn is_outdated(&self, authority: &Authority, trusted: &Certificate) -> bool {
+        let was_used = self.nodes.iter().any(|node| node.former.contains(trusted));
+        let is_foreign_ca =
+            is_ca(trusted).unwrap_or(false) && !has_keswick_issuer(trusted) && !was_used;
+        !is_foreign_ca && trusted != authority.certificate() && !is_signed_by(authority, trusted)
+    }
+
+    /// Removes the outdated certificates from the file for clients. With `force`, nodes need not be reachable.
+    fn drop_old(&self, authority: &Authority, force: bool) -> Result<String, Failure> {
+        self.check_trusted(authority)?;
+        for node in &self.nodes {
+            let problem = match &node.presented {
+                _ if !is_signed_by(authority, &node.certificate) => {
+                    "has no certificate of the current authority; renew it first"
+                }
+                Some(presented) if !is_signed_by(authority, presented) => {
+                    "still presents its former certificate; install its new files"
+                }
+                None if !node.is_local && !force => {
+                    "was not reached; if it has its new files, or was removed, use '--force'"
+                }
+                _ => continue,
+            };
+            return Err(refused(&format!("{} {problem}", node.place.name)));
+        }
+        let (dropped, kept): (Vec<_>, Vec<_>) = self
+            .trusted
+            .iter()
+            .cloned()
+            .partition(|der| self.is_outdated(authority, der));
+        files::rewrite(
+            &self.path.join(SERVER_CERTIFICATES),
+            &encode_certificates(&kept),
+        )?;
+        let lines = dropped
+            .iter()
+            .map(|der| format!("Dropped {}\n", subject(der)));
+        Ok(format!(
+            "{}Each client accepts the former certificates until it has the new file.\n{}",
+            String::from_iter(lines),
+            self.step_for_clients()
+        ))
+    }
+
+    fn step_for_clients(&self) -> String {
+        format!(
+            "Give {} to all clients, edge servers and clusters that unseal with this one.\n   \
+             'kes access grant APPLICATION' updates the copy in an application's directory. MinIO needs a restart.\n",
+            self.shown(SERVER_CERTIFICATES)
+        )
+    }
+
+    /// Returns this command with `flag`.
+    fn command(&self, flag: &str) -> String {
+        match self.path == Path::new(DEFAULT_DIRECTORY) {
+            true => format!("kes cert renew {flag}"),
+            false => format!(
+                "kes cert renew --directory {} {flag}",
+                shell_word(&self.path.to_string_lossy())
+            ),
+        }
+    }
+
+    /// Returns the path of the entry `name`, quoted for a shell.
+    fn shown(&self, name: &str) -> String {
+        shell_word(&self.path.join(name).to_string_lossy())
+    }
+}

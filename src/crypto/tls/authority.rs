@@ -1,0 +1,215 @@
+//! The certificate authority that `kes init` creates, which signs the certificates that nodes present to clients.
+
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
+
+use keswick_base::secret::SecretString;
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyUsagePurpose};
+use rustls_pki_types::CertificateDer;
+use x509_parser::extensions::GeneralName;
+
+use super::certificate::{self, CertificateError, CertificateRequest, Signer, parameters, parse};
+use super::pem;
+use crate::api_key::ApiKey;
+
+/// Start of the common name of every authority. The rest is derived from its key, because clients that trust two authorities
+/// select the issuer by name.
+const NAME_PREFIX: &str = "Keswick authority ";
+
+/// A private key with its self-signed CA certificate.
+pub struct Authority {
+    key: ApiKey,
+    certificate: CertificateDer<'static>,
+}
+
+impl Authority {
+    /// Creates an authority with a new key.
+    ///
+    /// # Errors
+    ///
+    /// [`CertificateError`] if the lifetime is too long, or the random number generator fails.
+    pub fn generate(lifetime: Duration) -> Result<Self, CertificateError> {
+        let key = ApiKey::generate()?;
+        let certificate = own_parameters(&key, lifetime)?.self_signed(&Signer::new(&key));
+        let certificate = certificate
+            .map_err(CertificateError::Signing)?
+            .der()
+            .clone();
+        Ok(Self { key, certificate })
+    }
+
+    /// Reads the result of [`Self::to_pem`]. Returns `None` for anything else, including the authorities of other programs.
+    pub fn from_pem(text: &[u8]) -> Option<Self> {
+        let private_key = zeroize::Zeroizing::new(pem::private_key(text, None).ok()?);
+        let key = pem::api_key_from_pkcs8(private_key.secret_der())?;
+        let certificate = pem::certificates(text).ok()?.pop()?;
+        let is_pair = certificate::identity_of(&certificate).ok()? == key.identity();
+        (is_pair && has_keswick_issuer(&certificate)).then_some(Self { key, certificate })
+    }
+
+    /// Returns the private key, followed by the certificate.
+    pub fn to_pem(&self) -> SecretString {
+        let key = pem::encode_private_key(self.key.to_pkcs8_der().expose());
+        SecretString::new([key.expose(), &pem::encode_certificate(&self.certificate)].concat())
+    }
+
+    /// Returns the certificate that clients trust.
+    pub fn certificate(&self) -> &CertificateDer<'static> {
+        &self.certificate
+    }
+
+    /// Signs a certificate for `key`. It expires with the authority at the latest.
+    ///
+    /// # Errors
+    ///
+    /// [`CertificateError`] if a DNS name is not ASCII or the lifetime is too long.
+    pub fn sign(
+        &self,
+        key: &ApiKey,
+        request: &CertificateRequest<'_>,
+    ) -> Result<CertificateDer<'static>, CertificateError> {
+        let end = Duration::from_secs(certificate::not_after(&self.certificate)?.unsigned_abs());
+        let mut params = parameters(key, request)?;
+        params.not_after = params.not_after.min((SystemTime::UNIX_EPOCH + end).into());
+        // Strict clients, such as Python 3.13, require the key identifiers that these two settings add.
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        let issuer = Issuer::new(
+            own_parameters(&self.key, Duration::ZERO)?,
+            Signer::new(&self.key),
+        );
+        let signed = params.signed_by(&Signer::new(key), &issuer);
+        Ok(signed.map_err(CertificateError::Signing)?.der().clone())
+    }
+}
+
+/// Returns the contents of the certificate of the authority with `key`. The name and the key identifier must never change,
+/// because signed certificates refer to the stored certificate by them.
+fn own_parameters(key: &ApiKey, lifetime: Duration) -> Result<CertificateParams, CertificateError> {
+    let name = format!("{NAME_PREFIX}{:.16}", key.identity().as_str());
+    let request = CertificateRequest {
+        common_name: Some(&name),
+        dns: &[],
+        ips: &[],
+        not_after: lifetime,
+        server_auth: false,
+    };
+    let mut params = parameters(key, &request)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.extended_key_usages.clear();
+    params.key_identifier_method =
+        rcgen::KeyIdMethod::PreSpecified(key.public_key()[..20].to_vec());
+    Ok(params)
+}
+
+/// Returns whether a certificate names any [`Authority`] as its issuer. Verifies no signature.
+pub fn has_keswick_issuer(der: &[u8]) -> bool {
+    parse(der).is_ok_and(|parsed| {
+        parsed
+            .issuer()
+            .to_string()
+            .starts_with(&format!("CN={NAME_PREFIX}"))
+    })
+}
+
+/// The host names and IP addresses for which a server certificate is valid.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ServerNames {
+    /// Host names, which may be wildcards.
+    pub dns: Vec<String>,
+    /// IPv4 and IPv6 addresses.
+    pub ips: Vec<IpAddr>,
+}
+
+impl ServerNames {
+    /// Reads the names of a certificate.
+    ///
+    /// # Errors
+    ///
+    /// [`CertificateError`] if the certificate is malformed.
+    pub fn of(der: &[u8]) -> Result<Self, CertificateError> {
+        let (parsed, mut names) = (parse(der)?, Self::default());
+        let extension = parsed
+            .subject_alternative_name()
+            .map_err(|_| CertificateError::InvalidExtension("SubjectAltName"))?;
+        for name in extension
+            .iter()
+            .flat_map(|extension| &extension.value.general_names)
+        {
+            match *name {
+                GeneralName::DNSName(name) => names.dns.push(name.to_owned()),
+                GeneralName::IPAddress(bytes) => {
+                    names
+                        .ips
+                        .extend(<[u8; 4]>::try_from(bytes).map(IpAddr::from));
+                    names
+                        .ips
+                        .extend(<[u8; 16]>::try_from(bytes).map(IpAddr::from));
+                }
+                _ => {}
+            }
+        }
+        Ok(names)
+    }
+
+    /// Adds a host name or an IP address, unless it is included already.
+    #[must_use]
+    pub fn with(mut self, host: &str) -> Self {
+        match host.parse() {
+            Ok(ip) if !self.ips.contains(&ip) => self.ips.push(ip),
+            Err(_) if !self.dns.iter().any(|name| name == host) => self.dns.push(host.to_owned()),
+            _ => {}
+        }
+        self
+    }
+
+    /// Returns all names and addresses as text.
+    pub fn to_list(&self) -> Vec<String> {
+        self.dns
+            .iter()
+            .cloned()
+            .chain(self.ips.iter().map(IpAddr::to_string))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+
+    #[test]
+    fn a_certificate_has_its_names_and_does_not_outlast_the_authority() {
+        let text = Authority::generate(10 * DAY)
+            .expect("an authority")
+            .to_pem();
+        let authority = Authority::from_pem(text.expose().as_bytes()).expect("the same authority");
+        let names = ServerNames::default()
+            .with("a.test")
+            .with("::1")
+            .with("192.0.2.1")
+            .with("a.test");
+        assert_eq!(names.to_list(), ["a.test", "::1", "192.0.2.1"]);
+        for (days, expected) in [
+            (5, std::cmp::Ordering::Less),
+            (20, std::cmp::Ordering::Equal),
+        ] {
+            let request = CertificateRequest {
+                common_name: None,
+                dns: &names.dns,
+                ips: &names.ips,
+                not_after: days * DAY,
+                server_auth: true,
+            };
+            let signed = authority
+                .sign(&ApiKey::generate().expect("a key"), &request)
+                .expect("signed");
+            assert_eq!(ServerNames::of(&signed).as_ref(), Ok(&names));
+            let [end, last] = [&signed, authority.certificate()]
+                .map(|der| certificate::not_after(der).expect("a time"));
+            assert_eq!(end.cmp(&last), expected);
+        }
+    }
+}
