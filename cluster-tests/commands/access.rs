@@ -19,7 +19,9 @@ fn an_application_gets_only_its_keys_until_its_access_ends() {
     );
     assert_eq!(
         (
-            cluster.succeeds(GRANT),
+            cluster
+                .succeeds(GRANT)
+                .replace("Nothing has changed.\n", ""),
             cluster.succeeds("cat app-access/*")
         ),
         first

@@ -186,3 +186,38 @@ fn a_restore_from_the_kept_directory_keeps_all_credentials_and_settings() {
         );
     }
 }
+
+#[test]
+fn a_switch_that_was_undone_is_repeated_only_on_request() {
+    let cluster = NewCluster::init(3);
+    let former = read(&cluster, "node1/server.crt");
+    cluster.succeeds(&format!(
+        "{RENEW} --new-authority; {RENEW} --switch node1; {RENEW} --switch"
+    ));
+    cluster.succeeds(r#"cd "$1"; for kind in key crt; do cp former-certificates/node1.*.$kind node1/server.$kind; done"#);
+    cluster.fails(RENEW, "use '--switch'");
+    cluster.succeeds(r#"kes init --from "$1" new"#);
+    assert_eq!(cluster.run.read("new/node1/server.crt"), former);
+}
+
+#[test]
+fn a_restore_leaves_out_removed_members_and_warns_of_doubtful_files() {
+    let cluster = NewCluster::init(3);
+    let printed = cluster.succeeds(r#"rm -r "$1/node3"; touch "$1/node1/snapshots/s"; echo >>"$1/node1/root.key"; kes init --from "$1" new 2>&1"#);
+    assert!(
+        printed.contains("has snapshots") && printed.contains("root.key differ"),
+        "{printed}"
+    );
+    cluster.succeeds("! grep '^ *node3:' new/node1/config.yml");
+    let port = cluster.port_of(1);
+    let printed = cluster.succeeds(&format!("kes init --hosts 127.0.0.2,127.0.0.3,127.0.0.4 --port {port} kept >out; kes init --from kept --hosts 127.0.0.3 --port {port} >out; kes cert renew"));
+    assert!(printed.contains("127.0.0.2, 127.0.0.4"), "{printed}");
+}
+
+#[test]
+fn an_added_node_gets_the_token_secrets() {
+    let cluster = NewCluster::init(1);
+    cluster.succeeds(r#"kes init plain; cd plain; kes cluster root-key new --out node1/token.key
+        printf 'transit:\n  enabled: true\n  token_secrets: ["%s/node1/token.key"]\n' "$PWD" >>node1/config.yml
+        kes cluster add --directory . --files-only node2; cmp node1/token.key node2/token.key"#);
+}

@@ -131,6 +131,7 @@ struct ExistingNode {
     port: u16,
     tls: TlsConfig,
     cluster: ClusterConfig,
+    token_secrets: Vec<PathBuf>,
 }
 
 impl ExistingNode {
@@ -151,6 +152,10 @@ impl ExistingNode {
                 .cluster
                 .ok_or_else(|| refused("there is no section 'cluster'"))?,
             tls: config.tls,
+            token_secrets: config
+                .transit
+                .map(|transit| transit.token_secrets)
+                .unwrap_or_default(),
             directory,
         })
     }
@@ -348,6 +353,24 @@ fn write_node(
             home.join(CERTIFICATE_FILE),
             SecretString::new(encode_certificates(&chain)),
         ));
+    }
+    for path in &model.token_secrets {
+        if model.home().is_some()
+            || model
+                .directory
+                .join(path.file_name().unwrap_or_default())
+                .is_file()
+        {
+            copied.push(path);
+        } else {
+            print_labeled_error(
+                "WARNING:",
+                &format!(
+                    "copy {} from another node: all need the same token secrets",
+                    path.display()
+                ),
+            );
+        }
     }
     copied.dedup();
     // A node on this machine shares the files that are outside of the model's directory.

@@ -11,7 +11,8 @@ use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer}
 use super::args::InitArgs;
 use super::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, NEXT_AUTHORITY_FILE,
-    encode_certificates, new_key_pair, read_certificates, trusted_authority, verifies,
+    encode_certificates, is_signed_by, new_key_pair, read_certificates, trusted_authority,
+    verifies,
 };
 use super::layout::{self, PlannedNode};
 use super::node_config::NodeConfig;
@@ -56,11 +57,20 @@ pub(super) fn prepare(
         .eq(former.iter().map(|node| (&node.name, node.url())));
     let mut new = NewDirectory {
         kept,
+        lost_hosts: former
+            .iter()
+            .map(|old| old.host.clone())
+            .filter(|host| nodes.iter().all(|node| node.host != *host))
+            .collect(),
         authority: trusted_authority(kept)?,
         trusted: read_certificates(&kept.join(SERVER_CERTIFICATES))?,
         files: BTreeMap::new(),
         warnings: Vec::new(),
     };
+    let own_names = configs
+        .iter()
+        .filter_map(|config| config.get("cluster.name").filter(|_| !has_moved));
+    let members = Vec::from_iter(nodes.iter().map(|node| node.name.clone()).chain(own_names));
     let mut has_postponed_settings = false;
     for (index, node) in nodes.iter().enumerate() {
         let on_same_host = former
@@ -75,6 +85,7 @@ pub(super) fn prepare(
         if has_moved {
             move_addresses(&mut config, node, &nodes)?;
         }
+        drop_other_members(&mut config, &members)?;
         config.comment_out("cluster.id", "# ")?;
         config.comment_out("keys", POSTPONED_MARKER)?;
         config.comment_out("aws_kms", POSTPONED_MARKER)?;
@@ -88,6 +99,7 @@ pub(super) fn prepare(
         new.warnings.push("the nodes have other addresses: point the former names at them, or update each client after the restore \
                            ('kes access grant APPLICATION')".to_owned());
     }
+    new.check_kept_files(&configs, root_key.is_some());
     new.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
     new.write(Path::new(directory), &nodes)?;
     Ok(Prepared {
@@ -143,19 +155,26 @@ fn move_addresses(
             &member.address(member.port + 1),
         )?;
     }
+    config.comment_out("cluster.routes", "# ")?;
+    config.comment_out("cluster.site", "# ")
+}
+
+/// Disables the entries of `cluster.members` that are not among the `members`. A new cluster would wait for them.
+fn drop_other_members(config: &mut NodeConfig, members: &[String]) -> Result<(), Failure> {
     let listed = edit::settings(config.text.expose(), &["cluster", "members"]);
     for (name, _) in listed.map_err(|error| config.refused(&error))? {
-        if members.iter().all(|member| member.name != name) {
+        if !members.contains(&name) {
             config.comment_out(&format!("cluster.members.{name}"), "# ")?;
         }
     }
-    config.comment_out("cluster.routes", "# ")?;
-    config.comment_out("cluster.site", "# ")
+    Ok(())
 }
 
 /// The content of the new directory, before it is written.
 struct NewDirectory<'a> {
     kept: &'a Path,
+    /// The former hosts that have no node anymore. Their names may be pointed at any node.
+    lost_hosts: Vec<String>,
     authority: Option<Authority>,
     trusted: Vec<Certificate>,
     /// Contents by their path in the directory.
@@ -218,15 +237,20 @@ impl NewDirectory<'_> {
             .authority
             .as_ref()
             .filter(|_| has_keswick_issuer(&chain[0]) || self.trusted.contains(&chain[0]));
-        let (key, chain) = match authority.is_none() && verifies(&self.trusted, &chain, Some(host))
-        {
-            true => (files::read_text(&config.directory.join(KEY_FILE))?, chain),
-            false => new_key_pair(
+        // Clients may not trust an authority yet that the node has not used.
+        let is_in_use = authority.is_some_and(|authority| is_signed_by(authority, &chain[0]));
+        let (key, chain) = if !is_in_use && verifies(&self.trusted, &chain, Some(host)) {
+            (files::read_text(&config.directory.join(KEY_FILE))?, chain)
+        } else {
+            if authority.is_some() && !is_in_use {
+                self.warnings.push(format!("{name} switches to the new authority, so all clients need the current {SERVER_CERTIFICATES}"));
+            }
+            let names = ServerNames::of(&chain[0]).map_err(IdentityError::from)?;
+            let hosts = self.lost_hosts.iter().chain([host]);
+            new_key_pair(
                 authority,
-                &ServerNames::of(&chain[0])
-                    .map_err(IdentityError::from)?
-                    .with(host),
-            )?,
+                &hosts.fold(names, |names, host| names.with(host)),
+            )?
         };
         if !verifies(&self.trusted, &chain, Some(host)) {
             self.trusted.push(chain[0].clone());
@@ -285,6 +309,32 @@ impl NewDirectory<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Warns of kept snapshots, which the new cluster will not see, and of root keys that differ and are not replaced.
+    fn check_kept_files(&mut self, configs: &[NodeConfig], replaces_root_key: bool) {
+        let has_snapshots = |config: &NodeConfig| {
+            fs::read_dir(config.directory.join("snapshots"))
+                .is_ok_and(|mut files| files.next().is_some())
+        };
+        if configs.iter().any(has_snapshots) {
+            self.warnings.push(format!(
+                "{} has snapshots, which were not copied. Restore the newest one that you have",
+                self.kept.join("*/snapshots").display()
+            ));
+        }
+        let keys = Vec::from_iter(
+            configs
+                .iter()
+                .filter_map(|config| files::read(&config.directory.join(ROOT_KEY_FILE)).ok()),
+        );
+        if !replaces_root_key
+            && keys
+                .windows(2)
+                .any(|pair| pair[0].expose() != pair[1].expose())
+        {
+            self.warnings.push(format!("the kept files {ROOT_KEY_FILE} differ. All nodes need the root key of the snapshot: copy the right file to each"));
+        }
     }
 
     fn add_admin_files(&mut self, config: &NodeConfig, environment: String) -> Result<(), Failure> {

@@ -45,7 +45,7 @@ pub(in crate::cli) fn run(args: &RenewArgs) -> Result<(), Failure> {
             ));
         }
         Some(authority) if args.drop_old => directory.drop_old(authority, args.force)?,
-        Some(authority) => directory.renew(authority)?,
+        Some(authority) => directory.renew(authority, args.switch)?,
         None if !has_next && directory.trusted.iter().any(|der| has_keswick_issuer(der)) => {
             return Err(refused(&format!(
                 "{} is missing; put it back, or replace the authority with '--new-authority'",
@@ -253,7 +253,7 @@ impl<'a> Directory<'a> {
         self.check_trusted(&next)?;
         fs::rename(&from, &to).map_err(files::failed("rename", &from))?;
         files::sync_parent(&to)?;
-        let renewed = self.renew(&next)?;
+        let renewed = self.renew(&next, true)?;
         Ok(format!(
             "{renewed}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe place.\n"
         ))
@@ -269,10 +269,32 @@ impl<'a> Directory<'a> {
         }
     }
 
-    fn renew(&self, authority: &Authority) -> Result<String, Failure> {
+    /// Renews all nodes with the `authority` that they use. With `switch`, renews only those that don't use it yet.
+    fn renew(&self, authority: &Authority, switch: bool) -> Result<String, Failure> {
         self.check_trusted(authority)?;
+        let would_switch = |node: &&Node| {
+            !node
+                .presented
+                .iter()
+                .chain([&node.certificate])
+                .all(|der| is_signed_by(authority, der))
+        };
+        if let Some(node) = self.nodes.iter().find(would_switch).filter(|_| !switch) {
+            return Err(refused(&format!(
+                "{} does not use the current authority yet. Once all clients have {}, use '--switch'",
+                node.place.name,
+                self.shown(SERVER_CERTIFICATES)
+            )));
+        }
         for node in &self.nodes {
-            Output::detect().print(&self.renew_node(authority, node)?)?;
+            let result = match switch && is_signed_by(authority, &node.certificate) {
+                true => format!(
+                    "{} already has a certificate of the new authority",
+                    node.place.name
+                ),
+                false => self.renew_node(authority, node)?,
+            };
+            Output::detect().print(&format!("{result}{}", self.installation(node)))?;
         }
         let next_step = if files::exists(&self.path.join(NEXT_AUTHORITY_FILE))? {
             format!(
@@ -299,7 +321,7 @@ impl<'a> Directory<'a> {
 
     /// Replaces the key pair of `node`, and returns what the user must know.
     fn renew_node(&self, authority: &Authority, node: &Node) -> Result<String, Failure> {
-        let PlannedNode { name, host, .. } = &node.place;
+        let name = &node.place.name;
         let names = ServerNames::of(&node.certificate).map_err(IdentityError::from)?;
         let (key, chain) = new_key_pair(Some(authority), &names)?;
         let [key_file, certificate_file] =
@@ -325,13 +347,18 @@ impl<'a> Directory<'a> {
             (&certificate_file, &encode_certificates(&chain)),
             (&key_file, key.expose()),
         ])?;
-        let renewed = format!(
+        Ok(format!(
             "Renewed {name} until {}, for {}",
             expiry(&chain[0])?,
             quote(&names.to_list().join(", "))
-        );
+        ))
+    }
+
+    /// Returns the end of the message about `node`: how to install its key pair, if that is needed.
+    fn installation(&self, node: &Node) -> String {
+        let PlannedNode { name, host, .. } = &node.place;
         if node.is_local {
-            return Ok(renewed + "\n");
+            return "\n".to_owned();
         }
         let install = |setting, file| {
             let target = node
@@ -344,11 +371,11 @@ impl<'a> Directory<'a> {
                 shell_word(&target)
             )
         };
-        Ok(format!(
-            "{renewed}. Copy two files to {host}, and run there:\n{}{}",
+        format!(
+            ". Copy two files to {host}, and run there:\n{}{}",
             install("tls.key", KEY_FILE),
             install("tls.cert", CERTIFICATE_FILE)
-        ))
+        )
     }
 
     /// Returns whether the `trusted` certificate is a former authority, or that of a server which `authority` has not signed.
