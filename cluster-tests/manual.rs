@@ -5,6 +5,7 @@ mod getting_started;
 mod key_shares;
 mod reader;
 mod server;
+mod two_sites;
 mod vault;
 
 use self::reader::Manual;
@@ -48,7 +49,7 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     ),
     (
         "deploy/two-sites.md",
-        "",
+        "kes cluster join",
         "needs MinIO and a slow link: scripts/object-store/two-sites.sh",
     ),
     (
@@ -82,6 +83,7 @@ fn every_command_of_the_manual_works() {
             getting_started::follow(&manual);
             server::follow(&manual);
         });
+        scope.spawn(|| two_sites::follow(&manual));
         scope.spawn(|| cluster::follow(&manual));
         scope.spawn(|| {
             key_shares::follow(&manual);

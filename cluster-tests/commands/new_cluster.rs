@@ -38,7 +38,7 @@ impl NewCluster {
     pub(super) fn running() -> (Self, Server) {
         let cluster = Self::init(1);
         let server = cluster.start(1);
-        cluster.until_printed("kes cluster status", "Level      4");
+        cluster.until_printed("kes cluster status", "Level      5");
         (cluster, server)
     }
 

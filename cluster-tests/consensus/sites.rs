@@ -32,7 +32,7 @@ async fn start() -> Cluster {
     cluster
 }
 
-async fn voters(node: &Node) -> Vec<String> {
+pub(super) async fn voters(node: &Node) -> Vec<String> {
     let status = node.status().await.expect("a status");
     let members = status["members"].as_array().expect("members").iter();
     let voters = members.filter(|member| member["voter"] == true);
@@ -43,7 +43,7 @@ async fn voters(node: &Node) -> Vec<String> {
 }
 
 /// Runs `kes cluster site take-over` with `flags` on the host of `node`. Returns whether it succeeded, and its output.
-fn take_over(node: &Node, flags: &[&str]) -> (bool, String) {
+pub(super) fn take_over(node: &Node, flags: &[&str]) -> (bool, String) {
     let args = [
         &["cluster", "site", "take-over", "--config", "server.yml"],
         flags,
@@ -55,7 +55,7 @@ fn take_over(node: &Node, flags: &[&str]) -> (bool, String) {
 }
 
 #[track_caller]
-fn assert_takeover_refused(node: &Node, reason: &str) {
+pub(super) fn assert_takeover_refused(node: &Node, reason: &str) {
     let (succeeded, text) = take_over(node, &["--yes"]);
     assert!(!succeeded && text.contains(reason), "{text}");
 }
@@ -133,8 +133,11 @@ async fn a_site_takes_over_and_gets_the_missing_keys_when_the_first_site_returns
     for (flags, succeeds, expected) in [
         (&[][..], false, "exclude node1 from the cluster"),
         (&["--dry-run"], true, "No member objects"),
-        (&["--yes"], true, "has taken over"),
-        (&["--yes"], true, "nothing was changed"),
+        (&["--yes"], true, "is prepared"),
+        (&["--cancel"], true, "is cancelled"),
+        (&["--cancel"], true, "No takeover is prepared"),
+        (&["--yes"], true, "is prepared"),
+        (&["--yes"], true, "is prepared"),
     ] {
         let (succeeded, text) = take_over(&cluster.nodes[2], flags);
         assert!(

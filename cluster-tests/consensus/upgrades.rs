@@ -64,12 +64,12 @@ async fn a_new_cluster_has_the_highest_level_and_older_programs_cannot_use_its_d
     cluster.until_all_ready().await;
     until_level(&cluster, OWN).await;
     let node = &mut cluster.nodes[0];
-    assert_eq!(version_of(node), "keswick 0.5.0 or newer");
+    assert_eq!(version_of(node), "keswick 0.6.0 or newer");
     node.stop();
     set_level(node, 0);
     let refusal = node.try_start().expect_err("it starts");
     assert!(
-        refusal.contains("requires 'keswick 0.5.0 or newer'"),
+        refusal.contains("requires 'keswick 0.6.0 or newer'"),
         "{refusal}"
     );
     assert!(
@@ -146,7 +146,7 @@ async fn an_outdated_node_cannot_join_and_a_newer_node_receives_all_data() {
     let refused = cluster.nodes[0].kes(&join);
     let complaint = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success());
-    for part in ["feature level 5", "release 999.0.0 or newer"] {
+    for part in ["feature level 6", "release 999.0.0 or newer"] {
         assert!(complaint.contains(part), "{complaint}");
     }
     let node = &mut cluster.nodes[1];

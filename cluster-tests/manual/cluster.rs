@@ -135,7 +135,7 @@ fn bootstrap(operator: &mut Operator<'_>) {
     }
     operator.switch_to_node(1).start(&[1, 2, 3]);
     operator.follow(PAGE, ". kes-cluster/admin.env");
-    operator.until_status(|status| status.contains("Level      4"));
+    operator.until_status(|status| status.contains("Level      5"));
 }
 
 fn everyday_operation(operator: &mut Operator<'_>) {

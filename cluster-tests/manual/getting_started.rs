@@ -14,7 +14,7 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block(PAGE, "kes init");
     reader.until_servers_run();
     reader.assert_works(". kes-cluster/admin.env");
-    reader.until_cluster_status("Level *4");
+    reader.until_cluster_status("Level *5");
     let printed = reader.run_block(PAGE, ". kes-cluster/admin.env       # sets");
     assert!(printed.ends_with("hello\n"), "{printed}");
     reader.run_block(PAGE, "kes access grant");

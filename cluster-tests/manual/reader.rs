@@ -28,7 +28,10 @@ const SKIPPED_PAGES: &[&str] = &[
 /// Minimal shell replacements for programs that the manual uses. They never switch users and need no additional
 /// software.
 const FAKE_PROGRAMS: &[(&str, &str)] = &[
-    ("sudo", "[ \"$1\" != -u ] || shift 2\nexec \"$@\""),
+    (
+        "sudo",
+        "[ \"$1\" != --preserve-env ] || shift\n[ \"$1\" != -u ] || shift 2\nexec \"$@\"",
+    ),
     (
         "jq",
         "field=${2#.}\nshift 2\nexec sed \"s/.*\\\"$field\\\": *\\\"\\([^\\\"]*\\)\\\".*/\\1/\" \"$@\"",
@@ -320,10 +323,15 @@ impl<'a> Reader<'a> {
 
     /// Stops all servers with SIGTERM, as a service manager would.
     pub(super) fn stop_servers(&mut self) {
-        for server in &self.servers {
+        self.stop_oldest_servers(self.servers.len());
+    }
+
+    /// Stops the `count` servers that have run for the longest time.
+    pub(super) fn stop_oldest_servers(&mut self, count: usize) {
+        for server in &self.servers[..count] {
             kill_process(Pid::from_child(&server.process), Signal::TERM).expect("a signal");
         }
-        for StartedServer { mut process, log } in self.servers.drain(..) {
+        for StartedServer { mut process, log } in self.servers.drain(..count) {
             let status = wait_for("the end of a server", WAIT_TIMEOUT, || {
                 process.try_wait().expect("a process")
             });

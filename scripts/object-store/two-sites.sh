@@ -61,7 +61,7 @@ start_link
 for node in {1..6}; do
     if [ "$node" -le 3 ]; then site=east others=(4 5 6); else site=west others=(1 2 3); fi
     {
-        commands "$manual" 'Add a second site' yaml | sed "1d; s/id: .*/id: \"$id\"/; s/site: .*/site: $site/"
+        commands "$manual" 'Add a second site' yaml | sed "1s/.*/  id: \"$id\"/; s/site: .*/site: $site/"
         echo "  routes:"
         for other in "${others[@]}"; do echo "    127.0.0.1:$(port "$other" 1): 127.0.0.1:$(port "$other" 2)"; done
     } >>"$work/nodes/node$node.yml"

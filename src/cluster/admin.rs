@@ -21,7 +21,7 @@ use keswick_storage::NodeId;
 use keswick_telemetry::metrics::{ClusterStats, SnapshotStats};
 use keswick_telemetry::request::with_current_request;
 use keswick_wire::cluster::SiteLag;
-use keswick_wire::diagnosis::ScheduledSnapshots;
+use keswick_wire::diagnosis::{FormerData, ScheduledSnapshots};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -48,6 +48,7 @@ pub struct ClusterAdmin {
     kept: Arc<RootKeyAvailability>,
     backups: SnapshotSaver,
     scheduled: Published<Option<ScheduledSnapshots>>,
+    pub(crate) former_data: Published<FormerData>,
     restores: RestoreCoordinator,
     migration: Arc<MigrationProgress>,
     external: Published<Option<Arc<SharedKeyStore>>>,
@@ -151,6 +152,7 @@ impl ClusterAdmin {
         Self {
             backups,
             scheduled: Published::new(None),
+            former_data: Published::new(FormerData::default()),
             kept,
             restores: RestoreCoordinator::new(raft.clone(), Arc::clone(&seals), runtime.clone()),
             raft,
@@ -171,6 +173,15 @@ impl ClusterAdmin {
     ) -> Self {
         self.backups.coverage = coverage;
         Self { scheduled, ..self }
+    }
+
+    /// Makes the comparisons of this node's former data part of its reports.
+    #[must_use]
+    pub fn with_former_data(self, former_data: Published<FormerData>) -> Self {
+        Self {
+            former_data,
+            ..self
+        }
     }
 
     /// Returns the state of the scheduled snapshots, or `None` if this node has no schedule.

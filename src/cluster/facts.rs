@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_machine::VersionStage;
-use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMember};
+use keswick_wire::diagnosis::{FormerData, MemberFacts, NodeReport, ReportScope, SurveyedMember};
 
 use crate::admin::ClusterAdmin;
 use crate::keys::removed_keys::deleted_keys_newest_first;
@@ -18,6 +18,7 @@ impl ClusterAdmin {
             .essential_keys()
             .filter(|(_, mark)| mark.ended_by.is_none());
         let covered = self.backups().coverage.covered_keys();
+        let site = self.raft().local().settings().site.clone();
         MemberFacts {
             restart_problem: secrets.problem().or_else(|| secrets.join_secret_problem()),
             unseal_errors: secrets.service_errors(),
@@ -31,6 +32,8 @@ impl ClusterAdmin {
             site_lags: self.raft().members().site_lags(),
             complete_as_of: self.complete_as_of().map(|time| time.seconds),
             takeover_excluded: state.sites().takeover.clone().unwrap_or_default(),
+            former_data: (!site.is_empty()).then(|| FormerData::clone(&self.former_data.load())),
+            site,
             ..self.raft().facts()
         }
     }

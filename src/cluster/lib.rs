@@ -39,6 +39,7 @@ pub use root_key::seals::{RecordSealer, SealError};
 pub use snapshot::bucket::{list_snapshots, read_object, snapshot_marker};
 pub use snapshot::coverage::BackupCoverage;
 pub use snapshot::open::{OpenSnapshotError, read_snapshot};
+pub use snapshot::restore::differences::compare_former_snapshot;
 pub use snapshot::restore::{MergeConflict, MergeReport, RestoreError, UploadError};
 pub use snapshot::save::{SaveSnapshotError, SnapshotStream, write_snapshot};
 pub use snapshot::schedule::{

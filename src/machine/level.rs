@@ -19,13 +19,14 @@ const RELEASES: &[&str] = &[
     "0.3.0",
     "0.4.0",
     "0.5.0",
+    "0.6.0",
     // Fictitious release for the test-only level. See `override_supported`.
     #[cfg(debug_assertions)]
     "999.0.0",
 ];
 
 /// Feature level of this release.
-const RELEASE_LEVEL: Level = MEMBER_RECORDS_LEVEL;
+const RELEASE_LEVEL: Level = TAKEOVER_RESTORES_LEVEL;
 
 /// Feature level that introduced key versions.
 pub const KEY_VERSIONS_LEVEL: Level = 2;
@@ -66,6 +67,9 @@ pub const ESSENTIAL_KEYS_LEVEL: Level = 4;
 
 /// Feature level that introduced sites, demotions and takeovers.
 pub const SITES_LEVEL: Level = 4;
+
+/// Feature level from which removed keys can be restored before a takeover has ended.
+pub const TAKEOVER_RESTORES_LEVEL: Level = 5;
 
 /// Test-only feature level of `Op::Note`. Only builds with debug assertions can support it.
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;

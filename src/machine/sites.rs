@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::Batch;
 use crate::command::{Op, RequestId};
+use crate::level::TAKEOVER_RESTORES_LEVEL;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{KeyLocation, RecordKind};
 use crate::state::{Map, Record, State};
@@ -126,6 +127,12 @@ impl Batch<'_> {
         }
         let is_unknown = |name: &str| self.state.key(name).is_none();
         let must_wait = match op {
+            Op::ReviveKey { name, .. } | Op::ReviveKeyDisabled { name, .. }
+                if self.state.level() >= TAKEOVER_RESTORES_LEVEL
+                    && self.state.deleted_keys_of(name).next().is_some() =>
+            {
+                false
+            }
             Op::DeleteKey { name }
             | Op::RetireKey { name, .. }
             | Op::RetireKeyRestorably { name, .. }

@@ -2,11 +2,13 @@
 
 mod cache;
 mod certificate_issuer;
+mod former_data;
 mod key_shares;
 mod keystore;
 mod prepared;
 mod reload;
 mod snapshots;
+mod takeover;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -165,8 +167,14 @@ impl RunningCluster {
         let found = Arc::new(move || founder.founding_op(keys_elsewhere));
         let root_keys = Published::new(ids(&seals.keyring()));
         let can_migrate_seen = Published::new(can_migrate);
-        start_listening(&listener, listen)?;
         let authority_seeds = join_secrets.authority_seeds(&seals.keyring());
+        let storage = Box::pin(takeover::take_over_if_prepared(
+            storage,
+            &settings,
+            &authority_seeds,
+        ))
+        .await?;
+        start_listening(&listener, listen)?;
         let issuer_seed = authority_seeds.first().cloned();
         let parts = RaftNodeParts {
             storage,
@@ -302,6 +310,7 @@ impl RunningCluster {
             self.snapshots.overview.clone(),
             self.snapshots.coverage.clone(),
         )
+        .with_former_data(self.snapshots.former_data.clone())
     }
 
     /// Applies the cluster's policies, now and whenever they change. Returns the interface for changing policies.

@@ -24,6 +24,7 @@ mod secrets;
 mod startup;
 mod tls;
 
+pub(crate) use self::startup::former_directory;
 pub(crate) use dev::{DevCredentials, local_addresses};
 pub(crate) use error::NodeError;
 pub(crate) use listen::{DEFAULT_ADDRESS, listen_address};

@@ -45,9 +45,10 @@ pub use membership::changes::MembershipError;
 pub use membership::founding::Founding;
 pub use recovery::Recovery;
 pub use recovery::single_node::{
-    RecoveryError, RecoveryObjection, StoredClusterInfo, Survivors, recover_node,
+    MemberAccess, RecoveryError, RecoveryObjection, RejectingMember, StoredClusterInfo, Survivors,
+    recover_node,
 };
-pub use recovery::takeover::TakeoverObjection;
+pub use recovery::takeover::{TakeoverObjection, confirm_takeover};
 pub use requests::propose::Writes;
 pub use requests::propose::{new_proposals, request_id};
 pub use requests::reads::Reads;

@@ -6,6 +6,7 @@
 //! <dir>/node.json   {"format":1,"node_id":"<16 hex digits>"}
 //! <dir>/witness     the least that the database must have when it is opened (`storage::log::witness`)
 //! <dir>/removed, <dir>/excluded    whether the node has left its cluster (`storage::dir::departure`)
+//! <dir>/prepared-takeover          a takeover that the next start checks and carries out
 //! <dir>/db/         the database, and a second copy of its log (`storage::log::mirror`)
 //! <dir>/snapshots/  Raft snapshots
 //! <dir>/quarantine/ files of the database that were moved aside because they were damaged
@@ -17,6 +18,7 @@
 //! is therefore rejected.
 
 pub(crate) mod departure;
+pub(crate) mod prepared_takeover;
 mod version;
 
 use std::collections::BTreeSet;
@@ -205,6 +207,11 @@ impl DataDir {
         };
         read_feature_level(path, &found)?;
         read_node_id(path, &found).map(drop)
+    }
+
+    /// Returns the node ID in the directory at `path`, or `None` if it has none that can be read. Takes no lock.
+    pub fn node_id_in(path: &Path) -> Option<NodeId> {
+        read_node_id(path, &entries(path).ok()?).ok()?
     }
 
     /// Returns the path of the data directory.

@@ -2,6 +2,7 @@
 //!
 //! Nodes of different releases exchange [`NodeReport`], so the default of each field must mean that nothing is wrong.
 
+mod former_data;
 mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keswick_base::limits::RECENT_PERIOD;
 use serde::{Deserialize, Serialize};
 
+pub use self::former_data::{FormerData, FormerSnapshot};
 pub use self::snapshots::{BucketEncryption, ScheduledSnapshots, SnapshotFile, SnapshotState};
 use crate::status::{CacheStatus, KeystoreStatus, reader};
 
@@ -249,6 +251,10 @@ pub struct MemberFacts {
     pub complete_as_of: Option<i64>,
     /// Names of the members that a takeover has excluded. Empty unless the takeover has yet to be ended.
     pub takeover_excluded: Vec<String>,
+    /// Value of `cluster.site`. Empty if the node has none, or runs a release that doesn't report it.
+    pub site: String,
+    /// The node's data from before it rejoined the cluster. `None` if `site` is empty.
+    pub former_data: Option<FormerData>,
 }
 
 /// Why requests or connections of a client fail, or need attention.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{Key256, SecretBytes};
 use keswick_keystore::{KeyStore as _, StoreError};
-use keswick_raft::{Survivors, recover_node};
+use keswick_raft::{StoredClusterInfo, Survivors, recover_node};
 use keswick_storage::{DataDirCopy, LogId, Storage};
 
 use crate::cluster::{Cluster, NEVER};
@@ -20,12 +20,13 @@ use crate::operator::{Operator, check_service, expect_service, repeat};
 use crate::plan::{NEW_RELEASE, OLD_RELEASE, Scenario};
 use crate::report::fail;
 use crate::world::files::DiskImage;
-use crate::world::timeline::{Millis, SECOND, now};
+use crate::world::timeline::{Millis, ProcessId, SECOND, now};
 use crate::world::{disk, grpc, network};
 use crate::{slow_cluster, timed_faults, trace};
 
 mod members;
 pub(crate) mod sites;
+mod takeover_steps;
 mod without_quorum;
 
 /// Time within which one step of a scenario must complete.
@@ -428,16 +429,18 @@ fn recovery(cluster: &mut Cluster, operator: &Operator, rng: &mut Rng) {
 /// Recovers a copy of a stopped node's data directory, and returns the ID of the node's last log entry. The copy
 /// replaces the original only if `is_final` is set.
 fn recover(cluster: &mut Cluster, node: usize, is_final: bool) -> LogId {
-    recover_with(cluster, node, Survivors::Alone, is_final)
+    recover_with(cluster, node, Survivors::Alone, is_final).last
 }
 
 /// Recovers a stopped node like [`recover`], but keeps the `survivors` as members.
-fn recover_with(cluster: &mut Cluster, node: usize, survivors: Survivors, is_final: bool) -> LogId {
-    let process = cluster.nodes[node].start_process().id;
-    let result = Rc::new(Cell::new(None));
-    let slot = Rc::clone(&result);
+fn recover_with(
+    cluster: &mut Cluster,
+    node: usize,
+    survivors: Survivors,
+    is_final: bool,
+) -> StoredClusterInfo {
     let member = cluster.nodes[node].settings(&cluster.setup).member();
-    cluster.nodes[node].spawn(async move {
+    run_offline(cluster, node, async move |process| {
         let copy = DataDirCopy::create(&disk::data_directory(node)).expect("a copy");
         let storage = Storage::open_in(copy.path(), disk::environment(process)).expect("a storage");
         let (stored, _) = recover_node(storage, member, &survivors, &[Key256::new(JOIN_SECRET)])
@@ -449,8 +452,20 @@ fn recover_with(cluster: &mut Cluster, node: usize, survivors: Survivors, is_fin
             copy.discard()
         };
         ended.expect("a data directory");
-        slot.set(Some(stored.last));
-    });
+        stored
+    })
+}
+
+/// Runs `command` in a new process on the machine of the stopped `node`.
+fn run_offline<T: 'static>(
+    cluster: &mut Cluster,
+    node: usize,
+    command: impl AsyncFnOnce(ProcessId) -> T + 'static,
+) -> T {
+    let process = cluster.nodes[node].start_process().id;
+    let result = Rc::new(Cell::new(None));
+    let slot = Rc::clone(&result);
+    cluster.nodes[node].spawn(async move { slot.set(Some(command(process).await)) });
     cluster.run_until(STEP_LIMIT, |_| Rc::strong_count(&result) == 1);
     cluster.kill(node, NEVER);
     grpc::set_silent(node, false);

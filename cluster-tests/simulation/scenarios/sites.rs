@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use keswick_base::name::KeyName;
+use keswick_base::phase::Phase;
 use keswick_keystore::{KeyStore as _, StoreError};
-use keswick_raft::Survivors;
-use keswick_storage::NodeId;
+use keswick_storage::{LogId, NodeId};
 
 use super::members::{interrupt, restart_some};
-use super::{STEP_LIMIT, copy_disk, create, quiesce, recover_with, remove_replaced_database};
+use super::takeover_steps::{prepare, start};
+use super::{STEP_LIMIT, create, quiesce};
 use crate::cluster::{Cluster, NEVER};
 use crate::harness::rng::Rng;
 use crate::invariants::Invariant;
@@ -85,8 +86,10 @@ pub(super) fn play(cluster: &mut Cluster, operator: &mut Operator, rng: &mut Rng
         operator.wait_for_commands(cluster);
         switch(cluster, site);
     }
+    abandon_takeover(cluster, rng);
     quiesce(cluster);
-    take_over(cluster, rng);
+    lose_first_site(cluster, rng);
+    take_over(cluster, rng, true);
     let at = members_of(cluster, WEST)[0];
     end_takeover(cluster, at);
     cluster.clients.interval = Some(cluster.setup.request_interval);
@@ -159,31 +162,142 @@ fn switch(cluster: &mut Cluster, site: &str) {
     expect_service(cluster);
 }
 
-/// Cuts the power of the first site, and takes over on the node of the second site that has the newest log.
-fn take_over(cluster: &mut Cluster, rng: &mut Rng) {
+fn lose_first_site(cluster: &mut Cluster, rng: &mut Rng) {
     for node in members_of(cluster, EAST) {
         cluster.cut_power(node, NEVER);
     }
     cluster.run_for(rng.within(SECOND..10 * SECOND));
-    let west = members_of(cluster, WEST);
-    let last_log = |node: &usize| {
-        let server = cluster.nodes[*node].server().expect("a running node");
+}
+
+/// Starts those of the `nodes` that are stopped, and waits until all of them run.
+fn bring_back(cluster: &mut Cluster, nodes: &[usize]) {
+    for &node in nodes {
+        cluster.nodes[node].starts_at = now();
+    }
+    let all_run = cluster.run_until(STEP_LIMIT, |cluster| {
+        nodes
+            .iter()
+            .all(|node| cluster.nodes[*node].server().is_some())
+    });
+    require(all_run, "the nodes start");
+    cluster.run_for(SECOND);
+}
+
+fn require(holds: bool, expected: &str) {
+    if !holds {
+        fail(
+            Invariant::SitesKeepTheirMembers,
+            format_args!("expected that {expected}"),
+        );
+    }
+}
+
+/// Returns the last log entry and the index of each node of the second site, the newest first.
+fn logs_of_second_site(cluster: &Cluster) -> Vec<(Option<LogId>, usize)> {
+    let mut logs = Vec::from_iter(members_of(cluster, WEST).into_iter().map(|node| {
+        let server = cluster.nodes[node].server().expect("a running node");
         let metrics = server.raft.local().consensus().data_metrics();
-        metrics.borrow().last_log
+        (metrics.borrow().last_log, node)
+    }));
+    logs.sort_by(|one, other| other.cmp(one));
+    logs
+}
+
+/// Lets the first site return before or after a takeover is prepared. It must keep its voters.
+fn abandon_takeover(cluster: &mut Cluster, rng: &mut Rng) {
+    lose_first_site(cluster, rng);
+    let (east, node) = (members_of(cluster, EAST), logs_of_second_site(cluster)[0].1);
+    if rng.chance(30) {
+        bring_back(cluster, &east);
+        require(
+            prepare(cluster, node, false).is_err(),
+            "a running site prevents a takeover",
+        );
+    } else {
+        let prepared = prepare(cluster, node, rng.chance(50)).expect("no objection");
+        bring_back(cluster, &east[..=rng.below(east.len())]);
+        cluster.run_for(rng.within(0..10 * SECOND));
+        require(
+            !start(cluster, node, prepared),
+            "a site that has returned cancels the takeover",
+        );
+    }
+    bring_back(cluster, &[&east[..], &[node]].concat());
+    count("abandoned takeovers");
+    switch(cluster, EAST);
+}
+
+/// May force a takeover while the node with the newest log is silent. Returns whether it was carried out, which ends the run.
+fn take_over_without_newest(cluster: &mut Cluster, rng: &mut Rng) -> bool {
+    let logs = logs_of_second_site(cluster);
+    let [(newest, silent), (older, node), ..] = logs[..] else {
+        return false;
     };
-    let newest = west.iter().copied().max_by_key(last_log).expect("a node");
-    let id_of = |node: &usize| cluster.nodes[*node].id.expect("an ID");
-    let site: BTreeSet<NodeId> = west.iter().map(id_of).collect();
-    let others = site
+    if newest == older || rng.chance(30) {
+        return false;
+    }
+    count("takeovers without the newest log");
+    cluster.kill(silent, NEVER);
+    let prepared = prepare(cluster, node, true).expect("no objection");
+    if rng.chance(50) {
+        bring_back(cluster, &[silent]);
+        require(
+            !start(cluster, node, prepared),
+            "a member with newer data cancels the takeover",
+        );
+        bring_back(cluster, &[node]);
+        return false;
+    }
+    require(
+        start(cluster, node, prepared),
+        "a forced takeover needs no silent member",
+    );
+    if rng.chance(50) {
+        end_takeover(cluster, node);
+    }
+    bring_back(cluster, &[node, silent]);
+    cluster.run_for(20 * SECOND);
+    let server = cluster.nodes[node].server().expect("a running node");
+    require(
+        server.raft.phase() == Some(Phase::Ready),
+        "a member with newer data does not stop the cluster",
+    );
+    true
+}
+
+/// Takes over on the node of the second site that has the newest log. Another member may be silent, and return after any
+/// step. With `may_end`, that includes the end of the takeover.
+fn take_over(cluster: &mut Cluster, rng: &mut Rng, may_end: bool) {
+    let (west, logs) = (members_of(cluster, WEST), logs_of_second_site(cluster));
+    let (newest, returns_after) = (logs[0].1, rng.below(4));
+    let silent = Vec::from_iter(
+        logs.get(1)
+            .map(|(_, node)| *node)
+            .filter(|_| returns_after > 0),
+    );
+    let site: BTreeSet<NodeId> = west
         .iter()
-        .copied()
-        .filter(|id| *id != id_of(&newest))
+        .filter_map(|node| cluster.nodes[*node].id)
         .collect();
-    trace::event(format_args!("node{newest} takes over"));
-    cluster.kill(newest, NEVER);
-    recover_with(cluster, newest, Survivors::Site(others), true);
-    remove_replaced_database(newest, copy_disk(newest));
-    cluster.nodes[newest].starts_at = now();
+    for &node in &silent {
+        cluster.kill(node, NEVER);
+        require(
+            prepare(cluster, newest, false).is_err(),
+            "a silent member prevents a takeover",
+        );
+    }
+    let prepared = prepare(cluster, newest, !silent.is_empty()).expect("no objection");
+    if returns_after == 1 {
+        bring_back(cluster, &silent);
+    }
+    require(
+        start(cluster, newest, prepared),
+        "the second site takes over",
+    );
+    if returns_after == 3 && may_end {
+        end_takeover(cluster, newest);
+    }
+    bring_back(cluster, &silent);
     cluster.run_for(rng.within(0..8 * SECOND));
     restart_some(cluster, rng);
     repeat(cluster, STEP_LIMIT, |cluster| {
@@ -251,7 +365,11 @@ pub(crate) fn takeover_with_lost_keys(cluster: &mut Cluster, rng: &mut Rng) {
         create(cluster, east[0], "lost", b"first site")
     });
     cluster.observer.has_old_majority = true;
-    take_over(cluster, rng);
+    lose_first_site(cluster, rng);
+    if take_over_without_newest(cluster, rng) {
+        return;
+    }
+    take_over(cluster, rng, false);
     network::partition(|_, _| false);
     return_first_site(cluster, rng);
     for &node in &west {

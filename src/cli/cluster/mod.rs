@@ -19,6 +19,7 @@ mod status;
 
 use std::path::Path;
 
+use keswick_client::diagnosis::risk_of_voter_sites;
 use keswick_client::{Client, ClientError};
 use keswick_wire::cluster::{JoinRequest, MemberStatus};
 
@@ -56,7 +57,7 @@ pub(super) fn run(command: &ClusterCommand) -> Result<(), Failure> {
         Plan::Add(args) => block_on(async {
             let client = add_node::run(args).await?;
             if let Some(client) = client {
-                warn_if_two_voters(&client).await;
+                warn_about_voters(&client).await;
             }
             Ok(())
         }),
@@ -357,18 +358,18 @@ impl Request<'_> {
                     .await
                     .or_failure(&context)?;
                 print_confirmation(&format!("Added member {}", quote(&request.name)));
-                Ok(warn_if_two_voters(client).await)
+                Ok(warn_about_voters(client).await)
             }
             Self::Promote(name, force) => {
                 let context = format!("failed to promote member {}: ", quote(name));
                 let promoted = client.promote_member(name, *force).await;
                 promoted.or_failure(&context)?;
-                Ok(warn_if_two_voters(client).await)
+                Ok(warn_about_voters(client).await)
             }
             Self::Demote(name) => {
                 let context = format!("failed to demote member {}: ", quote(name));
                 client.demote_member(name).await.or_failure(&context)?;
-                Ok(warn_if_two_voters(client).await)
+                Ok(warn_about_voters(client).await)
             }
             Self::TransferLeadership(name) => {
                 let context = format!("failed to transfer leadership to {}: ", quote(name));
@@ -391,7 +392,7 @@ impl Request<'_> {
             }
             Self::Remove(removal) => {
                 remove(client, removal).await?;
-                Ok(warn_if_two_voters(client).await)
+                Ok(warn_about_voters(client).await)
             }
             Self::Bootstrap => {
                 let founded = client.bootstrap_cluster().await;
@@ -458,11 +459,17 @@ fn warn_if_still_serving(member: &MemberStatus) {
     );
 }
 
-/// Warns on standard error if the cluster now has exactly two voters. Returns an empty string for standard output.
-async fn warn_if_two_voters(client: &Client) -> String {
-    if let Ok(status) = client.cluster_status().await
-        && status.members.iter().filter(|member| member.voter).count() == 2
-    {
+/// Warns on standard error if the cluster now has two voters, or voters at two sites. Returns an empty string for standard output.
+async fn warn_about_voters(client: &Client) -> String {
+    let members = site::members_with_sites(client).await;
+    let voters = members.iter().filter(|member| member.voter);
+    if let Some(risk) = risk_of_voter_sites(voters.clone().map(|member| member.site.as_str())) {
+        print_labeled_error(
+            "WARNING:",
+            &format!("{risk}; 'kes cluster site switch SITE' leaves the voters at one site"),
+        );
+    }
+    if voters.count() == 2 {
         print_labeled_error(
             "WARNING:",
             "the cluster has two voters now: while one of them is unreachable, nothing can be changed, and \

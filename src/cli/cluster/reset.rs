@@ -123,7 +123,7 @@ async fn ensure_same_cluster(path: &Path, cluster_id: &str) -> Result<(), String
 }
 
 /// Returns the paths to which earlier resets have moved the data directory at the absolute `path`, by their numbers.
-pub(super) fn former_paths(path: &Path) -> io::Result<BTreeMap<u32, PathBuf>> {
+fn former_paths(path: &Path) -> io::Result<BTreeMap<u32, PathBuf>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)? {
         let other = entry?.path();

@@ -148,9 +148,14 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     }
     let rejecting = status.members.iter().filter(|member| member.rejects_leader);
     rows.extend(rejecting.map(|member| {
-        let advice =
-            "may have the only copy of the newest keys; see 'An old disk' in repair/recovery.md";
-        ("Keep disk", format!("{} {advice}", member.name))
+        (
+            "Keep disk",
+            format!(
+                "{} may have the only copy of the newest keys; {}",
+                member.name,
+                super::site::advice_after_rejection(member)
+            ),
+        )
     }));
     let unreachable = status.members.iter();
     let unreachable = unreachable.filter(|member| !member.error.is_empty());

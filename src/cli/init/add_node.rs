@@ -50,13 +50,16 @@ pub(in crate::cli) async fn run(args: &AddArgs) -> Result<Option<Client>, Failur
     let existing = nodes.iter().find(|node| node.directory.ends_with(name));
     let node = plan(name, args.host.as_deref(), existing, &nodes)
         .map_err(|message| arguments.usage(message))?;
+    if let Some(site) = &args.site {
+        check_site(site, existing, &nodes[0]).map_err(|message| arguments.usage(message))?;
+    }
     let request = JoinRequest {
         name: existing.map_or(name, |node| &node.cluster.name).to_owned(),
         address: existing.map_or_else(
             || node.address(node.port + 1),
             |node| node.cluster.advertise.clone(),
         ),
-        learner: false,
+        learner: args.learner,
     };
     let client = match args.files_only {
         true => None,
@@ -79,13 +82,11 @@ pub(in crate::cli) async fn run(args: &AddArgs) -> Result<Option<Client>, Failur
     let home = args.directory.join(name);
     if existing.is_none() {
         let authority = trusted_authority(&args.directory)?;
-        write_node(
-            &node,
-            &home,
-            &nodes[0],
-            configs[0].expose(),
-            authority.as_ref(),
-        )?;
+        let config = match &args.site {
+            Some(site) => nodes[0].set(configs[0].expose(), &["cluster"], "site", site)?,
+            None => configs[0].clone(),
+        };
+        write_node(&node, &home, &nodes[0], config.expose(), authority.as_ref())?;
     }
     for (other, config) in nodes
         .iter()
@@ -256,6 +257,26 @@ fn plan(
         port,
         home,
     })
+}
+
+/// Checks that the node can get `site`. Unless it is an `existing` one, its configuration is derived from `model`.
+fn check_site(
+    site: &str,
+    existing: Option<&ExistingNode>,
+    model: &ExistingNode,
+) -> Result<(), String> {
+    match existing {
+        _ if !is_valid_name(site) => Err(format!("{} is not a valid name for a site", quote(site))),
+        Some(node) if node.cluster.site != site => Err(format!(
+            "the directory already has {}; set 'cluster.site' in its configuration",
+            node.cluster.name
+        )),
+        None if model.cluster.site.is_empty() => Err(format!(
+            "{} has no 'cluster.site'; give the existing nodes their site first, as in deploy/two-sites.md",
+            model.directory.join(CONFIG_FILE).display()
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that `client` reaches the cluster of the `nodes`, and that `request` would not move one of its members.

@@ -50,6 +50,12 @@ pub(in crate::cli) struct AddArgs {
     /// Name or IP address of the new node's machine, if the directory is from 'kes init --hosts'
     #[arg(long, value_name = "HOST")]
     pub(in crate::cli) host: Option<String>,
+    /// Site of the new node; by default that of the first node
+    #[arg(long, value_name = "NAME")]
+    pub(in crate::cli) site: Option<String>,
+    /// Add the node as a learner, which does not vote, as at a second site
+    #[arg(long)]
+    pub(in crate::cli) learner: bool,
     /// Only write the files, without contacting a server
     #[arg(long)]
     pub(in crate::cli) files_only: bool,

@@ -15,9 +15,6 @@ use super::observations::Observations;
 /// three nodes causes fewer.
 const FREQUENT_LEADER_CHANGES: usize = 4;
 
-/// Seconds from which the lag of a site is a warning, as in the alert `KesSiteLagging`.
-const SITE_LAG_SECONDS_MAX: u64 = 60;
-
 /// Difference between two clocks from which members may reject each other's certificates.
 const DISCONNECTING_CLOCK_SECONDS: u64 = 24 * 60 * 60;
 
@@ -25,13 +22,12 @@ const DISCONNECTING_CLOCK_SECONDS: u64 = 24 * 60 * 60;
 const SLOW_ROUND_TRIP_MS: u64 = 200;
 
 pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
-    let lists =
-        [clocks, settings, lagging_members, lagging_sites, slow_links].map(|rule| rule(observed));
+    let lists = [clocks, settings, lagging_members, slow_links].map(|rule| rule(observed));
     let single = [
         different_clusters,
         leader_changes,
         key_limit,
-        takeover,
+        two_leaders,
         no_essential_key,
         releases,
         feature_level,
@@ -67,6 +63,26 @@ fn different_clusters(observed: &Observations<'_>) -> Option<Finding> {
         message,
         action,
     ))
+}
+
+/// Reports leaders with one cluster ID of which one doesn't list the other as a member, which rules out an election.
+fn two_leaders(observed: &Observations<'_>) -> Option<Finding> {
+    let is_ready = |name: &str| observed.nodes[name].not_ready.is_empty();
+    let leaders = Vec::from_iter(
+        observed
+            .members()
+            .filter(|(name, facts)| facts.leader.as_deref() == Some(name) && is_ready(name)),
+    );
+    let pair = leaders.iter().find_map(|(one, own)| {
+        let other = leaders.iter().find(|(other, facts)| {
+            other != one && facts.cluster_id == own.cluster_id && !own.lags.contains_key(*other)
+        });
+        Some([*one, other?.0])
+    })?;
+    let message =
+        "lead two clusters with the same ID, which can create different keys with one name";
+    let action = "stop one cluster now, and keep its disks; see 'Two clusters after a recovery' in repair/recovery.md";
+    Some(Finding::new(Critical, "two_leaders", message, action).on(pair))
 }
 
 /// Compares each clock with the median of three or more clocks, and otherwise with the local one.
@@ -135,38 +151,6 @@ fn lagging_members(observed: &Observations<'_>) -> Vec<Finding> {
         Finding::new(Warning, "member_lags", message, action).on([name.as_str()])
     });
     findings.collect()
-}
-
-fn lagging_sites(observed: &Observations<'_>) -> Vec<Finding> {
-    let mut lags = Vec::from_iter(observed.members().flat_map(|(_, facts)| &facts.site_lags));
-    // A later item replaces an earlier one in the map, so each site keeps its longest lag.
-    lags.sort_by_key(|(_, lag)| lag.seconds);
-    let lagging = BTreeMap::from_iter(lags)
-        .into_iter()
-        .filter(|(_, lag)| lag.seconds > 0);
-    let findings = lagging.map(|(site, lag)| {
-        let severity = match lag.seconds > SITE_LAG_SECONDS_MAX {
-            true => Warning,
-            false => Note,
-        };
-        let message = format!("site {site} is {}", lag.describe());
-        let action =
-            "a takeover would lack these changes; see 'KesSiteLagging' in repair/alerts.md";
-        Finding::new(severity, "site_lags", message, action)
-    });
-    findings.collect()
-}
-
-fn takeover(observed: &Observations<'_>) -> Option<Finding> {
-    let mut excluded = observed
-        .members()
-        .map(|(_, facts)| &facts.takeover_excluded);
-    let message = format!(
-        "a site has taken over from {}; unknown keys, creates and rotations get 503",
-        excluded.find(|names| !names.is_empty())?.join(", ")
-    );
-    let action = "merge the keys of these nodes, and end the takeover; see 'The first site returns' in deploy/two-sites.md";
-    Some(Finding::new(Critical, "takeover", message, action))
 }
 
 fn no_essential_key(observed: &Observations<'_>) -> Option<Finding> {

@@ -10,6 +10,7 @@ mod node;
 mod observations;
 mod reachability;
 mod readiness;
+mod sites;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ mod tests;
 pub use cluster::differing_settings;
 pub use finding::{Finding, Severity};
 pub use observations::{Observations, SurveyFailure};
+pub use sites::risk_of_voter_sites;
 pub use snapshots::KeyBackup;
 
 /// Returns all findings, most urgent first.
@@ -26,6 +28,7 @@ pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
         readiness::findings,
         node::findings,
         cluster::findings,
+        sites::findings,
         snapshots::findings,
         clients::findings,
     ];

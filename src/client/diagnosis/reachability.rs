@@ -8,6 +8,7 @@ use keswick_wire::diagnosis::{NodeReport, Survey, SurveyedMember};
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{Finding, Severity};
 use super::observations::{Observations, SurveyFailure};
+use super::sites::must_rejoin;
 
 pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     let mut members = unreachable_members(observed);
@@ -20,6 +21,15 @@ pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         .chain(paused_members(observed))
         .chain(servers)
         .collect()
+}
+
+/// Returns the surveys of the servers whose members a takeover has not replaced.
+fn current_surveys<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a Survey> {
+    observed
+        .surveys
+        .iter()
+        .copied()
+        .filter(|survey| !must_rejoin(&survey.server))
 }
 
 /// Removes the voters that have a warning of their own from the finding `failure_tolerance`. Without other failed voters,
@@ -105,7 +115,17 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             severity,
             "server_unreachable",
             format!("does not respond to this command: {error}"),
-            "check that the server runs, and the network and TLS settings; see 'KesDown' in repair/alerts.md",
+            match observed
+                .members()
+                .any(|(_, facts)| !facts.takeover_excluded.is_empty())
+            {
+                true => {
+                    "do not start a node of the lost site before 'kes cluster site rejoin'; for others, see 'KesDown' in repair/alerts.md"
+                }
+                false => {
+                    "check that the server runs, and the network and TLS settings; see 'KesDown' in repair/alerts.md"
+                }
+            },
         ),
     }
 }
@@ -113,7 +133,7 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
 /// Returns one finding for each member that another member can't reach.
 fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
     let mut failed = BTreeMap::<&str, (&SurveyedMember, BTreeSet<&str>)>::new();
-    for survey in &observed.surveys {
+    for survey in current_surveys(observed) {
         for member in survey
             .members
             .iter()
@@ -147,7 +167,7 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
 
 /// Returns one finding for each queried server to which other members can't connect, although it can connect to them.
 fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
-    let findings = observed.surveys.iter().filter_map(|survey| {
+    let findings = current_surveys(observed).filter_map(|survey| {
         let failed = survey
             .members
             .iter()
@@ -206,14 +226,24 @@ fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
 
 /// Reports how many more voters may fail, as seen by the server that reaches the most.
 fn quorum(observed: &Observations<'_>) -> Option<Finding> {
-    let views = observed.surveys.iter().map(|survey| voters(survey));
+    let views = current_surveys(observed).map(voters);
     let (available, missing) =
         views.max_by_key(|(available, missing)| (*available, missing.len()))?;
     let total = Some(available + missing.len()).filter(|total| *total > 0)?;
     let count = format!("{available} of {total} voters can accept changes");
     let Some(spare) = available.checked_sub(total / 2 + 1) else {
-        let action = "bring these members back with their data directories; if those are lost, see 'A lost majority' in \
-                      repair/recovery.md";
+        let action = match observed
+            .members()
+            .any(|(_, facts)| !facts.site.is_empty() && !facts.voter)
+        {
+            true => {
+                "bring these members back with their data directories; if their site is lost, see 'Take over' in deploy/two-sites.md"
+            }
+            false => {
+                "bring these members back with their data directories; if those are lost, see 'A lost majority' in \
+                      repair/recovery.md"
+            }
+        };
         let message = format!("no quorum: only {count}");
         return Some(Finding::new(Critical, "no_quorum", message, action).on(missing));
     };

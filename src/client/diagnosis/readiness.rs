@@ -7,6 +7,7 @@ use keswick_wire::diagnosis::NodeReport;
 
 use super::finding::{Finding, Severity};
 use super::observations::Observations;
+use super::sites::{REJOIN, must_rejoin};
 
 pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     let of_nodes = observed.nodes.iter().flat_map(|(name, report)| {
@@ -36,6 +37,7 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
             "read the node's log; see repair/messages.md",
         )),
     };
+    let action = if must_rejoin(report) { REJOIN } else { action };
     let mut parts = vec![if details.is_empty() { message } else { details }.to_owned()];
     if let Some(facts) =
         facts.filter(|facts| phase == Some(Phase::DiskFull) && facts.needed_bytes > 0)

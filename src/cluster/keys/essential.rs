@@ -76,6 +76,13 @@ impl<R: Replica> RaftKeyStore<R> {
                 .with_state(mark)
                 .unwrap_or_default()
                 .former_members;
+            let advice = match silent.iter().all(|name| former.contains(name)) {
+                true => {
+                    "A former member cannot confirm, even if its host has joined again. If all members run, and no node has its old data directory"
+                }
+                false => "Start the member, and repeat this command. If it has stopped for good",
+            };
+            silent.retain(|name| !former.contains(name));
             silent.extend(
                 former
                     .iter()
@@ -84,7 +91,7 @@ impl<R: Replica> RaftKeyStore<R> {
             if !silent.is_empty() {
                 return Err(StoreError::Refused(format!(
                     "no confirmation from {}. Such a member may still encrypt with the key, so the key cannot be removed yet. \
-                     Start the member, and repeat this command. If it has stopped for good, use --skip-member-check",
+                     {advice}, use --skip-member-check",
                     silent.join(", ")
                 )));
             }

@@ -5,6 +5,7 @@
 //! discards the partial data.
 
 mod aws_secret_records;
+pub(crate) mod differences;
 pub(crate) mod loss;
 mod merge;
 pub(crate) mod merge_plan;

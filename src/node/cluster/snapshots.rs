@@ -1,4 +1,4 @@
-//! Runs the task that writes scheduled snapshots and counts the keys in them.
+//! Runs the task that writes scheduled snapshots, counts the keys in them, and compares former data.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use keswick_cluster::{
     BackupCoverage, RecordSealer, SnapshotDestination, SnapshotSchedule, SnapshotScheduler,
 };
 use keswick_raft::RaftHandle;
-use keswick_wire::diagnosis::ScheduledSnapshots;
+use keswick_wire::diagnosis::{FormerData, ScheduledSnapshots};
 use tokio::task::JoinHandle;
 
 use crate::config::cluster::{S3Config, SnapshotPlace, SnapshotsConfig};
@@ -40,6 +40,7 @@ pub(super) struct SnapshotTask {
     /// Results of the task, or `None` without a schedule.
     pub(super) overview: Published<Option<ScheduledSnapshots>>,
     pub(super) coverage: BackupCoverage,
+    pub(super) former_data: Published<FormerData>,
     task: JoinHandle<()>,
 }
 
@@ -53,6 +54,13 @@ impl SnapshotTask {
     ) -> Self {
         let (schedule, overview) = (Published::new(schedule), Published::new(None));
         let coverage = BackupCoverage::default();
+        let former_data = Published::new(FormerData::default());
+        let comparing = super::former_data::watch(
+            raft.clone(),
+            Arc::clone(&seals),
+            data.clone(),
+            former_data.clone(),
+        );
         let scheduler = SnapshotScheduler::new(
             raft.clone(),
             seals,
@@ -62,12 +70,13 @@ impl SnapshotTask {
         );
         let (writing, counting) = (scheduler.run(schedule.clone()), coverage.clone().run(raft));
         let task = task::spawn(async {
-            tokio::join!(writing, counting);
+            tokio::join!(writing, counting, comparing);
         });
         Self {
             schedule,
             overview,
             coverage,
+            former_data,
             task,
         }
     }

@@ -12,7 +12,7 @@ use keswick_cluster::{KeyShareCollector, write_snapshot};
 use keswick_crypto::at_rest::Keyring;
 use keswick_machine::State;
 use keswick_raft::{
-    MemberObjection, RecoveryObjection, StoredClusterInfo, Survivors, recover_node,
+    MemberAccess, MemberObjection, RecoveryObjection, StoredClusterInfo, Survivors, recover_node,
 };
 use keswick_storage::{DataDirCopy, NodeId, OpenError, Storage};
 
@@ -32,8 +32,9 @@ pub(crate) enum RecoveryMode {
     SingleNode,
     /// Make the node the only member, even if other members respond.
     ForceSingleNode,
-    /// Make the node the only voter, and keep the other members of its site. Unless `force` is set, fails if the other site
-    /// responds or a member of this site may have newer data.
+    /// Prepare the node to become the only voter at its next start, and to keep the other members of its site. Unless `force`
+    /// is set, fails if the other site responds or a member of this site may have newer data. A node with a damaged database
+    /// can't start as it is, so it takes over at once.
     Takeover {
         /// IDs of the other members of the node's site.
         site: BTreeSet<NodeId>,
@@ -123,6 +124,12 @@ pub(crate) async fn recover(
     let (copy, file_damage) = copied.await?;
     let mut damage = Vec::from_iter(file_damage.map(|error| error.to_string()));
     let (opened, other_database) = (copy.path().to_owned(), copy.renewal_database());
+    let access = MemberAccess {
+        authority_seeds: &seeds,
+        settings: &settings,
+        connector: None,
+    };
+    let mut prepared = None;
     let recovered = async {
         let open = move || {
             let storage = Storage::open_for_recovery(&opened);
@@ -135,16 +142,17 @@ pub(crate) async fn recover(
             .await
             .map_err(recovery_error)?;
         if recovery == RecoveryMode::SingleNode {
-            let objection = remains.find_objection(id, &seeds, &settings).await;
+            let objection = remains.find_objection(&access).await;
             if let Some(objection) = objection.map_err(recovery_error)? {
                 return Err(recovery_error(explain(&objection, &remains.member.name)));
             }
         }
-        if let RecoveryMode::Takeover { force: false, .. } = recovery {
-            let objection = remains.find_takeover_objection(id, &survivors, &seeds, &settings);
-            if let Some(objection) = objection.await.map_err(recovery_error)? {
-                return Err(recovery_error(objection));
-            }
+        if let RecoveryMode::Takeover { site, force, .. } = &recovery {
+            let checked = remains
+                .prepare_takeover(site.clone(), *force, &access)
+                .await;
+            prepared = Some(checked.map_err(recovery_error)?.map_err(recovery_error)?)
+                .filter(|_| damage.is_empty());
         }
         Ok((id, remains, state))
     };
@@ -159,9 +167,13 @@ pub(crate) async fn recover(
             .as_ref()
             .is_ok_and(|(_, remains, state)| remains.others.is_empty() && state.excludes_any());
     let is_final = recovered.is_ok() && !only_reads && !is_repeated;
-    let ended = blocking(move || match is_final {
-        true => copy.replace_original().map(Some).map_err(recovery_error),
-        false => copy.discard().map(|()| None).map_err(recovery_error),
+    let ended = blocking(move || match (is_final, prepared) {
+        (true, Some(takeover)) => copy
+            .prepare(&takeover)
+            .map(|()| None)
+            .map_err(recovery_error),
+        (true, None) => copy.replace_original().map(Some).map_err(recovery_error),
+        (false, _) => copy.discard().map(|()| None).map_err(recovery_error),
     });
     let ended = ended.await;
     let (id, remains, state) = recovered?;
@@ -192,9 +204,11 @@ fn explain(objection: &RecoveryObjection, name: &str) -> String {
         RecoveryObjection::Member(MemberObjection::Excludes(member)) => format!(
             "{member} is responding: the cluster was recovered without {name} and continues there. Save the data of \
              this node with '--save FILE' instead of '--alone', start it with an empty data directory, and add it with \
-             'kes cluster join'. 'kes cluster snapshot merge FILE' adds the keys that only this node has"
+             'kes cluster join'. 'kes cluster snapshot merge FILE' adds the keys that only this node has. After a takeover, \
+             use 'kes cluster site rejoin' instead"
         ),
         RecoveryObjection::Member(objection) => objection.to_string(),
+        RecoveryObjection::Rejecting(member) => member.to_string(),
     }
 }
 

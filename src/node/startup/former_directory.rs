@@ -1,4 +1,4 @@
-//! Reminds the operator of a former data directory, which may have the only copy of some keys.
+//! Finds former data directories and their snapshots, which may have the only copy of some keys.
 //!
 //! The procedures of the manual move a data directory to `<path>.old`, and end with a merge of its keys. If the merge is
 //! forgotten, the cluster is healthy, but reports these keys as not found.
@@ -19,16 +19,62 @@ pub(in crate::node) fn warn_if_present(data_directory: &Path) {
 
 /// Returns a former data directory next to `data_directory`, including those that `kes cluster reset` has moved aside.
 pub(in crate::node) fn find_any(data_directory: &Path) -> Option<PathBuf> {
-    let name = data_directory.file_name()?.to_string_lossy();
-    let is_former = |path: &PathBuf| {
-        let found = path.file_name().unwrap_or_default().to_string_lossy();
-        let suffix = found.strip_prefix(&*name).unwrap_or_default();
-        suffix.starts_with(".removed") && path.is_dir()
-    };
-    find(data_directory).or_else(|| {
-        let entries = std::fs::read_dir(data_directory.with_file_name(".")).ok()?;
-        entries.flatten().map(|entry| entry.path()).find(is_former)
+    all(data_directory).into_iter().next()
+}
+
+/// Returns the former data directories next to `data_directory` that a node has used.
+pub(crate) fn with_data(data_directory: &Path) -> Vec<PathBuf> {
+    let mut found = all(data_directory);
+    found.retain(|directory| directory.join("node.json").try_exists().unwrap_or(true));
+    found
+}
+
+fn all(data_directory: &Path) -> Vec<PathBuf> {
+    let prefix = format!(
+        "{}.removed",
+        data_directory.file_name().unwrap_or_default().display()
+    );
+    let reset = siblings(data_directory, |name| name.starts_with(&prefix));
+    find(data_directory)
+        .into_iter()
+        .chain(reset.into_iter().filter(|path| path.is_dir()))
+        .collect()
+}
+
+/// Returns the path for a snapshot of the former data directory in which the node `name` had the ID `id`.
+pub(crate) fn snapshot_path(data_directory: &Path, name: &str, id: u64) -> PathBuf {
+    absolute(data_directory).with_file_name(format!("{name}-{id:016x}.snapshot"))
+}
+
+/// Returns the existing files that have a [`snapshot_path`].
+pub(crate) fn snapshots(data_directory: &Path, name: &str) -> Vec<PathBuf> {
+    siblings(data_directory, |file| {
+        let parts = file
+            .strip_suffix(".snapshot")
+            .and_then(|stem| stem.rsplit_once('-'));
+        parts.is_some_and(|(node, id)| {
+            node == name && id.len() == 16 && u64::from_str_radix(id, 16).is_ok()
+        })
     })
+}
+
+/// Returns the sorted paths of the entries next to `path` whose names are `wanted`.
+fn siblings(path: &Path, wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(absolute(path).with_file_name(""))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut found = Vec::from_iter(
+        entries
+            .filter(|entry| wanted(&entry.file_name().to_string_lossy()))
+            .map(|entry| entry.path()),
+    );
+    found.sort();
+    found
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 fn find(data_directory: &Path) -> Option<PathBuf> {

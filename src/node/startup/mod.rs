@@ -1,6 +1,6 @@
 //! What a node checks, records and waits for before it serves. Start with [`prepare`].
 
-pub(super) mod former_directory;
+pub(crate) mod former_directory;
 pub(super) mod inaccessible_files;
 pub(super) mod level_age;
 pub(super) mod prepare;

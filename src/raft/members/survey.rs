@@ -27,7 +27,7 @@ pub enum MemberObjection {
     RejectsLeader(String),
     /// The named member belongs to a cluster that a disaster recovery has continued without this node.
     #[error(
-        "the cluster was recovered without this node, and continues on '{0}'; see 'A lost majority' in repair/recovery.md"
+        "the cluster was recovered without this node, and continues on '{0}'; see 'An excluded node' in repair/recovery.md"
     )]
     Excludes(String),
     /// A member has found that the named nodes form a second cluster with the same ID.

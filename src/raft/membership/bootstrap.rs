@@ -49,7 +49,7 @@ pub(crate) enum BootstrapWaitReason {
     /// This node is not configured as an initial member.
     #[error(
         "this node waits to be added to a cluster, because it is not listed in `cluster.members`; add it with \
-         `kes cluster join {name} {address}`"
+         `kes cluster join {name} {address}` (at a second site, with `--learner`)"
     )]
     NotAFounder {
         /// This node's name.
@@ -66,7 +66,7 @@ pub(crate) enum BootstrapWaitReason {
     /// A cluster already exists.
     #[error(
         "this node waits to be added: {member} already belongs to a cluster, but the data directory of this node is \
-         empty; add this node with `kes cluster join {name} {address}`. If it has lost its disk, first remove the old \
+         empty; add this node with `kes cluster join {name} {address}` (at a second site, with `--learner`). If it has lost its disk, first remove the old \
          member with `kes cluster remove {name}`"
     )]
     ClusterExists {
@@ -87,7 +87,7 @@ pub(crate) enum BootstrapWaitReason {
     /// This node's data directory is empty, but a former one shows that there was a cluster.
     #[error(
         "the data directory of this node is empty, but '{directory}' shows that there was a cluster; add this node to it with \
-         `kes cluster join {name} {address}`. Only if the data of all nodes is lost: found an empty cluster with \
+         `kes cluster join {name} {address}` (at a second site, with `--learner`). Only if the data of all nodes is lost: found an empty cluster with \
          `kes cluster bootstrap`, as described in 'Restore a snapshot' in operate/backup.md"
     )]
     FormerDirectory {

@@ -1,14 +1,16 @@
 //! Detects when this node has been removed or excluded from the cluster, or rejects its leader, and stores that for the next start.
 //!
-//! The leader notifies a removed node once. That call can be lost, so a node without contact to a quorum also polls the voters.
+//! The leader notifies a removed node once. That call can be lost, so a node without contact to a quorum also polls the members.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use keswick_base::log_throttle::LogThrottle;
+use keswick_base::phase::Phase;
 use keswick_storage::{Departure, NodeId};
 use tokio::time::Instant;
 
@@ -63,11 +65,42 @@ impl Recovery {
         }
     }
 
-    /// Asks the other voters whether this node was removed, and records it if a majority says so.
+    /// Asks the other members whether this node was removed, and records it if that is proven.
     async fn detect_removal(&self) {
         if self.query_removal().await {
             self.record_removal("a majority of the other members does not list it");
+            return;
         }
+        // All voters that this node knows may have been replaced by its learners.
+        let view = self.local.view();
+        let is_listed = view.members.iter().any(|member| member.id == view.node_id);
+        let others = view
+            .members
+            .iter()
+            .filter(|member| is_listed && !member.is_voter && member.id != view.node_id);
+        let responses = others.map(|member| self.knows_of_removal(member));
+        if join_all(responses).await.contains(&true) {
+            self.record_removal("a member with a quorum and a newer log does not list it");
+        }
+    }
+
+    /// Returns whether `other` has a quorum, is ahead of this node's log, and doesn't list this node as a member.
+    async fn knows_of_removal(&self, other: &MemberView) -> bool {
+        let (peers, last) = (
+            &self.dialer,
+            self.local.last_log_id().map(|last| last.index),
+        );
+        let status = peers
+            .describe_member(other.id, &other.member, DESCRIBE_TIMEOUT)
+            .await;
+        // Ask in this order: a member that lags doesn't list a node that has just joined either.
+        status.is_ok_and(|status| status.phase == Phase::Ready.as_str() && status.applied > last)
+            && matches!(
+                peers
+                    .read_index(other.id, &other.member, READ_INDEX_TIMEOUT)
+                    .await,
+                Err(ClusterError::NotMember)
+            )
     }
 
     /// Stops this node from serving clients, and logs that once with `evidence`.

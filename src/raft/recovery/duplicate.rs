@@ -3,7 +3,8 @@
 //! `kes cluster recover --alone` excludes all other members from the cluster. If it runs on two members that can't
 //! reach each other, each excludes the other and both clusters create keys. One name can then refer to two different
 //! keys. A recovered cluster therefore looks for the nodes that it has excluded. If one of them has excluded this node
-//! in turn, neither cluster creates keys until one of them is stopped.
+//! in turn, neither cluster creates keys until one of them is stopped. If it only keeps a quorum of its own, because it has removed
+//! this cluster's members, this cluster stops creating keys. The probe can't stop the other one: any former member could then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -80,7 +81,7 @@ impl Recovery {
         (!text.is_empty()).then_some(ClusterError::Duplicated(text))
     }
 
-    /// Waits until this node has looked for a second cluster after its start. That takes [`DESCRIBE_TIMEOUT`] at most.
+    /// Waits until this node has looked for a second cluster after its start. That takes a few seconds at most.
     pub(crate) async fn until_duplicates_are_known(&self) {
         // This can't fail, because `self` holds the sender.
         let _ = self

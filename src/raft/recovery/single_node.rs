@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use keswick_base::secret::Key256;
 use keswick_machine::MemberRecord;
 use keswick_machine::level::MEMBER_RECORDS_LEVEL;
@@ -21,8 +21,9 @@ use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader as _};
 use tokio::runtime::Handle;
 
+use crate::limits::DESCRIBE_TIMEOUT;
 use crate::local_node::Raft;
-use crate::members::survey::{MemberObjection, MemberSurvey};
+use crate::members::survey::{MemberObjection, MemberResponse, MemberSurvey};
 use crate::membership::wildcard_addresses::is_wildcard;
 use crate::requests::propose::request_id;
 use crate::settings::Settings;
@@ -69,6 +70,8 @@ impl From<StorageError> for RecoveryError {
 /// Information that a stopped node has stored about its cluster.
 #[derive(Clone, Debug)]
 pub struct StoredClusterInfo {
+    /// ID of the node.
+    pub(super) node: NodeId,
     /// The node's own name and addresses.
     pub member: Member,
     /// ID of the last log entry. When comparing nodes, the one with the highest ID has the most complete log.
@@ -119,10 +122,67 @@ pub enum RecoveryObjection {
     NewerData(String),
     /// A member objects to any step that can't be undone.
     Member(MemberObjection),
+    /// A member runs, but can't be asked.
+    Rejecting(RejectingMember),
+}
+
+/// A member that runs, but whose status is unknown. Usually one of the two nodes rejects the certificate of the other.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "{name} is running, but cannot be asked ({reason}). This node needs every root key and join secret that the members \
+         use; see 'When no node runs' in deploy/key-shares.md. To continue without asking, use '--force'"
+)]
+pub struct RejectingMember {
+    pub(super) name: String,
+    reason: String,
+}
+
+/// What a node that runs no Raft needs to query the other members.
+pub struct MemberAccess<'a> {
+    /// Seeds of the certificate authorities for TLS between nodes.
+    pub authority_seeds: &'a [Key256],
+    /// Settings of the node.
+    pub settings: &'a Settings,
+    /// Opens the connections. `None` stands for TCP.
+    pub connector: Option<Arc<dyn Connector>>,
 }
 
 impl StoredClusterInfo {
-    /// Asks the other members whether it is safe to recover `node` as a single-member cluster. Returns `None` if there
+    /// Reads the information from a node's storage. The node gets the addresses in `configured`, if other nodes can use them.
+    pub(super) async fn read(
+        log: &mut LogStore,
+        handle: &StorageHandle,
+        configured: Member,
+    ) -> Result<Self, RecoveryError> {
+        let node = handle.node_id();
+        let applied = handle.applied().load_full();
+        let known = applied.membership.membership().clone();
+        let known = last_membership(log).await?.unwrap_or(known);
+        let last = log.get_log_state().await?.last_log_id;
+        let last = last.ok_or(RecoveryError::NotMember)?;
+        let is_better = |stored: &&Member| {
+            stored.name != configured.name || is_wildcard(&configured.cluster_address)
+        };
+        let member = known
+            .get_node(&node)
+            .filter(is_better)
+            .cloned()
+            .unwrap_or(configured);
+        let voters: BTreeSet<NodeId> = known.voter_ids().collect();
+        let others = known.nodes().filter(|(id, _)| **id != node);
+        let others = others.map(|(id, member)| (*id, member.clone(), voters.contains(id)));
+        let mut others: Vec<_> = others.collect();
+        others.sort_by(|(_, one, _), (_, other, _)| one.name.cmp(&other.name));
+        Ok(Self {
+            node,
+            member,
+            last,
+            others,
+            voters: voters.len(),
+        })
+    }
+
+    /// Asks the other members whether it is safe to recover the node as a single-member cluster. Returns `None` if there
     /// is no objection.
     ///
     /// # Errors
@@ -130,13 +190,9 @@ impl StoredClusterInfo {
     /// [`RecoveryError::Tls`] if the certificates for connections between nodes can't be created.
     pub async fn find_objection(
         &self,
-        node: NodeId,
-        authority_seeds: &[Key256],
-        settings: &Settings,
+        access: &MemberAccess<'_>,
     ) -> Result<Option<RecoveryObjection>, RecoveryError> {
-        let survey = self
-            .survey(node, authority_seeds, settings, RECOVERY_ATTEMPTS)
-            .await?;
+        let (survey, mut rejecting) = self.survey(access, RECOVERY_ATTEMPTS).await?;
         if let Some(objection) = survey.objection() {
             return Ok(Some(RecoveryObjection::Member(objection)));
         }
@@ -147,18 +203,22 @@ impl StoredClusterInfo {
         }
         let mut present = survey.present();
         let newer = present.find(|(_, status)| status.applied > Some(self.last.index));
-        Ok(newer.map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone())))
+        let newer = newer.map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone()));
+        Ok(newer.or(rejecting.pop().map(RecoveryObjection::Rejecting)))
     }
 
-    /// Queries each other member up to `attempts` times, at its stored and its configured address.
+    /// Queries each other member up to `attempts` times, at its stored and its configured address. Also returns the members
+    /// that run, but don't report their status.
     pub(super) async fn survey(
         &self,
-        node: NodeId,
-        authority_seeds: &[Key256],
-        settings: &Settings,
+        access: &MemberAccess<'_>,
         attempts: u32,
-    ) -> Result<MemberSurvey, RecoveryError> {
-        let dialer = dialer(node, authority_seeds, &settings.routes)?;
+    ) -> Result<(MemberSurvey, Vec<RejectingMember>), RecoveryError> {
+        let settings = access.settings;
+        let mut dialer = dialer(self.node, access.authority_seeds, &settings.routes)?;
+        if let Some(connector) = &access.connector {
+            dialer = dialer.with_connector(Arc::clone(connector));
+        }
         let others = self.others.iter().map(|(id, member, is_voter)| MemberView {
             id: *id,
             member: member.clone(),
@@ -169,7 +229,27 @@ impl StoredClusterInfo {
             other.member.cluster_address = settings.other_address_of(&other.member)?.clone();
             Some(other)
         });
-        Ok(MemberSurvey::run(&dialer, others.chain(moved).collect(), attempts).await)
+        let members = Vec::from_iter(others.chain(moved));
+        let probes = members.iter().map(|other| {
+            dialer.is_running(other.id, &other.member.cluster_address, DESCRIBE_TIMEOUT)
+        });
+        let (survey, running) = tokio::join!(
+            MemberSurvey::run(&dialer, members.clone(), attempts),
+            join_all(probes)
+        );
+        let mut rejecting = Vec::new();
+        for ((other, response), is_running) in survey.responses.iter().zip(running) {
+            if let MemberResponse::Absent(reason) = response
+                && is_running
+                && survey.present().all(|(present, _)| present.id != other.id)
+            {
+                rejecting.push(RejectingMember {
+                    name: other.member.name.clone(),
+                    reason: reason.clone(),
+                });
+            }
+        }
+        Ok((survey, rejecting))
     }
 }
 
@@ -202,36 +282,17 @@ pub async fn recover_node(
         handle,
     } = storage;
     let node = handle.node_id();
-    let applied = handle.applied().load_full();
-    let known = applied.membership.membership().clone();
-    let known = last_membership(&mut log).await?.unwrap_or(known);
-    let last = log.get_log_state().await?.last_log_id;
-    let last = last.ok_or(RecoveryError::NotMember)?;
-    let is_better = |stored: &&Member| {
-        stored.name != configured.name || is_wildcard(&configured.cluster_address)
-    };
-    let member = known
-        .get_node(&node)
-        .filter(is_better)
-        .cloned()
-        .unwrap_or(configured);
-    let voters: BTreeSet<NodeId> = known.voter_ids().collect();
-    let others = known.nodes().filter(|(id, _)| **id != node);
-    let others = others.map(|(id, member)| (*id, member.clone(), voters.contains(id)));
-    let mut others: Vec<_> = others.collect();
-    others.sort_by(|(_, one, _), (_, other, _)| one.name.cmp(&other.name));
-    let remains = StoredClusterInfo {
-        member: member.clone(),
-        last,
-        others,
-        voters: voters.len(),
-    };
+    let remains = StoredClusterInfo::read(&mut log, &handle, configured).await?;
+    let (last, member) = (remains.last, remains.member.clone());
 
     let vote = log.read_vote().await?.unwrap_or_default();
     let term = vote.leader_id.term.max(last.leader_id.term) + 1;
     log.save_vote(&Vote::new(term, node)).await?;
-    let learners = known.nodes().filter(|(id, _)| survivors.includes(**id));
-    let learners = learners.map(|(id, member)| (*id, member.clone()));
+    let learners = remains
+        .others
+        .iter()
+        .filter(|(id, _, _)| survivors.includes(*id));
+    let learners = learners.map(|(id, member, _)| (*id, member.clone()));
     let alone = Entry {
         log_id: LogId::new(CommittedLeaderId::new(term, node), last.index + 1),
         payload: EntryPayload::Membership(Membership::new(

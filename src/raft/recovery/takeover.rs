@@ -1,14 +1,25 @@
 //! Checks that a site may take over from a site that is lost.
 //!
 //! A learner can't tell a lost site from a cut link, so only the operator starts a takeover. These checks catch the mistakes
-//! that the node can see.
+//! that the node can see. They run when the takeover is prepared, and again when the node starts, which may be days later.
 
-use keswick_base::secret::Key256;
-use keswick_storage::NodeId;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use keswick_base::phase::Phase;
+use keswick_storage::{NodeId, PreparedTakeover, Storage};
+use tokio::time::Instant;
 
 use crate::members::survey::MemberObjection;
-use crate::recovery::single_node::{RecoveryError, StoredClusterInfo, Survivors};
-use crate::settings::Settings;
+use crate::recovery::single_node::{
+    MemberAccess, RecoveryError, RejectingMember, StoredClusterInfo, Survivors,
+};
+
+/// Time for which a starting node waits for members that may be starting too, or have yet to miss their leader.
+const MEMBER_WAIT: Duration = Duration::from_secs(30);
+
+/// Pause between two checks of a starting node.
+const CHECK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Number of attempts to reach each member. The members of a lost site use up the timeout of each attempt.
 const TAKEOVER_ATTEMPTS: u32 = 2;
@@ -17,9 +28,11 @@ const TAKEOVER_ATTEMPTS: u32 = 2;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TakeoverObjection {
     /// Most voters are at the node's own site.
-    #[error("this site already has a majority of the voters; start its nodes as they are")]
+    #[error(
+        "this site already has a majority of the voters; unless the other site has taken over, start its nodes as they are"
+    )]
     HasMajority,
-    /// The named members of the other site respond.
+    /// The named member of the other site responds.
     #[error(
         "the other site still responds ({0}); if it has a quorum, use 'kes cluster site switch', and otherwise stop all of its \
          nodes first"
@@ -33,58 +46,180 @@ pub enum TakeoverObjection {
         "{0} does not respond, and may have newer data than this node; start it. If it is lost too, use '--force'"
     )]
     Silent(String),
+    /// The named member of the node's site has contact with a quorum.
+    #[error("{0} still has a leader")]
+    HasLeader(String),
+    /// The named member belongs to a cluster that has excluded this node.
+    #[error(
+        "the cluster continues on {0} without this node; keep the node stopped, and run 'kes cluster site rejoin' on this host"
+    )]
+    Excluded(String),
+    /// A member runs, but can't be asked.
+    #[error(transparent)]
+    Rejecting(RejectingMember),
     /// A member objects to any step that can't be undone.
     #[error(transparent)]
     Member(MemberObjection),
 }
 
+impl TakeoverObjection {
+    /// Returns whether the objection only says that a member could not be asked.
+    fn is_missing_response(&self) -> bool {
+        matches!(self, Self::Silent(_) | Self::Rejecting(_))
+    }
+}
+
+/// An objection, and its identifier in a [`PreparedTakeover`]. For a member that responds, the identifier includes the term of its
+/// log, so that an override ends when the member follows a new leader.
+type Found = (TakeoverObjection, String);
+
 impl StoredClusterInfo {
-    /// Asks the other members whether `node` may take over together with `survivors`. Returns `None` if there is no objection.
+    /// Asks the other members whether the node may take over together with the members `site`. Returns the most important
+    /// objection, unless there is none or `force` overrides them.
     ///
     /// # Errors
     ///
     /// [`RecoveryError::Tls`] if the certificates for connections between nodes can't be created.
-    pub async fn find_takeover_objection(
+    pub async fn prepare_takeover(
         &self,
-        node: NodeId,
-        survivors: &Survivors,
-        authority_seeds: &[Key256],
-        settings: &Settings,
-    ) -> Result<Option<TakeoverObjection>, RecoveryError> {
-        let (own_site, other_site): (Vec<_>, Vec<_>) = self
+        site: BTreeSet<NodeId>,
+        force: bool,
+        access: &MemberAccess<'_>,
+    ) -> Result<Result<PreparedTakeover, TakeoverObjection>, RecoveryError> {
+        let (mut objections, identifiers): (Vec<_>, BTreeSet<_>) = self
+            .takeover_objections(&site, access)
+            .await?
+            .into_iter()
+            .unzip();
+        // A member needs some seconds to miss its leader. The check at the start waits for that.
+        objections
+            .retain(|objection| !force && !matches!(objection, TakeoverObjection::HasLeader(_)));
+        let prepared = PreparedTakeover {
+            node: self.node,
+            last: self.last,
+            site,
+            overridden: force.then_some(identifiers),
+        };
+        Ok(objections.into_iter().next().map_or(Ok(prepared), Err))
+    }
+
+    /// Returns all objections, the most important first.
+    async fn takeover_objections(
+        &self,
+        site: &BTreeSet<NodeId>,
+        access: &MemberAccess<'_>,
+    ) -> Result<Vec<Found>, RecoveryError> {
+        use TakeoverObjection::{
+            Excluded, HasLeader, HasMajority, Member, NewerData, OtherSiteResponds, Rejecting,
+            Silent,
+        };
+        let (survey, rejecting) = self.survey(access, TAKEOVER_ATTEMPTS).await?;
+        let mut found = Vec::from_iter(survey.objection().map(|objection| match objection {
+            MemberObjection::Excludes(name) => (Excluded(name), "excluded".to_owned()),
+            other => (Member(other), "member".to_owned()),
+        }));
+        for member in rejecting {
+            let identifier = format!("silent {}", member.name);
+            found.push((Rejecting(member), identifier));
+        }
+        let lost_voters = self
             .others
             .iter()
-            .partition(|(id, _, _)| survivors.includes(*id));
-        let lost_voters = other_site.iter().filter(|(_, _, is_voter)| *is_voter);
+            .filter(|(id, _, is_voter)| *is_voter && !site.contains(id));
         if 2 * lost_voters.count() < self.voters {
-            return Ok(Some(TakeoverObjection::HasMajority));
+            found.push((HasMajority, "majority".to_owned()));
         }
-        let survey = self
-            .survey(node, authority_seeds, settings, TAKEOVER_ATTEMPTS)
-            .await?;
-        if let Some(objection) = survey.objection() {
-            return Ok(Some(TakeoverObjection::Member(objection)));
+        let mut present = Vec::from_iter(survey.present());
+        present.sort_by_key(|(other, status)| {
+            (
+                site.contains(&other.id),
+                std::cmp::Reverse(status.last_log_id),
+            )
+        });
+        for (other, status) in &present {
+            let (name, term) = (
+                &other.member.name,
+                status.last_log_id.map_or(0, |last| last.leader_id.term),
+            );
+            let objection = match site.contains(&other.id) {
+                false => OtherSiteResponds,
+                true if status.last_log_id > Some(self.last) => NewerData,
+                true if status.phase == Phase::Ready.as_str() => HasLeader,
+                true => continue,
+            };
+            found.push((objection(name.clone()), format!("responds {name} {term}")));
         }
-        let status_of = |id| survey.present().find(|(member, _)| member.id == id);
-        let responding = other_site
-            .iter()
-            .filter(|(id, _, _)| status_of(*id).is_some());
-        let responding = Vec::from_iter(responding.map(|(_, member, _)| member.name.as_str()));
-        if !responding.is_empty() {
-            return Ok(Some(TakeoverObjection::OtherSiteResponds(
-                responding.join(", "),
-            )));
+        for (id, member, _) in &self.others {
+            if site.contains(id) && present.iter().all(|(other, _)| other.id != *id) {
+                found.push((
+                    Silent(member.name.clone()),
+                    format!("silent {}", member.name),
+                ));
+            }
         }
-        let newest = survey
-            .present()
-            .max_by_key(|(_, status)| status.last_log_id);
-        if let Some((member, _)) = newest.filter(|(_, status)| status.last_log_id > Some(self.last))
-        {
-            return Ok(Some(TakeoverObjection::NewerData(
-                member.member.name.clone(),
-            )));
-        }
-        let silent = own_site.iter().find(|(id, _, _)| status_of(*id).is_none());
-        Ok(silent.map(|(_, member, _)| TakeoverObjection::Silent(member.name.clone())))
+        Ok(found)
     }
+
+    /// Returns an objection that the operator has not overridden. Waits up to [`MEMBER_WAIT`] for those that may pass.
+    async fn new_objection(
+        &self,
+        prepared: &PreparedTakeover,
+        access: &MemberAccess<'_>,
+    ) -> Result<Option<TakeoverObjection>, RecoveryError> {
+        let (deadline, overridden) = (Instant::now() + MEMBER_WAIT, prepared.overridden.as_ref());
+        loop {
+            let mut found = self.takeover_objections(&prepared.site, access).await?;
+            let is_late = Instant::now() >= deadline;
+            if let Some(overridden) = overridden {
+                found.retain(|(objection, identifier)| {
+                    !(overridden.contains(identifier) || is_late && objection.is_missing_response())
+                });
+            }
+            if found.is_empty() {
+                return Ok(None);
+            }
+            let may_pass = |objection: &TakeoverObjection| {
+                objection.is_missing_response()
+                    || matches!(objection, TakeoverObjection::HasLeader(_))
+            };
+            if let Some((objection, _)) = found
+                .into_iter()
+                .find(|(objection, _)| is_late || !may_pass(objection))
+            {
+                return Ok(Some(objection));
+            }
+            tokio::time::sleep(CHECK_PAUSE).await;
+        }
+    }
+}
+
+/// Checks a `prepared` takeover at the start of its node. Returns the members to keep if the takeover is still safe. Otherwise
+/// cancels it, logs why, and returns `None`.
+///
+/// # Errors
+///
+/// [`RecoveryError`] if the storage fails, or the members can't be queried.
+pub async fn confirm_takeover(
+    prepared: PreparedTakeover,
+    storage: &mut Storage,
+    access: &MemberAccess<'_>,
+) -> Result<Option<Survivors>, RecoveryError> {
+    let stored =
+        StoredClusterInfo::read(&mut storage.log, &storage.handle, access.settings.member())
+            .await?;
+    if (stored.node, stored.last) != (prepared.node, prepared.last) {
+        tracing::warn!(
+            "the log has changed since a takeover was prepared, so this node starts as it is"
+        );
+    } else if let Some(objection) = stored.new_objection(&prepared, access).await? {
+        tracing::error!(
+            "the prepared takeover is cancelled, and this node starts as the member that it was. If the cluster has no leader, \
+             stop the node, and repeat 'kes cluster site take-over'. The reason: {objection}"
+        );
+    } else {
+        return Ok(Some(Survivors::Site(prepared.site)));
+    }
+    PreparedTakeover::remove(storage.handle.directory())
+        .map_err(|error| RecoveryError::Failed(error.to_string()))?;
+    Ok(None)
 }

@@ -20,6 +20,7 @@ use keswick_base::os::atomic_file::parent_of;
 use rustix::fs::{CWD, RenameFlags};
 
 use crate::dir::departure::Departure;
+use crate::dir::prepared_takeover::{PREPARED_TAKEOVER, PreparedTakeover};
 use crate::dir::{
     self, DATABASE, DataDir, DirError, DirectoryLock, IDENTITY, SNAPSHOTS, VERSION, WITNESS,
     create_directory, replace_file, sync_directory, to_dir_error,
@@ -131,6 +132,18 @@ impl DataDirCopy {
         remove_directory(&self.path)
     }
 
+    /// Removes the copy, and durably stores `takeover` beside the unchanged original.
+    ///
+    /// # Errors
+    ///
+    /// [`DirError::Io`] if a file operation fails.
+    pub fn prepare(self, takeover: &PreparedTakeover) -> Result<(), DirError> {
+        remove_directory(&self.path)?;
+        let file = self.original.join(PREPARED_TAKEOVER);
+        takeover.write(&file)?;
+        chown_like(&self.original.join(IDENTITY), &file)
+    }
+
     /// Durably replaces the original with the copy, which must be closed. Returns the new path of the replaced
     /// database. A crash at any point leaves one of the two databases intact and in place.
     ///
@@ -150,6 +163,7 @@ impl DataDirCopy {
         for departure in Departure::ALL {
             departure.store_in(place, false)?;
         }
+        PreparedTakeover::remove(place)?;
         remove_directory(&self.path)?;
         sync_directory(place)?;
         Ok(kept)

@@ -48,28 +48,31 @@ pub(in crate::cli) struct SwitchArgs {
 #[command(
     override_usage = "kes cluster site take-over [options] --config <file>",
     after_help = "Make sure that all nodes of the lost site are stopped. Then stop one node of this site, run this command\n\
-                  on its host, and start the node. The other nodes of this site keep running. Changes that have not\n\
-                  reached this site are missing until you merge them.\n\n\
+                  on its host, and start the node, which repeats the checks before it leads. The other nodes of this site\n\
+                  keep running. Changes that have not reached this site are missing until you merge them.\n\n\
                   Examples:\n    $ kes cluster site take-over --config /etc/kes/config.yml"
 )]
 pub(in crate::cli) struct TakeOverArgs {
     /// Configuration file of the stopped node
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
-    /// Take over even if the other site responds, or a member of this site is silent or has newer data
+    /// Take over even if the other site responds, or a member cannot be asked or has newer data
     #[arg(short, long)]
     pub(super) force: bool,
+    /// Cancel a takeover whose node has not been started yet
+    #[arg(long, conflicts_with_all = ["force", "dry_run"])]
+    pub(super) cancel: bool,
     #[command(flatten)]
     pub(super) plan: PlanFlags,
 }
 
-/// Add a node of a lost site to the cluster again
+/// Add a node that a takeover has left behind to the cluster again
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster site rejoin [options] --config <file>",
     after_help = "Run this on the host of the stopped node, with a server of the site that has taken over. It moves the\n\
                   old data aside, saves it as a snapshot, waits for you to start the node, and adds it as a learner.\n\
-                  Then it shows what a merge of the snapshot would add, but merges nothing.\n\n\
+                  Then it lists the keys, policies and identities that differ, but merges nothing.\n\n\
                   Examples:\n    $ kes cluster site rejoin --server node4.example.org:7373 --config /etc/kes/config.yml"
 )]
 pub(in crate::cli) struct RejoinArgs {
@@ -91,6 +94,9 @@ pub(in crate::cli) struct RejoinArgs {
                   Examples:\n    $ kes cluster site end-takeover"
 )]
 pub(in crate::cli) struct EndTakeoverArgs {
+    /// End the takeover even if old data has keys that the cluster lacks, or was not compared
+    #[arg(short, long)]
+    pub(super) force: bool,
     #[command(flatten)]
     pub(super) plan: PlanFlags,
     #[command(flatten)]

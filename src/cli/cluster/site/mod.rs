@@ -3,14 +3,16 @@
 //! Each command derives its steps from the current state, so it can be repeated after an interruption.
 
 pub(in crate::cli) mod args;
+mod former_data;
 mod rejoin;
 mod switch;
 mod takeover;
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use keswick_client::Client;
-use keswick_wire::cluster::{ClusterHealth, ClusterStatus};
+use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus};
 
 use self::args::{PlanFlags, SiteCommand};
 use crate::cli::failure::{Failure, OrFailure};
@@ -65,11 +67,39 @@ async fn current_status(client: &Client) -> Result<ClusterStatus, Failure> {
     }
 }
 
+/// Returns the members, or none after an error. Waits briefly for the site of a new voter, which the leader records with a delay.
+pub(super) async fn members_with_sites(client: &Client) -> Vec<MemberStatus> {
+    let deadline = Instant::now() + Duration::from_secs(5);
+    loop {
+        let members = client.cluster_status().await.unwrap_or_default().members;
+        let has_sites = members.iter().any(|member| !member.site.is_empty());
+        if !has_sites
+            || Instant::now() > deadline
+            || members
+                .iter()
+                .all(|member| !member.voter || !member.site.is_empty())
+        {
+            return members;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 /// Returns the error for a member that was silent during a forced takeover, and has newer data than the new leader.
-fn rejected_leader(name: &str) -> Failure {
+fn rejected_leader(member: &MemberStatus) -> Failure {
     Failure::Refused(format!(
-        "{name} rejects the leader, and may have keys that the cluster lacks; first follow 'An old disk' in repair/recovery.md"
+        "{} rejects the leader, and may have keys that the cluster lacks; {}",
+        member.name,
+        advice_after_rejection(member)
     ))
+}
+
+/// Returns what to do about a `member` that rejects the leader. After a takeover, such a member is always a learner.
+pub(super) fn advice_after_rejection(member: &MemberStatus) -> &'static str {
+    match member.voter || member.site.is_empty() {
+        true => "see 'An old disk' in repair/recovery.md",
+        false => "stop it, and run 'kes cluster site rejoin' on its host",
+    }
 }
 
 fn has_quorum(status: &ClusterStatus) -> bool {

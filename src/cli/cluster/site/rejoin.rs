@@ -1,25 +1,31 @@
-//! `kes cluster site rejoin`: keeps the data of a node that a takeover has excluded, and adds the node again as a learner.
+//! `kes cluster site rejoin`: keeps the data of a node that a takeover has left behind, and adds the node again as a learner.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keswick_client::Client;
+use keswick_machine::level::TAKEOVER_RESTORES_LEVEL;
 use keswick_raft::RecoveryError;
-use keswick_wire::cluster::{JoinRequest, MergeSummary};
+use keswick_storage::{DataDir, Departure};
+use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus, MergeSummary};
 
 use super::args::RejoinArgs;
+use super::former_data::{compared_facts, print_differences};
 use super::{config_with_site, current_status, print_line, rejected_leader};
 use crate::cli::args::positional::Arguments;
 use crate::cli::cluster::{required_config, reset, snapshot};
 use crate::cli::connect;
 use crate::cli::failure::{Failure, OrFailure};
 use crate::cli::terminal::output::{Output, print_labeled_error, shell_word};
-use crate::cli::wait::wait_until;
+use crate::cli::wait::{NotYet, wait_until};
 use crate::config::ClusterConfig;
-use crate::node::{RecoveryMode, recover};
+use crate::node::{RecoveryMode, former_directory, recover};
 
 /// Time within which the operator must start the node.
 const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+
+/// Time within which the servers must know of a removal.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site rejoin";
@@ -39,11 +45,23 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     }
     let (name, data) = (&node.name, node.path.display());
     let member = status.members.iter().find(|member| member.name == *name);
-    if member.is_some_and(|member| member.rejects_leader) {
-        return Err(rejected_leader(name));
-    }
-    let is_member = member.is_some();
+    // The member was silent during a forced takeover, and has returned with newer data.
+    let has_rejected = |member: &&MemberStatus| {
+        let is_own =
+            DataDir::node_id_in(&node.path).is_some_and(|id| format!("{id:016x}") == member.id);
+        member.rejects_leader || is_own && Departure::RejectedLeader.is_stored_in(&node.path)
+    };
+    let rejecting = member.filter(has_rejected);
     let mut steps = Vec::new();
+    if let Some(member) = rejecting {
+        if member.reachable || member.voter || reset::is_in_use(&node.path) {
+            return Err(rejected_leader(member));
+        }
+        steps.push(format!(
+            "remove {name}, which rejects the leader, from the cluster"
+        ));
+    }
+    let is_member = member.is_some() && rejecting.is_none();
     if !is_member {
         steps.push(format!(
             "move the old data in '{data}' aside, and save it as a snapshot"
@@ -52,7 +70,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
             "wait until you start {name}, and add it as a learner"
         ));
     }
-    steps.push("show what a merge of the old data would add".to_owned());
+    steps.push("show how the old data differs from the cluster".to_owned());
     if !args
         .plan
         .confirm(&steps, &format!("Add {name} again?"))
@@ -60,9 +78,27 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     {
         return Ok(());
     }
+    if rejecting.is_some() {
+        client
+            .remove_member(name, true)
+            .await
+            .or_failure("failed to remove the member: ")?;
+        // The server that confirms the removal may be a follower.
+        let is_removed = async || match client
+            .cluster_status()
+            .await?
+            .members
+            .iter()
+            .any(|member| member.name == *name)
+        {
+            true => Err(NotYet::Pending(format!("{name} is still a member"))),
+            false => Ok(()),
+        };
+        wait_until("Removing the member", REMOVAL_TIMEOUT, is_removed).await?;
+    }
     let is_running = !is_member && set_data_aside(&client, &node).await?;
     // A failure to read the old data must not keep the node out of the cluster, so it is reported last.
-    let saved = save_former_data(path, &node.path).await;
+    let saved = save_former_data(path, &node).await;
     if is_member {
         print_line(&format!(
             "{name} is a member already, and keeps its data directory."
@@ -71,9 +107,26 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         join(&client, &node, is_running).await?;
         print_line(&format!("{name} is a member of the cluster."))?;
     }
-    match saved? {
-        Some(snapshot) => compare(&client, &snapshot).await,
-        None => print_line(&format!("There is no old data beside '{data}'.")),
+    let status = current_status(&client).await?;
+    let own = status.members.iter().find(|member| member.name == *name);
+    if own.is_some_and(|own| !own.reachable) {
+        print_line(&format!(
+            "Start {name}. If it then rejects the leader, stop it, and repeat this command."
+        ))?;
+    } else if own.is_some_and(|own| !own.voter)
+        && status
+            .members
+            .iter()
+            .any(|member| member.voter && member.site == node.site)
+    {
+        print_line(&format!(
+            "Its site has the voters, so make it one too: kes cluster promote {name}"
+        ))?;
+    }
+    saved?;
+    match &former_directory::snapshots(&node.path, name)[..] {
+        [] => print_line(&format!("There is no old data beside '{data}'.")),
+        files => compare(&client, &status, name, files).await,
     }
 }
 
@@ -86,58 +139,55 @@ async fn set_data_aside(client: &Client, node: &ClusterConfig) -> Result<bool, F
     Ok(is_running)
 }
 
-/// Saves the newest former data directory as a snapshot file, unless that was done before. Returns the path of the file, or `None`
-/// if no former directory has data.
-async fn save_former_data(config: &Path, data: &Path) -> Result<Option<PathBuf>, Failure> {
-    let list_failure = |error| {
+/// Saves each former data directory of the node as a snapshot file, unless that was done before.
+async fn save_former_data(config: &Path, node: &ClusterConfig) -> Result<(), Failure> {
+    let mut result = Ok(());
+    for directory in former_directory::with_data(&node.path) {
+        // One unreadable directory must not keep the others from being saved.
+        result = result.and(save_directory(config, node, &directory).await);
+    }
+    result
+}
+
+async fn save_directory(
+    config: &Path,
+    own: &ClusterConfig,
+    directory: &Path,
+) -> Result<(), Failure> {
+    let failed = |error| {
         Failure::Refused(format!(
-            "failed to look for old data beside '{}': {error}",
-            data.display()
+            "failed to save the old data in '{}': {error}",
+            directory.display()
         ))
     };
-    let data = std::path::absolute(data).map_err(list_failure)?;
-    for directory in reset::former_paths(&data)
-        .map_err(list_failure)?
-        .values()
-        .rev()
-    {
-        let failed = |error| {
-            Failure::Refused(format!(
-                "failed to save the old data in '{}': {error}",
+    let node = match Box::pin(recover(config, Some(directory), RecoveryMode::Inspect)).await {
+        Ok(node) => node,
+        // The node was started with an empty directory, and stopped before it had joined.
+        Err(error)
+            if error
+                .to_string()
+                .contains(&RecoveryError::NotMember.to_string()) =>
+        {
+            return print_line(&format!(
+                "'{}' has no data; delete it.",
                 directory.display()
-            ))
-        };
-        let node = match Box::pin(recover(config, Some(directory), RecoveryMode::Inspect)).await {
-            Ok(node) => node,
-            // The node was started with an empty directory, and stopped before it had joined.
-            Err(error)
-                if error
-                    .to_string()
-                    .contains(&RecoveryError::NotMember.to_string()) =>
-            {
-                continue;
-            }
-            Err(error) => return Err(failed(error)),
-        };
-        for damage in &node.damage {
-            print_labeled_error("WARNING:", damage);
+            ));
         }
-        // The node ID tells this file from that of an earlier takeover.
-        let file = data.with_file_name(format!(
-            "{}-{:016x}.snapshot",
-            node.remains.member.name, node.id
-        ));
-        if !file.exists() {
-            node.save(&file).map_err(failed)?;
-        }
-        print_line(&format!(
-            "Saved '{}' as '{}'.",
-            directory.display(),
-            file.display()
-        ))?;
-        return Ok(Some(file));
+        Err(error) => return Err(failed(error)),
+    };
+    for damage in &node.damage {
+        print_labeled_error("WARNING:", damage);
     }
-    Ok(None)
+    // The node ID tells this file from that of an earlier takeover.
+    let file = former_directory::snapshot_path(&own.path, &own.name, node.id);
+    if !file.exists() {
+        node.save(&file).map_err(failed)?;
+    }
+    print_line(&format!(
+        "Saved '{}' as '{}'.",
+        directory.display(),
+        file.display()
+    ))
 }
 
 async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result<(), Failure> {
@@ -160,16 +210,74 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
     })
 }
 
-async fn compare(client: &Client, file: &Path) -> Result<(), Failure> {
-    let compared = client.merge_snapshot(file, true).await;
-    let compared = compared.or_failure("failed to compare the old data with the cluster: ")?;
-    let output = Output::detect();
-    output.print(&snapshot::merge_text(&output, file, &compared, true))?;
-    print_line(&next_steps(&compared, file))
+/// Prints how the snapshot `files` of the member `name` differ from the cluster, and what to do about that.
+async fn compare(
+    client: &Client,
+    status: &ClusterStatus,
+    name: &str,
+    files: &[PathBuf],
+) -> Result<(), Failure> {
+    let facts = compared_facts(client, status, Some((name, files)))
+        .await?
+        .remove(name);
+    let snapshots = facts
+        .and_then(|facts| facts.former_data)
+        .unwrap_or_default()
+        .snapshots;
+    let can_restore =
+        status.takeover_excluded.is_empty() || status.level >= Some(TAKEOVER_RESTORES_LEVEL.into());
+    for file in files {
+        let mut steps = Vec::new();
+        if !status.keys_elsewhere {
+            let compared = client.merge_snapshot(file, true).await;
+            let compared =
+                compared.or_failure("failed to compare the old data with the cluster: ")?;
+            let output = Output::detect();
+            output.print(&snapshot::merge_text(&output, file, &compared, true))?;
+            steps = next_steps(&compared, file, can_restore);
+        }
+        match snapshots
+            .iter()
+            .find(|known| Path::new(&known.file).file_name() == file.file_name())
+        {
+            Some(known)
+                if known.error.is_none() && known.differences.is_empty() && steps.is_empty() =>
+            {
+                print_line(&format!(
+                    "The cluster has all keys, policies and identities of '{}'. You can delete this old data.",
+                    file.display()
+                ))?;
+            }
+            Some(known) if known.error.is_none() => print_differences(known)?,
+            other => {
+                let reason = other
+                    .and_then(|known| known.error.as_deref())
+                    .unwrap_or("it is stopped, or runs an older release");
+                print_labeled_error(
+                    "WARNING:",
+                    &format!(
+                        "keep '{}': {name} has not compared its policies, identities and key states ({reason})",
+                        file.display()
+                    ),
+                );
+            }
+        }
+        steps.iter().try_for_each(|step| print_line(step))?;
+    }
+    Ok(())
 }
 
 /// Tells the operator what to do about each kind of difference between the snapshot `file` and the cluster.
-fn next_steps(compared: &MergeSummary, file: &Path) -> String {
+fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<String> {
+    let restore = format!(
+        "The deleted keys were in use in the old data, and a merge leaves them deleted. Check them, and run \
+         'kes key restore' for those that you need{}.",
+        if can_restore {
+            ""
+        } else {
+            ", right after 'kes cluster site end-takeover'"
+        }
+    );
     let merge = format!(
         "To add the missing keys, run: kes cluster snapshot merge {}",
         shell_word(&file.to_string_lossy())
@@ -179,22 +287,14 @@ fn next_steps(compared: &MergeSummary, file: &Path) -> String {
             compared.conflicts.count,
             "Keep the snapshot: a merge does not resolve the conflicts. See 'Two keys with one name' in operate/backup.md.",
         ),
-        (
-            compared.deleted.count,
-            "The deleted keys were in use in the old data, and a merge leaves them deleted. Check them, and run \
-             'kes key restore' for those that you need.",
-        ),
+        (compared.deleted.count, &restore),
         (compared.missing.count + compared.removed.count, &merge),
     ];
-    let steps = Vec::from_iter(
-        steps
-            .into_iter()
-            .filter_map(|(count, step)| (count > 0).then_some(step)),
-    );
-    match steps.is_empty() {
-        true => "The cluster has all keys of the old data.".to_owned(),
-        false => steps.join("\n"),
-    }
+    steps
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(_, step)| step.to_owned())
+        .collect()
 }
 
 #[cfg(test)]
@@ -204,10 +304,11 @@ mod tests {
     #[test]
     fn deleted_keys_and_conflicts_are_not_reported_as_complete() {
         let mut compared = MergeSummary::default();
-        let steps = |compared: &MergeSummary| next_steps(compared, Path::new("file"));
-        assert!(steps(&compared).contains("has all keys"));
+        let steps =
+            |compared: &MergeSummary| next_steps(compared, Path::new("file"), false).concat();
+        assert!(steps(&compared).is_empty());
         compared.deleted.count = 1;
-        assert!(steps(&compared).contains("'kes key restore'"));
+        assert!(steps(&compared).contains("you need, right after"));
         compared.conflicts.count = 1;
         assert!(
             steps(&compared).starts_with("Keep the snapshot")

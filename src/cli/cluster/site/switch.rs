@@ -10,6 +10,7 @@ use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 use super::args::SwitchArgs;
 use super::{current_status, has_quorum, print_line};
 use crate::cli::args::positional::Arguments;
+use crate::cli::cluster::warn_about_voters;
 use crate::cli::connect;
 use crate::cli::failure::Failure;
 use crate::cli::terminal::output::quote;
@@ -58,6 +59,7 @@ pub(super) async fn run(args: &SwitchArgs) -> Result<(), Failure> {
             print_line(&format!("Done: {step}"))?;
         }
     }
+    warn_about_voters(&client).await;
     print_line(&format!("Site {site} has all voters."))
 }
 

@@ -2,22 +2,31 @@
 
 use std::collections::BTreeSet;
 
+use keswick_client::Client;
 use keswick_machine::level::SITES_LEVEL;
+use keswick_storage::{DataDir, PreparedTakeover};
+use keswick_wire::cluster::ClusterStatus;
 
 use super::args::{EndTakeoverArgs, TakeOverArgs};
+use super::former_data::{compared_facts, print_differences};
 use super::{config_with_site, current_status, print_line};
 use crate::cli::args::positional::Arguments;
 use crate::cli::cluster::required_config;
 use crate::cli::connect;
 use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::print_labeled_error;
+use crate::cli::terminal::output::{print_labeled_error, shell_word};
+use crate::config::ClusterConfig;
 use crate::node::{RecoveryMode, RecoveryPreview, recover};
 
 pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site take-over";
     Arguments::new(COMMAND, &args.plan.rest).finish()?;
     let path = required_config(COMMAND, args.config.as_deref())?;
-    let site = config_with_site(path)?.site;
+    let config = config_with_site(path)?;
+    if args.cancel {
+        return cancel(&config);
+    }
+    let site = config.site;
     let run = async |mode| {
         let recovered = Box::pin(recover(path, None, mode)).await;
         recovered.map_err(|error| Failure::Refused(format!("{error}; nothing was changed")))
@@ -42,19 +51,41 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     }
     let question = "Are all nodes of the other site stopped, and will they stay stopped?";
     args.plan.confirm(&plan(&node, &own_site), question).await?;
-    run(RecoveryMode::Takeover {
+    let done = run(RecoveryMode::Takeover {
         site: own_site,
         force: args.force,
         is_dry_run: args.plan.dry_run,
     })
     .await?;
+    let result = match done.replaced {
+        Some(_) => format!(
+            "Site {site} has taken over. Start {name} at once: because of the damage, it does not repeat the checks."
+        ),
+        None => format!(
+            "The takeover is prepared. Start {name}: it repeats the checks, and then leads. Until then, '--cancel' undoes this."
+        ),
+    };
     print_line(&match args.plan.dry_run {
+        true if args.force => "Nothing was changed.".to_owned(),
         true => "No member objects; nothing was changed.".to_owned(),
         false => format!(
-            "Site {site} has taken over. Start {name}. When the other site returns, run 'kes cluster site rejoin' on each of \
-             its hosts before you start their nodes."
+            "{result}\nWhen the other site returns, run 'kes cluster site rejoin' on each of its hosts before you start their nodes."
         ),
     })
+}
+
+fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
+    let (name, path) = (&node.name, &node.path);
+    if matches!(PreparedTakeover::read(path), Ok(None)) {
+        return print_line(&format!(
+            "No takeover is prepared on {name}. One that a start has carried out cannot be cancelled."
+        ));
+    }
+    let cancelled = DataDir::open(path).and_then(|_lock| PreparedTakeover::remove(path));
+    cancelled.map_err(|error| Failure::Refused(error.to_string()))?;
+    print_line(&format!(
+        "The takeover is cancelled. {name} starts as the member that it was."
+    ))
 }
 
 /// Returns the steps of a takeover by `node`. `own_site` has the IDs of the other members of its site.
@@ -91,12 +122,21 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster site end-takeover", &args.plan.rest).finish()?;
     let client = connect::connect(&args.connection)?.client;
     let status = current_status(&client).await?;
-    let mut holders = status.takeover_excluded;
+    let mut holders = status.takeover_excluded.clone();
     if holders.is_empty() {
         return print_line("No takeover is in progress.");
     }
     if let Some(member) = status.members.iter().find(|member| member.rejects_leader) {
-        return Err(super::rejected_leader(&member.name));
+        return Err(super::rejected_leader(member));
+    }
+    let obstacles = obstacles(&client, &status)
+        .await
+        .unwrap_or_else(|error| vec![error.to_string()]);
+    for obstacle in &obstacles {
+        print_labeled_error("WARNING:", obstacle);
+    }
+    if !obstacles.is_empty() && !args.force {
+        return Err(Failure::Refused("the cluster may still lack keys, so nothing was changed. To accept their loss, use '--force'".to_owned()));
     }
     // A member that has been silent since a forced takeover may have newer keys too.
     let silent = status
@@ -121,4 +161,48 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
         .await
         .or_failure("failed to end the takeover: ")?;
     print_line("The takeover has ended.")
+}
+
+/// Prints how the members' old data differs from the cluster. Returns the reasons why the takeover should not end yet.
+async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String>, Failure> {
+    let members = compared_facts(client, status, None).await?;
+    let has_rejoined = |name: &String| status.takeover_excluded.contains(name);
+    let silent = status
+        .members
+        .iter()
+        .filter(|member| has_rejoined(&member.name) && !members.contains_key(&member.name));
+    let mut found = Vec::from_iter(silent.map(|member| {
+        format!(
+            "{} does not respond, so its old data was not compared; start it",
+            member.name
+        )
+    }));
+    for (name, facts) in members {
+        if let Some(scheduled) = facts
+            .snapshots
+            .filter(|scheduled| scheduled.files_with_lost_keys > 0)
+        {
+            found.push(format!(
+                "{name} has snapshots marked as lost-keys in {}; merge each, and then remove it",
+                shell_word(&scheduled.directory)
+            ));
+        }
+        let data = facts.former_data.unwrap_or_default();
+        for directory in data.unsaved.iter().filter(|_| has_rejoined(&name)) {
+            found.push(format!(
+                "{} on {name} was not compared; run 'kes cluster site rejoin' there",
+                shell_word(directory)
+            ));
+        }
+        for snapshot in data.snapshots {
+            print_differences(&snapshot)?;
+            let file = shell_word(&snapshot.file);
+            if let Some(error) = snapshot.error {
+                found.push(format!("{name} cannot compare {file}: {error}"));
+            } else if snapshot.missing > 0 {
+                found.push(format!("{name} has keys that the cluster lacks; run there: kes cluster snapshot merge {file}"));
+            }
+        }
+    }
+    Ok(found)
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keswick_base::phase::Phase;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_machine::{Command, Reply, codec};
 use keswick_storage::{LogId, Member, NodeId};
@@ -19,13 +20,16 @@ use crate::levels::LevelSupport;
 use crate::members::settings::MemberSettings;
 use crate::peers::{NodeDescription, PeerClient, PeerFuture};
 use crate::requests::messages::CommittedBatch;
-use crate::transport::channel::Connection;
+use crate::transport::channel::{Connection, DialError};
 use crate::transport::proto::describe_response::State;
 use crate::transport::proto::report_request::Scope;
 use crate::transport::refusal::{cluster_error, is_exclusion};
 use crate::transport::root_keys::ids_from;
 use crate::transport::traced::{call_span, inject_trace_context};
 use crate::transport::{convert, proto};
+
+/// Time in which an excluded node that has just started learns of its exclusion, if it still calls this cluster.
+const EXCLUSION_NOTICE_TIME: Duration = Duration::from_secs(3);
 
 impl PeerClient for Dialer {
     fn describe<'a>(
@@ -246,8 +250,20 @@ impl Dialer {
         }
     }
 
-    /// Returns whether the node at `address` belongs to a second cluster with the same ID. That is the case if both
-    /// sides have excluded each other in a disaster recovery. `excludes` checks this cluster's side.
+    /// Returns whether `node` takes part in a TLS handshake at `address`, or a server whose certificate can't be verified.
+    pub(crate) async fn is_running(&self, node: NodeId, address: &str, timeout: Duration) -> bool {
+        match tokio::time::timeout(timeout, self.route(None, address).open()).await {
+            Ok(Ok(connection)) => connection.peer.node == node,
+            Ok(Err(DialError::Handshake(_, error))) => {
+                matches!(error.get_ref(), Some(cause) if cause.is::<rustls::Error>())
+            }
+            Ok(Err(DialError::Http2(_))) => true,
+            _ => false,
+        }
+    }
+
+    /// Returns whether the node at `address` belongs to a second cluster with the same ID. That is the case if this cluster
+    /// `excludes` it, and it has either excluded this node too, or keeps a quorum of its own.
     ///
     /// Unlike other calls, this one doesn't make this node leave the cluster if the peer reports it as excluded.
     pub(crate) async fn is_duplicate(
@@ -265,8 +281,16 @@ impl Dialer {
         let request = proto::DescribeRequest {
             recovered_as: own_name.to_owned(),
         };
-        let answer = describe_over(connection, request, deadline, timeout).await;
-        answer.is_err_and(|error| is_exclusion(&error))
+        let is_ready = |answer: &proto::DescribeResponse| answer.phase == Phase::Ready.as_str();
+        match describe_over(connection.clone(), request.clone(), deadline, timeout).await {
+            Ok(answer) if is_ready(&answer) => {
+                tokio::time::sleep(EXCLUSION_NOTICE_TIME).await;
+                let answer =
+                    describe_over(connection, request, Instant::now() + timeout, timeout).await;
+                answer.is_ok_and(|answer| is_ready(&answer))
+            }
+            answer => answer.is_err_and(|error| is_exclusion(&error)),
+        }
     }
 }
 

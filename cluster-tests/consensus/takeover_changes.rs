@@ -1,0 +1,350 @@
+//! Tests takeovers during which nodes return, or the operator forgets a step. Each test follows the advice of `kes diagnose`.
+
+use super::sites::{add_second_site, assert_takeover_refused, take_over, voters};
+use crate::harness::certs::api_key;
+use crate::harness::cluster::{Cluster, Node};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::keys::rotation::{assert_decrypts, encrypt};
+use crate::monitoring::diagnose::until_finding;
+
+/// Starts the voter `node1` with the key `app`, and `learners` nodes at a second site.
+async fn start(learners: usize) -> Cluster {
+    with_second_site(Cluster::start(1).await, learners, "").await
+}
+
+/// Adds `learners`, whose configurations end with `config`, and creates the key `app`.
+async fn with_second_site(mut cluster: Cluster, learners: usize, config: &str) -> Cluster {
+    add_second_site(
+        &mut cluster,
+        learners,
+        &format!("without_quorum: decrypt\n{config}"),
+    )
+    .await;
+    cluster.nodes[0].until_printed(
+        "cluster status",
+        &format!("node{}; up to date", learners + 1),
+    );
+    create_everywhere(&cluster, "app").await;
+    cluster
+}
+
+async fn create_everywhere(cluster: &Cluster, key: &str) {
+    cluster.nodes[0].kes_ok(&format!("key create {key}"));
+    for node in cluster.nodes.iter().filter(|node| node.is_running()) {
+        node.until_key_exists(key).await;
+    }
+}
+
+#[track_caller]
+fn prepare(node: &Node, flags: &[&str]) {
+    let (succeeded, text) = take_over(node, &[flags, &["--yes"]].concat());
+    assert!(succeeded, "{text}");
+}
+
+/// Kills the first site, and takes over on the stopped `node2`.
+async fn lose_first_site(cluster: &mut Cluster, flags: &[&str]) {
+    cluster.nodes[0].kill();
+    prepare(&cluster.nodes[1], flags);
+    cluster.nodes[1].start();
+    cluster.nodes[1].until_ready().await;
+}
+
+/// Waits until the diagnosis at `node` has `advice`, and returns it.
+fn until_advised(node: &Node, advice: &str) -> String {
+    wait_for(advice, WAIT_TIMEOUT, || {
+        let printed = String::from_utf8_lossy(&node.kes(&["diagnose", "-k"]).stdout).into_owned();
+        printed.contains(advice).then_some(printed)
+    })
+}
+
+/// Runs `kes cluster site rejoin` for the stopped node `index`, with `node2` as the server. Returns the output.
+fn rejoin(cluster: &mut Cluster, index: usize) -> String {
+    let port = cluster.nodes[1].port;
+    let node = &mut cluster.nodes[index];
+    let (run, args) = (
+        node.run.clone(),
+        [
+            "cluster",
+            "site",
+            "rejoin",
+            "--yes",
+            "--config",
+            "server.yml",
+            "-k",
+        ],
+    );
+    let rejoining = std::thread::spawn(move || run.kes(port, &api_key("admin"), &args));
+    wait_for("the reset", WAIT_TIMEOUT, || {
+        (rejoining.is_finished() || !node.run.path("data").exists()).then_some(())
+    });
+    node.start();
+    let output = rejoining.join().expect("a result");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Checks that the takeover can end only after the merge that the `report` of `node` names.
+fn merge_and_end(node: &Node, report: &str) {
+    until_advised(node, "has keys that the cluster lacks");
+    assert!(
+        node.kes_error("cluster site end-takeover --yes")
+            .contains("snapshot merge")
+    );
+    node.kes_ok("cluster site end-takeover --force --dry-run");
+    node.kes_ok(report.split_once("run: kes ").expect("a command").1.trim());
+    node.kes_ok("cluster site end-takeover --yes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_prepared_takeover_is_cancelled_if_the_first_site_has_returned() {
+    let mut cluster = start(1).await;
+    for (key, flags) in [("plain", &[][..]), ("forced", &["--force"])] {
+        cluster.nodes[0].kill();
+        until_advised(&cluster.nodes[1], "'Take over'");
+        cluster.nodes[1].stop();
+        prepare(&cluster.nodes[1], flags);
+        cluster.nodes[0].start();
+        until_advised(&cluster.nodes[0], "start the node");
+        cluster.nodes[1].start();
+        cluster.until_all_ready().await;
+        create_everywhere(&cluster, key).await;
+        assert_eq!(voters(&cluster.nodes[1]).await, ["node1"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_prepared_takeover_is_cancelled_if_another_node_has_taken_over() {
+    let mut cluster = start(2).await;
+    cluster.nodes[1].stop();
+    cluster.nodes[2].stop();
+    prepare(&cluster.nodes[2], &["--force"]);
+    lose_first_site(&mut cluster, &["--force"]).await;
+    cluster.nodes[1].kes_ok("cluster site end-takeover --yes");
+    cluster.nodes[1].kes_ok("key create later");
+    cluster.nodes[2].start();
+    cluster.nodes[2].until_key_exists("later").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_silent_member_with_newer_data_rejoins_while_the_cluster_serves() {
+    let mut cluster = start(2).await;
+    cluster.nodes[1].stop();
+    create_everywhere(&cluster, "new").await;
+    let ciphertext = encrypt(&cluster.nodes[2].dial(), "new").await;
+    cluster.nodes[2].stop();
+    lose_first_site(&mut cluster, &["--force"]).await;
+    cluster.nodes[1].kes_ok("key disable app");
+    cluster.nodes[2].start();
+    let diagnosis = until_advised(&cluster.nodes[2], "site rejoin");
+    assert!(!diagnosis.contains("start the node"), "{diagnosis}");
+    cluster.nodes[1].until_printed("cluster status", "site rejoin");
+    cluster.nodes[2].stop();
+    let report = rejoin(&mut cluster, 2);
+    assert!(report.contains("kes cluster promote node3"), "{report}");
+    merge_and_end(&cluster.nodes[2], &report);
+    assert_decrypts(&cluster.nodes[1].dial(), "new", &ciphertext).await;
+    assert!(
+        cluster.nodes[2]
+            .kes_error("key dek app")
+            .contains("disabled")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_missed() {
+    let mut cluster = start(1).await;
+    let run_all =
+        |node: &Node, lines: &[&str]| lines.iter().for_each(|line| drop(node.kes_ok(line)));
+    run_all(
+        &cluster.nodes[0],
+        &[
+            "key create shredded back rotated kept",
+            "key rm --force back",
+            "key rotate rotated",
+            "cluster essential-key add kept",
+            "access grant leaked --keys app",
+        ],
+    );
+    create_everywhere(&cluster, "last").await;
+    cluster.nodes[1].stop();
+    run_all(
+        &cluster.nodes[0],
+        &[
+            "key disable app",
+            "key version disable rotated 1",
+            "key rm --force shredded",
+            "key restore back",
+            "policy rm leaked",
+            "access grant admitted --keys app",
+            "key create new",
+        ],
+    );
+    lose_first_site(&mut cluster, &[]).await;
+    let first = &mut cluster.nodes[0];
+    assert_takeover_refused(first, "site rejoin");
+    first.start();
+    until_advised(first, "site rejoin");
+    first.stop();
+    std::fs::rename(first.run.path("data"), first.run.path("data.old"))
+        .expect("a renamed directory");
+    let report = rejoin(&mut cluster, 0);
+    for line in [
+        "key app: disabled in",
+        "key rotated, version 1: disabled in",
+        "key shredded: removed in",
+        "key back: in use in",
+        "policy leaked: absent in",
+        "has the policy admitted in the old data",
+    ] {
+        assert!(
+            report.contains(line) && !report.contains("can delete"),
+            "{line}: {report}"
+        );
+    }
+    let first = &cluster.nodes[0];
+    first.kes_ok("key restore back");
+    merge_and_end(first, &report);
+    run_all(first, &["key dek back", "key dek new"]);
+    assert!(
+        first
+            .kes_error("cluster essential-key rm kept")
+            .contains("A former member cannot confirm")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_takeover_with_an_external_keystore_needs_no_merge() {
+    let mut cluster = Cluster::prepare(1);
+    let keystore = format!(
+        "keystore:\n  fs:\n    path: {}",
+        cluster.share_directory().display()
+    );
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    let mut cluster = with_second_site(cluster, 2, &keystore).await;
+    cluster.nodes[2].stop();
+    cluster.nodes[0].kes_ok("key create newer");
+    cluster.nodes[0].stop();
+    cluster.nodes[1].stop();
+    cluster.nodes[2].start();
+    prepare(&cluster.nodes[1], &[]);
+    cluster.nodes[1].start();
+    cluster.nodes[1].until_ready().await;
+    let report = rejoin(&mut cluster, 0);
+    assert!(report.contains("You can delete"), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_first_site_that_keeps_its_quorum_is_reported_as_a_second_cluster() {
+    let mut cluster = start(1).await;
+    cluster.nodes[1].stop();
+    cluster.nodes[0].kes_ok("cluster remove node2");
+    lose_first_site(&mut cluster, &[]).await;
+    cluster.nodes[1].kes_ok("cluster site end-takeover --yes");
+    cluster.nodes[0].start();
+    until_finding(cluster.nodes[1].server(), "duplicate_cluster", "node1");
+    assert_eq!(
+        cluster.nodes[1]
+            .call("POST", "/v1/key/create/same")
+            .await
+            .status,
+        503
+    );
+    let output = cluster.nodes[1].kes(&["diagnose", "-k", "--server", &cluster.server_list()]);
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("lead two clusters"),
+        "{output:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_removed_node_learns_of_its_removal_from_a_former_learner() {
+    let mut cluster = start(2).await;
+    cluster.nodes[2].stop();
+    let promoted = cluster.nodes[1].kes(&["cluster", "promote", "-k", "node2"]);
+    assert!(
+        String::from_utf8_lossy(&promoted.stderr).contains("both have voters"),
+        "{promoted:?}"
+    );
+    until_finding(
+        cluster.nodes[1].server(),
+        "voters_at_two_sites",
+        "east and west",
+    );
+    cluster.nodes[1].kes_ok("cluster remove node3 node1");
+    cluster.nodes[0].stop();
+    cluster.nodes[2].start();
+    cluster.nodes[2].until_phase("removed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_member_that_rejects_the_certificate_is_not_taken_for_lost() {
+    let mut cluster = start(1).await;
+    let node = &mut cluster.nodes[1];
+    node.stop();
+    node.kes(&["cluster", "join-secret", "new", "--out", "other.secret"]);
+    node.replace_in_config(
+        "\ncluster:\n",
+        "\ncluster:\n  join_secret: {file: other.secret}\n",
+    );
+    node.write_current_config();
+    assert_takeover_refused(node, "node1 is running, but cannot be asked");
+    let output = node.kes(&["cluster", "recover", "--alone", "--config", "server.yml"]);
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("cannot be asked"),
+        "{output:?}"
+    );
+    prepare(node, &["--force"]);
+    node.start();
+    node.until_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_snapshot_with_lost_keys_prevents_the_end_of_a_takeover() {
+    let (mut cluster, shared) = (
+        Cluster::prepare(1),
+        tempfile::tempdir().expect("a directory"),
+    );
+    let setting = format!(
+        "snapshots: {{directory: {}, interval: 2s}}",
+        shared.path().display()
+    );
+    cluster.add_cluster_setting(&setting);
+    cluster.start_all();
+    cluster.until_all_ready().await;
+    let mut cluster = with_second_site(cluster, 1, &format!("  {setting}")).await;
+    cluster.nodes[1].stop();
+    cluster.nodes[0].kes_ok("key create new");
+    // The first new file may have been begun before the key was created.
+    let newest_file = || {
+        std::fs::read_dir(shared.path())
+            .expect("a directory")
+            .flatten()
+            .map(|file| file.file_name())
+            .filter(|name| name.to_string_lossy().ends_with(".snapshot"))
+            .max()
+    };
+    for _ in 0..2 {
+        let latest = newest_file();
+        wait_for("the next snapshot", WAIT_TIMEOUT, || {
+            (newest_file() > latest).then_some(())
+        });
+    }
+    lose_first_site(&mut cluster, &[]).await;
+    until_advised(&cluster.nodes[1], "lost-keys");
+    assert!(
+        cluster.nodes[1]
+            .kes_error("cluster site end-takeover --yes")
+            .contains("lost-keys")
+    );
+    cluster.nodes[1].kes_ok("cluster site end-takeover --yes --force");
+}

@@ -1,0 +1,80 @@
+//! Compares the snapshots that `kes cluster site rejoin` has saved beside the data directory with the cluster.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task::spawn_blocking;
+use keswick_cluster::{RecordSealer, compare_former_snapshot};
+use keswick_machine::State;
+use keswick_raft::RaftHandle;
+use keswick_storage::DataDir;
+use keswick_wire::diagnosis::FormerData;
+use tokio::time::{Instant, sleep};
+
+use crate::node::startup::former_directory;
+
+/// Pause between two searches for former data.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Ratio of the pause after a comparison to its duration. It bounds the load in a large cluster that keeps changing.
+const PAUSE_FACTOR: u32 = 10;
+
+/// Keeps `published` up to date for the node with the data directory `data`. Returns at once if the node has no site.
+pub(super) async fn watch(
+    raft: RaftHandle,
+    seals: Arc<RecordSealer>,
+    data: PathBuf,
+    published: Published<FormerData>,
+) {
+    let local = raft.local();
+    while !local.settings().site.is_empty() {
+        let (began, applied, state) = (Instant::now(), local.applied_index(), local.state());
+        let (name, data, seals, last) = (
+            local.settings().name.clone(),
+            data.clone(),
+            Arc::clone(&seals),
+            published.load_full(),
+        );
+        if let Ok(found) =
+            spawn_blocking(move || inspect(&data, &name, (applied, &state), &seals, &last)).await
+        {
+            published.publish(found);
+        }
+        sleep(PAUSE.max(began.elapsed() * PAUSE_FACTOR)).await;
+    }
+}
+
+/// Looks for the former data of the node `name`. Reuses the `last` results that still hold. Blocks.
+fn inspect(
+    data: &Path,
+    name: &str,
+    (applied, state): (u64, &State),
+    seals: &RecordSealer,
+    last: &FormerData,
+) -> FormerData {
+    let files = former_directory::snapshots(data, name);
+    let is_saved = |directory: &Path| {
+        DataDir::node_id_in(directory)
+            .is_some_and(|id| files.contains(&former_directory::snapshot_path(data, name, id)))
+    };
+    let unsaved = former_directory::with_data(data)
+        .into_iter()
+        .filter(|directory| !is_saved(directory));
+    let compare = |file: &PathBuf| {
+        let known = last.snapshots.iter().find(|known| {
+            last.applied == applied && known.error.is_none() && Path::new(&known.file) == file
+        });
+        known
+            .cloned()
+            .unwrap_or_else(|| compare_former_snapshot(file, state, seals))
+    };
+    FormerData {
+        applied,
+        unsaved: unsaved
+            .map(|directory| directory.display().to_string())
+            .collect(),
+        snapshots: files.iter().map(compare).collect(),
+    }
+}

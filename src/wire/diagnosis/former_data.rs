@@ -1,0 +1,33 @@
+//! Facts about the data that a node had before it rejoined its cluster after a takeover.
+
+use serde::{Deserialize, Serialize};
+
+/// The former data beside a node's data directory.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct FormerData {
+    /// Index of the last log entry that the comparisons include.
+    pub applied: u64,
+    /// Former data directories that have no snapshot, and so were not compared.
+    pub unsaved: Vec<String>,
+    /// The snapshots that `kes cluster site rejoin` has saved.
+    pub snapshots: Vec<FormerSnapshot>,
+}
+
+/// The comparison of a snapshot of former data with the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct FormerSnapshot {
+    /// Path of the file.
+    pub file: String,
+    /// Why the file could not be compared, or `None` if it was.
+    pub error: Option<String>,
+    /// Number of keys to which a merge of the file would add something.
+    pub missing: usize,
+    /// Number of keys that a merge could not add, because they conflict with keys of the cluster.
+    pub conflicts: usize,
+    /// Descriptions of the differences that a merge leaves as they are. A long list is truncated.
+    pub differences: Vec<String>,
+}
