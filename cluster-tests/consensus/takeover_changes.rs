@@ -212,7 +212,7 @@ async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_mi
     assert!(
         first
             .kes_error("cluster essential-key rm kept")
-            .contains("A former member cannot confirm")
+            .contains("from node1 (a former member). ")
     );
 }
 

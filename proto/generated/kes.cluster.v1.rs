@@ -775,6 +775,9 @@ pub struct DescribeResponse {
     /// ID of the node's last log entry. Absent if its log is empty. Older nodes omit this field.
     #[prost(message, optional, tag = "27")]
     pub last_log_id: ::core::option::Option<LogId>,
+    /// Whether the node has had contact with a quorum within its election timeout.
+    #[prost(bool, tag = "28")]
+    pub has_quorum: bool,
 }
 /// Nested message and enum types in `DescribeResponse`.
 pub mod describe_response {

@@ -68,6 +68,8 @@ pub(crate) struct NodeDescription {
     pub rejects_leader: bool,
     /// Whether the node serves no keys because it knows that it was removed or excluded.
     pub has_left: bool,
+    /// Whether the node has had contact with a quorum within its election timeout. False for releases before 0.6.
+    pub has_quorum: bool,
     /// ID of the node's process, if reported.
     pub process_id: Option<ProcessId>,
     /// The node's settings that concern the whole cluster, if reported.

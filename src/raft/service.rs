@@ -48,6 +48,10 @@ impl ControlRpc for RaftHandle {
                 renews_database: self.old_records().renews_database.load(Ordering::SeqCst),
                 duplicates: self.recovery().duplicates.seen().into_iter().collect(),
                 expects_cluster: self.local().settings.expects_cluster(),
+                has_quorum: self
+                    .local()
+                    .contact_age()
+                    .is_some_and(|age| age <= self.local().settings().election_timeout_max()),
                 has_left: self.recovery().is_removed() || self.recovery().is_excluded(),
                 process_id: Some(self.members().dialer.process_id),
                 rejects_leader: self.recovery().conflicts_with_leader(),

@@ -76,22 +76,18 @@ impl<R: Replica> RaftKeyStore<R> {
                 .with_state(mark)
                 .unwrap_or_default()
                 .former_members;
-            let advice = match silent.iter().all(|name| former.contains(name)) {
-                true => {
-                    "A former member cannot confirm, even if its host has joined again. If all members run, and no node has its old data directory"
-                }
-                false => "Start the member, and repeat this command. If it has stopped for good",
-            };
-            silent.retain(|name| !former.contains(name));
             silent.extend(
                 former
                     .iter()
                     .map(|name| format!("{name} (a former member)")),
             );
+            silent.sort();
+            silent.dedup();
             if !silent.is_empty() {
                 return Err(StoreError::Refused(format!(
                     "no confirmation from {}. Such a member may still encrypt with the key, so the key cannot be removed yet. \
-                     {advice}, use --skip-member-check",
+                     Start each current member in this list, and repeat this command. A former member cannot confirm, even if its \
+                     host has joined again. If the listed ones will never run with their data again, use --skip-member-check",
                     silent.join(", ")
                 )));
             }

@@ -34,7 +34,7 @@ impl Members {
             .local
             .serving_former_members()
             .into_iter()
-            .map(|record| record.name);
+            .map(|record| format!("{} (a former member)", record.name));
         behind
             .map(|(member, _)| member.member.name)
             .chain(former)

@@ -320,6 +320,7 @@ async fn query_founders(
                 expects_cluster: settings.expects_cluster(),
                 rejects_leader: false,
                 has_left: false,
+                has_quorum: false,
                 process_id: None,
                 settings: None,
                 backups: None,
@@ -501,6 +502,7 @@ mod tests {
             expects_cluster: false,
             rejects_leader: false,
             has_left: false,
+            has_quorum: false,
             process_id: None,
         };
         (name.to_owned(), format!("{name}:1"), Ok(description))

@@ -10,7 +10,6 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use keswick_base::log_throttle::LogThrottle;
-use keswick_base::phase::Phase;
 use keswick_storage::{Departure, NodeId};
 use tokio::time::Instant;
 
@@ -94,7 +93,7 @@ impl Recovery {
             .describe_member(other.id, &other.member, DESCRIBE_TIMEOUT)
             .await;
         // Ask in this order: a member that lags doesn't list a node that has just joined either.
-        status.is_ok_and(|status| status.phase == Phase::Ready.as_str() && status.applied > last)
+        status.is_ok_and(|status| status.has_quorum && status.applied > last)
             && matches!(
                 peers
                     .read_index(other.id, &other.member, READ_INDEX_TIMEOUT)

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use keswick_base::phase::Phase;
 use keswick_storage::{NodeId, PreparedTakeover, Storage};
 use tokio::time::Instant;
 
@@ -144,7 +143,7 @@ impl StoredClusterInfo {
             let objection = match site.contains(&other.id) {
                 false => OtherSiteResponds,
                 true if status.last_log_id > Some(self.last) => NewerData,
-                true if status.phase == Phase::Ready.as_str() => HasLeader,
+                true if status.has_quorum => HasLeader,
                 true => continue,
             };
             found.push((objection(name.clone()), format!("responds {name} {term}")));

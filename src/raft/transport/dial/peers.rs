@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use keswick_base::phase::Phase;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_machine::{Command, Reply, codec};
 use keswick_storage::{LogId, Member, NodeId};
@@ -281,13 +280,13 @@ impl Dialer {
         let request = proto::DescribeRequest {
             recovered_as: own_name.to_owned(),
         };
-        let is_ready = |answer: &proto::DescribeResponse| answer.phase == Phase::Ready.as_str();
+        let continues = |answer: &proto::DescribeResponse| answer.has_quorum && !answer.has_left;
         match describe_over(connection.clone(), request.clone(), deadline, timeout).await {
-            Ok(answer) if is_ready(&answer) => {
+            Ok(answer) if continues(&answer) => {
                 tokio::time::sleep(EXCLUSION_NOTICE_TIME).await;
                 let answer =
                     describe_over(connection, request, Instant::now() + timeout, timeout).await;
-                answer.is_ok_and(|answer| is_ready(&answer))
+                answer.is_ok_and(|answer| continues(&answer))
             }
             answer => answer.is_err_and(|error| is_exclusion(&error)),
         }
@@ -352,6 +351,7 @@ fn description(
             expects_cluster: answer.expects_cluster,
             rejects_leader: answer.rejects_leader,
             has_left: answer.has_left,
+            has_quorum: answer.has_quorum,
             process_id: answer.process_id,
             site: answer.site,
             last_log_id: answer.last_log_id.map(convert::log_id_from),
@@ -405,6 +405,7 @@ mod tests {
             last_log_id: None,
             level: 3,
             has_left: false,
+            has_quorum: false,
             process_id: None,
             level_age_seconds: 4,
             clean_epoch: Some(5),

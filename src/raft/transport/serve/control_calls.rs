@@ -61,6 +61,7 @@ impl ControlService for NodeServer {
             expects_cluster: description.expects_cluster,
             rejects_leader: description.rejects_leader,
             has_left: description.has_left,
+            has_quorum: description.has_quorum,
             process_id: description.process_id,
             site: description.site,
             last_log_id: description.last_log_id.as_ref().map(convert::log_id_to),

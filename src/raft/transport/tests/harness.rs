@@ -123,6 +123,7 @@ impl ControlRpc for StubControlService {
                 expects_cluster: false,
                 rejects_leader: false,
                 has_left: false,
+                has_quorum: false,
                 process_id: None,
                 settings: None,
                 backups: None,
