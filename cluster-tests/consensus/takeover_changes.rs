@@ -339,12 +339,25 @@ async fn a_snapshot_with_lost_keys_prevents_the_end_of_a_takeover() {
             (newest_file() > latest).then_some(())
         });
     }
+    cluster.nodes[1].replace_in_config("interval: 2s", "interval: 1h");
     lose_first_site(&mut cluster, &[]).await;
-    until_advised(&cluster.nodes[1], "lost-keys");
+    let node = &mut cluster.nodes[1];
+    for (problem, interval) in [
+        ("has keys that the cluster lacks", "interval: 1h"),
+        ("lost-keys", "interval: 2s"),
+    ] {
+        until_advised(node, problem);
+        assert!(
+            node.kes_error("cluster site end-takeover --yes")
+                .contains(problem)
+        );
+        node.replace_in_config(interval, "interval: 2s");
+        node.reload();
+    }
+    let ended = node.kes(&["cluster", "site", "end-takeover", "-k", "--yes", "--force"]);
     assert!(
-        cluster.nodes[1]
-            .kes_error("cluster site end-takeover --yes")
-            .contains("lost-keys")
+        ended.status.success()
+            && String::from_utf8_lossy(&ended.stderr).contains("node1 was not compared"),
+        "{ended:?}"
     );
-    cluster.nodes[1].kes_ok("cluster site end-takeover --yes --force");
 }

@@ -183,7 +183,7 @@ fn compare(old: &WrittenEnvironment, new: &WrittenEnvironment) -> Vec<String> {
             "a MinIO that loads 'env' will store new objects unencrypted",
         ),
         (false, true) => {
-            changes.push("replaced the variables of 'kes' with those of MinIO".to_owned())
+            changes.push("replaced the variables of 'kes' with those of MinIO".to_owned());
         }
         _ => {}
     }

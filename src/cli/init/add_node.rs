@@ -295,6 +295,24 @@ async fn check_cluster(
             .iter()
             .any(|member| member.address == node.cluster.advertise)
     };
+    for member in status
+        .members
+        .iter()
+        .filter(|member| member.site.is_empty())
+    {
+        if nodes
+            .iter()
+            .any(|node| node.cluster.name == member.name && !node.cluster.site.is_empty())
+        {
+            print_labeled_error(
+                "WARNING:",
+                &format!(
+                    "the cluster does not know the site of {} yet; that needs a restart with its 'cluster.site'",
+                    member.name
+                ),
+            );
+        }
+    }
     let namesake = status
         .members
         .iter()

@@ -118,7 +118,7 @@ fn generate(
         files.push((
             Path::new(directory).join(name),
             SecretString::new(text.to_owned()),
-        ))
+        ));
     };
     for node in nodes {
         let (name, (key, chain)) = (

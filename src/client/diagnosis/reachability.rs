@@ -115,12 +115,9 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             severity,
             "server_unreachable",
             format!("does not respond to this command: {error}"),
-            match observed
-                .members()
-                .any(|(_, facts)| !facts.takeover_excluded.is_empty())
-            {
+            match observed.members().any(|(_, facts)| !facts.site.is_empty()) {
                 true => {
-                    "do not start a node of the lost site before 'kes cluster site rejoin'; for others, see 'KesDown' in repair/alerts.md"
+                    "if a takeover has excluded it, run 'kes cluster site rejoin' before you start it; otherwise see 'KesDown' in repair/alerts.md"
                 }
                 false => {
                     "check that the server runs, and the network and TLS settings; see 'KesDown' in repair/alerts.md"

@@ -119,7 +119,7 @@ fn former_data(observed: &Observations<'_>) -> Vec<Finding> {
                 Finding::new(
                     severity,
                     "former_data",
-                    format!("its old data in '{}' {problem}", snapshot.file),
+                    format!("the old data in '{}' {problem}", snapshot.file),
                     action,
                 )
                 .on([name]),

@@ -1,4 +1,7 @@
 //! Compares the snapshots that `kes cluster site rejoin` has saved beside the data directory with the cluster.
+//!
+//! During a takeover, the newest scheduled file is compared too. It may be from the lost site, and is marked as having lost keys
+//! only when the next file is written.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use keswick_cluster::{RecordSealer, compare_former_snapshot};
 use keswick_machine::State;
 use keswick_raft::RaftHandle;
 use keswick_storage::DataDir;
-use keswick_wire::diagnosis::FormerData;
+use keswick_wire::diagnosis::{FormerData, FormerSnapshot, ScheduledSnapshots};
 use tokio::time::{Instant, sleep};
 
 use crate::node::startup::former_directory;
@@ -26,6 +29,7 @@ pub(super) async fn watch(
     raft: RaftHandle,
     seals: Arc<RecordSealer>,
     data: PathBuf,
+    scheduled: Published<Option<ScheduledSnapshots>>,
     published: Published<FormerData>,
 ) {
     let local = raft.local();
@@ -37,8 +41,14 @@ pub(super) async fn watch(
             Arc::clone(&seals),
             published.load_full(),
         );
-        if let Ok(found) =
-            spawn_blocking(move || inspect(&data, &name, (applied, &state), &seals, &last)).await
+        let newest = Option::as_ref(&scheduled.load())
+            .filter(|_| state.awaits_merge())
+            .and_then(|known| Some(Path::new(&known.directory).join(&known.files.first()?.name)));
+        if state.cluster_id().is_some()
+            && let Ok(found) = spawn_blocking(move || {
+                inspect(&data, &name, newest, (applied, &state), &seals, &last)
+            })
+            .await
         {
             published.publish(found);
         }
@@ -50,6 +60,7 @@ pub(super) async fn watch(
 fn inspect(
     data: &Path,
     name: &str,
+    newest_scheduled: Option<PathBuf>,
     (applied, state): (u64, &State),
     seals: &RecordSealer,
     last: &FormerData,
@@ -70,11 +81,20 @@ fn inspect(
             .cloned()
             .unwrap_or_else(|| compare_former_snapshot(file, state, seals))
     };
+    // A file in a bucket is left out. Only missing keys count, because the file may also be this site's own.
+    let scheduled = newest_scheduled.filter(|file| file.is_file()).map(|file| {
+        let FormerSnapshot { file, missing, .. } = compare(&file);
+        FormerSnapshot {
+            file,
+            missing,
+            ..FormerSnapshot::default()
+        }
+    });
     FormerData {
         applied,
         unsaved: unsaved
             .map(|directory| directory.display().to_string())
             .collect(),
-        snapshots: files.iter().map(compare).collect(),
+        snapshots: files.iter().map(compare).chain(scheduled).collect(),
     }
 }

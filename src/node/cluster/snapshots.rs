@@ -59,6 +59,7 @@ impl SnapshotTask {
             raft.clone(),
             Arc::clone(&seals),
             data.clone(),
+            overview.clone(),
             former_data.clone(),
         );
         let scheduler = SnapshotScheduler::new(

@@ -80,7 +80,8 @@ pub(crate) enum BootstrapWaitReason {
     /// All data directories seem to be empty, but the named member's configuration shows that there was a cluster.
     #[error(
         "the data directory of this node is empty, but `cluster.id` of {0} shows that there is a cluster already (or a \
-         former data directory there does); mount the volumes, and restart the nodes. Only if the data of all nodes is lost: \
+         former data directory there does); mount the volumes, and restart the nodes. If `kes cluster add` or \
+         `kes cluster site rejoin` was interrupted, repeat it. Only if the data of all nodes is lost: \
          found an empty cluster with `kes cluster bootstrap`, as described in 'Restore a snapshot' in operate/backup.md"
     )]
     ClusterExpected(String),

@@ -42,7 +42,7 @@ pub enum TakeoverObjection {
     NewerData(String),
     /// The named member of the node's site doesn't respond.
     #[error(
-        "{0} does not respond, and may have newer data than this node; start it. If it is lost too, use '--force'"
+        "{0} does not respond, and may have newer data than this node; start or unseal it. If it is lost too, use '--force'"
     )]
     Silent(String),
     /// The named member of the node's site has contact with a quorum.

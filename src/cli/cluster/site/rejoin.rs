@@ -226,6 +226,11 @@ async fn compare(
         .snapshots;
     let can_restore =
         status.takeover_excluded.is_empty() || status.level >= Some(TAKEOVER_RESTORES_LEVEL.into());
+    if status.keys_elsewhere {
+        print_line(
+            "The keys are in an external keystore, and were not compared. Keep the first site's copy of it, if there is one.",
+        )?;
+    }
     for file in files {
         let mut steps = Vec::new();
         if !status.keys_elsewhere {
@@ -244,7 +249,7 @@ async fn compare(
                 if known.error.is_none() && known.differences.is_empty() && steps.is_empty() =>
             {
                 print_line(&format!(
-                    "The cluster has all keys, policies and identities of '{}'. You can delete this old data.",
+                    "The cluster has everything that is in '{}'. You can delete this old data.",
                     file.display()
                 ))?;
             }

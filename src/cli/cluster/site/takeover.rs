@@ -112,9 +112,13 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
             names(true)
         ));
     }
-    if !node.state.keys_elsewhere() {
-        steps.push("respond with 503 to unknown keys, creates and rotations until 'kes cluster site end-takeover'".to_owned());
-    }
+    let unknown_keys = match node.state.keys_elsewhere() {
+        true => "trust the external keystore: keys that it lacks get 404, and can be created again",
+        false => {
+            "respond with 503 to unknown keys, creates and rotations until 'kes cluster site end-takeover'"
+        }
+    };
+    steps.push(unknown_keys.to_owned());
     steps
 }
 
@@ -138,21 +142,36 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     if !obstacles.is_empty() && !args.force {
         return Err(Failure::Refused("the cluster may still lack keys, so nothing was changed. To accept their loss, use '--force'".to_owned()));
     }
+    holders.retain(|name| status.members.iter().all(|member| member.name != *name));
     // A member that has been silent since a forced takeover may have newer keys too.
     let silent = status
         .members
         .into_iter()
         .filter(|member| !member.reachable);
     holders.extend(silent.map(|member| member.name));
-    let steps = [
-        format!(
-            "report keys as absent that only the old data of {} has",
-            holders.join(", ")
+    let (first_step, question) = match holders.join(", ") {
+        names if names.is_empty() => (
+            "report unknown keys as absent".to_owned(),
+            "End the takeover?",
         ),
+        names => {
+            print_labeled_error(
+                "WARNING:",
+                &format!(
+                    "the data of {names} was not compared; unless it is lost, run 'kes cluster site rejoin' there first"
+                ),
+            );
+            (
+                format!("report keys as absent that only the old data of {names} has"),
+                "Have you merged the latest snapshot of these nodes, and do you accept the loss of newer keys?",
+            )
+        }
+    };
+    let steps = [
+        first_step,
         "allow creates and rotations, which may use the names and version numbers of such keys"
             .to_owned(),
     ];
-    let question = "Have you merged the old data of these nodes, or do you accept its loss?";
     if !args.plan.confirm(&steps, question).await? {
         return Ok(());
     }
