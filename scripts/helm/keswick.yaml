@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 1283496073 34994
+# Chart: 793459000 34994
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -259,7 +259,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.6.0"
   annotations:
-    checksum/template: b10477dc4323be6bfe4b6ad315f2a194b212eb0c04bbd2c0dc0c0f52d14fb204
+    checksum/template: b8e50d3a605226fedb7a748caa1f4ebfc9659970e58c4110a44c0ff7f6e57528
 spec:
   replicas: 3
   serviceName: keswick-nodes

@@ -327,7 +327,7 @@ async fn only_records_of_unknown_clients_are_rate_limited() {
     let [stranger, known] = lines.as_slice() else {
         panic!("{lines:?}");
     };
-    assert!(stranger.contains("level=WARN") && stranger.contains("has no policy"));
+    assert!(stranger.contains("level=WARN") && stranger.contains("not the admin"));
     assert!(known.contains("level=WARN") && known.contains("not the admin"));
     let requests = recorder.requests().await;
     let count = |who: &str| {
