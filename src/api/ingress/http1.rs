@@ -13,7 +13,7 @@ use actix_service::{IntoServiceFactory, Service, ServiceFactory, fn_service, map
 use actix_web::body::SizedStream;
 use actix_web::dev::{AppConfig, Payload, ServiceRequest, ServiceResponse};
 use actix_web::http::KeepAlive;
-use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
+use actix_web::http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, TRANSFER_ENCODING};
 use actix_web::{App, HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -32,6 +32,9 @@ use crate::{Draining, Headers, ReplyBody, RequestHead};
 /// Size of the parts in which a large response is passed to actix-web. It copies each part into a buffer that keeps its
 /// capacity until the connection is closed.
 const RESPONSE_PART_BYTES: usize = 16 << 10;
+
+/// Name of the header with the trace context. A lookup by text would parse and allocate the name for each request.
+static TRACEPARENT_HEADER: HeaderName = HeaderName::from_static(TRACEPARENT);
 
 /// A TLS stream together with the peer's identity from the handshake.
 pub(super) type Stream = IdentifiedStream;
@@ -164,7 +167,7 @@ async fn serve_request(
         body_bytes: declared_length(request),
         traceparent: request
             .headers()
-            .get(TRACEPARENT)
+            .get(&TRACEPARENT_HEADER)
             .and_then(|value| value.to_str().ok()),
         headers: request,
         authority: None,
