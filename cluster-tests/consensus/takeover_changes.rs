@@ -354,6 +354,22 @@ async fn a_snapshot_with_lost_keys_prevents_the_end_of_a_takeover() {
         node.replace_in_config(interval, "interval: 2s");
         node.reload();
     }
+    let newest = newest_file()
+        .expect("a file")
+        .to_string_lossy()
+        .into_owned();
+    node.replace_in_config("interval: 2s", "interval: 1h");
+    node.stop();
+    // A date in the next millennium keeps the damaged file the newest one.
+    let (prefix, time) = newest.split_at("kes-".len() + 33);
+    std::fs::write(
+        shared.path().join(format!("{prefix}3{}", &time[1..])),
+        "damaged",
+    )
+    .expect("a file");
+    node.start();
+    node.until_ready().await;
+    until_advised(node, "cannot be compared");
     let ended = node.kes(&["cluster", "site", "end-takeover", "-k", "--yes", "--force"]);
     assert!(
         ended.status.success()

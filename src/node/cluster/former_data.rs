@@ -81,15 +81,14 @@ fn inspect(
             .cloned()
             .unwrap_or_else(|| compare_former_snapshot(file, state, seals))
     };
-    // A file in a bucket is left out. Only missing keys count, because the file may also be this site's own.
-    let scheduled = newest_scheduled.filter(|file| file.is_file()).map(|file| {
-        let FormerSnapshot { file, missing, .. } = compare(&file);
-        FormerSnapshot {
-            file,
-            missing,
-            ..FormerSnapshot::default()
-        }
-    });
+    // A file in a bucket is left out. Only missing keys and errors count, because the file may also be this site's own.
+    let scheduled = newest_scheduled
+        .filter(|file| file.is_file())
+        .map(|file| FormerSnapshot {
+            conflicts: 0,
+            differences: Vec::new(),
+            ..compare(&file)
+        });
     FormerData {
         applied,
         unsaved: unsaved

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keswick_base::os::atomic_file::parent_of;
 use keswick_client::Client;
 use keswick_machine::level::TAKEOVER_RESTORES_LEVEL;
 use keswick_raft::RecoveryError;
@@ -141,6 +142,9 @@ async fn set_data_aside(client: &Client, node: &ClusterConfig) -> Result<bool, F
 
 /// Saves each former data directory of the node as a snapshot file, unless that was done before.
 async fn save_former_data(config: &Path, node: &ClusterConfig) -> Result<(), Failure> {
+    // The search below finds nothing in a directory that can't be listed.
+    let parent = parent_of(&node.path);
+    std::fs::read_dir(parent).map_err(crate::cli::files::failed("list", parent))?;
     let mut result = Ok(());
     for directory in former_directory::with_data(&node.path) {
         // One unreadable directory must not keep the others from being saved.

@@ -197,6 +197,26 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
         )
     }));
     for (name, facts) in members {
+        if facts.former_data.is_none() && has_rejoined(&name) {
+            print_labeled_error(
+                "WARNING:",
+                &format!(
+                    "{name} has not compared its old data: it runs an older release, or has no site"
+                ),
+            );
+        }
+        if facts
+            .snapshots
+            .as_ref()
+            .is_some_and(|scheduled| scheduled.files_are_unknown)
+        {
+            print_labeled_error(
+                "WARNING:",
+                &format!(
+                    "{name} cannot list its snapshots, which may have keys that the cluster lacks"
+                ),
+            );
+        }
         if let Some(scheduled) = facts
             .snapshots
             .filter(|scheduled| scheduled.files_with_lost_keys > 0)
