@@ -5,6 +5,7 @@ mod getting_started;
 mod key_shares;
 mod reader;
 mod server;
+mod shares_and_services;
 mod two_sites;
 mod vault;
 
@@ -84,6 +85,7 @@ fn every_command_of_the_manual_works() {
             server::follow(&manual);
         });
         scope.spawn(|| two_sites::follow(&manual));
+        scope.spawn(|| shares_and_services::follow(&manual));
         scope.spawn(|| cluster::follow(&manual));
         scope.spawn(|| {
             key_shares::follow(&manual);

@@ -201,6 +201,31 @@ pub(crate) fn server_pem_with_lifetime(lifetime: Duration) -> (String, String) {
     server_pem_with(|params| params.not_after = end.into())
 }
 
+/// Returns a client certificate of the identity `name` as PEM. It is valid for the `days` counted from now, and has the
+/// identity as its subject, like the certificate of an API key.
+pub(crate) fn client_pem_for_days(name: &str, days: std::ops::Range<i32>) -> String {
+    let time = |day: i32| {
+        let (now, distance) = (
+            std::time::SystemTime::now(),
+            Duration::from_secs(86_400) * day.unsigned_abs(),
+        );
+        if day < 0 {
+            now - distance
+        } else {
+            now + distance
+        }
+    };
+    let mut params = CertificateParams::default();
+    (params.not_before, params.not_after) = (time(days.start).into(), time(days.end).into());
+    params
+        .distinguished_name
+        .push(DnType::CommonName, identity(name));
+    params
+        .self_signed(&key_of_api_key(&api_key(name)))
+        .expect("a certificate")
+        .pem()
+}
+
 /// Returns an expired server certificate and its key, as PEM.
 pub(crate) fn expired_server_pem() -> (String, String) {
     server_pem_with(|params| {

@@ -21,3 +21,16 @@ pub(crate) fn assert_isolated() {
         "this test runs only in the mount namespace of scripts/testing/isolate.sh, which needs root or user namespaces"
     );
 }
+
+/// Returns the path of the library that changes the clocks of a process.
+pub(crate) fn faketime_library() -> String {
+    let path = format!(
+        "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
+        std::env::consts::ARCH
+    );
+    assert!(
+        std::fs::metadata(&path).is_ok(),
+        "{path} is missing; install Debian's libfaketime"
+    );
+    path
+}

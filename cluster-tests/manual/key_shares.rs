@@ -48,6 +48,24 @@ pub(super) fn follow(manual: &Manual) {
     );
     start_and_unseal(&mut reader, &shares[1..4]);
     reader.assert_works("kes key dek my-key");
+    add_sealed_node(&mut reader, &shares[..3]);
+}
+
+/// Checks that `kes cluster add` says why it waits, and continues after the `shares` are entered.
+fn add_sealed_node(reader: &mut Reader<'_>, shares: &[&str]) {
+    let (api, peers) = (free_port(), free_port());
+    reader.assert_works(&format!(
+        r"kes cluster add --files-only node2
+          sed -Ei '/^address/s/:[0-9]+/:{api}/; /^  (address|advertise)|^    node2/s/:[0-9]+/:{peers}/' kes-cluster/node2/config.yml"
+    ));
+    reader.start_server("kes-cluster/node2/config.yml");
+    reader.assert_works(&format!(
+        "kes cluster add node2 2>add.log &
+         until grep -s 'Waiting for node2: server is sealed' add.log; do kill -0 $!; sleep 0.1; done
+         kes cluster unseal --server 127.0.0.1:{api} <<<'{}'
+         wait $!",
+        shares.join("\n")
+    ));
 }
 
 fn start_and_unseal(reader: &mut Reader<'_>, shares: &[&str]) {

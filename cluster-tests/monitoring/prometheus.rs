@@ -19,10 +19,10 @@ use crate::consensus::cluster::cluster_with_sealed_member;
 use crate::consensus::sites::add_second_site;
 use crate::consensus::without_quorum::SETTING as DECRYPT_WITHOUT_QUORUM;
 use crate::edge::central::edge_config;
-use crate::harness::certs::{api_key, client_pem, server_pem_with_lifetime};
+use crate::harness::certs::{api_key, client_pem, client_pem_for_days, server_pem_with_lifetime};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::prerequisite::required_path;
+use crate::harness::prerequisite::{faketime_library, required_path};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::prometheus::Prometheus;
 use crate::harness::wait::pace;
@@ -406,9 +406,14 @@ async fn pause_leaders(stage: &mut MonitoredSetup) {
 async fn trigger_edge_alerts(stage: &mut MonitoredSetup) {
     let run = &stage.edge.run;
     run.write("server.key", run.read("soon.key"));
-    run.write("server.crt", run.read("soon.crt"));
+    run.write(
+        "server.crt",
+        run.read("soon.crt") + &client_pem_for_days("ops", -300..20),
+    );
     stage.edge.reload();
-    stage.until_firing(&["KesCertificateExpiring"]).await;
+    stage
+        .until_firing(&["KesCertificateExpiring", "KesCertificateDue"])
+        .await;
     let leader = stage.leader;
     for _ in 0..60 {
         stage.cluster.nodes[leader].server().signal(Signal::STOP);
@@ -438,6 +443,13 @@ async fn trigger_disk_alerts(stage: &mut MonitoredSetup) {
         assert!(filled.expect("fallocate").success());
         stage.until_firing(&[alert]).await;
     }
+    let schedule = format!("\ncluster:\n  snapshots: {{ directory: {disk} }}\n");
+    let other = stage.followers()[1];
+    stage.cluster.nodes[other].replace_in_config("\ncluster:\n", &schedule);
+    stage.cluster.nodes[other].reload();
+    stage.until_firing(&["KesFolderFillingUp"]).await;
+    stage.cluster.nodes[other].replace_in_config(&schedule, "\ncluster:\n");
+    stage.cluster.nodes[other].reload();
     std::fs::remove_file(ballast).expect("remove");
 }
 
@@ -474,7 +486,7 @@ async fn start_sealed_node(stage: &mut MonitoredSetup) {
     stage.audited.kill();
     let former = &stage.audited;
     let mut cluster = cluster_with_sealed_member(|node| {
-        let library = required_path("KES_TEST_FAKETIME");
+        let library = faketime_library();
         node.run.set_variable("LD_PRELOAD", &library);
         node.run.set_variable("FAKETIME", "+3h");
         node.run.set_variable("FAKETIME_DONT_FAKE_MONOTONIC", "1");

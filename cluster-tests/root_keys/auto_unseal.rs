@@ -22,7 +22,7 @@ use crate::keys::rotation::{assert_decrypts, encrypt, send_ok};
 pub(crate) const PLAIN_ROOT_KEY: &str = "    file: {RUN}/root.key\n";
 
 /// Returns the root key settings with `services` as unseal services.
-fn services(services: &[(&str, &Server)]) -> String {
+pub(crate) fn services(services: &[(&str, &Server)]) -> String {
     let mut settings = format!("{PLAIN_ROOT_KEY}    unseal:\n");
     for (name, server) in services {
         settings.push_str(&service_settings(name, server));

@@ -25,7 +25,7 @@ use crate::root_keys::auto_unseal::{has_root_key, rotate_root_key, use_key};
 use crate::root_keys::join_secrets::{new_secret, use_join_secret};
 
 /// Runs `kes` with `args` and without an API key, passing `input` on standard input.
-fn kes(run: &TestDirectory, args: &[&str], input: &str) -> Output {
+pub(crate) fn kes(run: &TestDirectory, args: &[&str], input: &str) -> Output {
     run.write("typed", input);
     let mut command = run.command(args);
     command.stdin(File::open(run.path("typed")).expect("a file"));
@@ -34,7 +34,7 @@ fn kes(run: &TestDirectory, args: &[&str], input: &str) -> Output {
 
 /// Splits a root key into shares: the key that the command-line arguments `key` specify, or a new one. Returns the line
 /// for the nodes' key file, and the shares.
-fn split(run: &TestDirectory, key: &[&str]) -> (String, Vec<String>) {
+pub(crate) fn split(run: &TestDirectory, key: &[&str]) -> (String, Vec<String>) {
     let _ = std::fs::remove_file(run.path("split.key"));
     let args = [
         "cluster",
@@ -68,7 +68,11 @@ fn share_root_key(cluster: &mut Cluster) -> (Arc<TestDirectory>, Vec<String>) {
 }
 
 /// Submits `shares` to `nodes` with `kes cluster unseal`, and returns the command's output.
-fn unseal(run: &TestDirectory, nodes: &[ClientSettings], shares: &str) -> Result<Value, String> {
+pub(crate) fn unseal(
+    run: &TestDirectory,
+    nodes: &[ClientSettings],
+    shares: &str,
+) -> Result<Value, String> {
     let servers = nodes.iter().map(|node| format!("127.0.0.1:{}", node.port));
     let servers = servers.collect::<Vec<_>>().join(",");
     let entered = kes(

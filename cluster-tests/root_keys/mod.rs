@@ -4,4 +4,5 @@ pub(crate) mod auto_unseal;
 pub(crate) mod hsm;
 pub(crate) mod join_secrets;
 pub(crate) mod key_shares;
+pub(crate) mod protection;
 pub(crate) mod root_rotation;

@@ -95,7 +95,7 @@ async fn a_cluster_that_would_unseal_itself_is_warned_through_every_api() {
 async fn two_clusters_that_would_unseal_each_other_are_warned() {
     let (mut first, mut second) = (cluster_with_all_apis().await, cluster_with_all_apis().await);
     let (first, second) = (&mut first.nodes[0], &mut second.nodes[0]);
-    assert_eq!(unseal_with(first, &services_of(second)[0]), "");
+    assert!(!unseal_with(first, &services_of(second)[0]).contains("WARNING"));
     first.reload();
     assert!(!check_warns_of_cycle(first));
     unseal_with(second, &services_of(first)[0]);

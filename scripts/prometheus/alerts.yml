@@ -325,3 +325,21 @@ groups:
         annotations:
           summary: "The certificate ({{ $labels.certificate }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook: src/docs/repair/alerts.md#kescertificateexpiring
+      - alert: KesCertificateDue
+        expr: >-
+          kes_tls_certificates_due{job="kes"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A certificate ({{ $labels.certificate }}) at {{ $labels.instance }} expires soon; 'kes diagnose' names it."
+          runbook: src/docs/repair/alerts.md#kescertificatedue
+      - alert: KesFolderFillingUp
+        expr: >-
+          kes_folder_free_bytes{job="kes"} < kes_folder_low_bytes{job="kes"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.folder }} folder of {{ $labels.instance }} has {{ $value | humanize1024 }}B left."
+          runbook: src/docs/repair/alerts.md#kesfolderfillingup

@@ -38,6 +38,5 @@ ulimit -n 8192 2>/dev/null || true
 
 step "a cluster under a real Prometheus"
 KES_TEST_PROMETHEUS=$(command -v prometheus)
-KES_TEST_FAKETIME=$(find /usr/lib -maxdepth 3 -name libfaketimeMT.so.1 -print -quit)
-export KES_TEST_PROMETHEUS KES_TEST_FAKETIME KES_TEST_SMALL_DISK=$disk KES_TEST_PICTURE=${1:+$(realpath "$1")}
+export KES_TEST_PROMETHEUS KES_TEST_SMALL_DISK=$disk KES_TEST_PICTURE=${1:+$(realpath "$1")}
 scripts/testing/test-filter.sh cluster prometheus:: --nocapture --test-threads=1

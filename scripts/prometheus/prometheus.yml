@@ -1,6 +1,6 @@
 # How Prometheus scrapes a cluster of kes, over mTLS, with an identity that may read metrics and nothing else.
 #
-# The identity:   kes identity new --key prometheus.key --cert prometheus.crt
+# The identity:   kes identity new --key prometheus.key --cert prometheus.crt --expiry 3650d
 # Its policy, in the configuration of each node:
 #
 #   policy:

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use keswick_wire::diagnosis::ConfigFacts;
 use tokio::sync::{Notify, watch};
 
+use crate::resources::Resources;
+
 /// The parts of a configuration that a diagnosis may reveal.
 #[derive(Clone, Default)]
 pub struct ConfigSummary {
@@ -16,18 +18,23 @@ pub struct ConfigSummary {
     pub shared: BTreeMap<String, String>,
     /// The configured settings without secrets, one per line.
     pub listing: String,
+    /// The certificate files and folders to watch.
+    pub resources: Resources,
 }
 
 /// Results of the last reload, and of the last check of the files that a start would read.
+pub type ConfigHealth = PeriodicCheck<ConfigFacts>;
+
+/// The latest result of a check that a background task repeats, and that a diagnosis can request.
 #[derive(Default)]
-pub struct ConfigHealth {
-    facts: watch::Sender<ConfigFacts>,
+pub struct PeriodicCheck<T> {
+    facts: watch::Sender<T>,
     check_request: Notify,
 }
 
-impl ConfigHealth {
+impl<T: Clone> PeriodicCheck<T> {
     /// Records the result of a reload or of a check.
-    pub fn update(&self, change: impl FnOnce(&mut ConfigFacts)) {
+    pub fn update(&self, change: impl FnOnce(&mut T)) {
         self.facts.send_modify(change);
     }
 
@@ -44,7 +51,7 @@ impl ConfigHealth {
         let _ = results.changed().await;
     }
 
-    pub(crate) fn facts(&self) -> ConfigFacts {
+    pub(crate) fn facts(&self) -> T {
         self.facts.borrow().clone()
     }
 }

@@ -18,10 +18,12 @@ use keswick_telemetry::process::Uptime;
 use keswick_telemetry::traces::TracingState;
 use keswick_wire::diagnosis::RestartHistory;
 
-use crate::config_summary::{ConfigHealth, ConfigSummary};
+use crate::client_certificates::ClientCertificates;
+use crate::config_summary::{ConfigHealth, ConfigSummary, PeriodicCheck};
 use crate::drain::Draining;
 use crate::message::error::ApiError;
 use crate::reloader::Reloader;
+use crate::resources::ResourceFacts;
 use crate::route::RouteSettingsTable;
 
 /// The API of a node. Clones share their state.
@@ -71,6 +73,10 @@ pub struct Context {
     pub config: Published<ConfigSummary>,
     /// State of the configuration files. `None` for a development server, and while the startup is blocked.
     pub config_health: Option<Arc<ConfigHealth>>,
+    /// State of the certificate files and folders. It is only updated if there is a `config_health`.
+    pub resources: Arc<PeriodicCheck<ResourceFacts>>,
+    /// The verified certificates of clients with rights.
+    pub client_certificates: Arc<ClientCertificates>,
     /// Destination of requests to reload the configuration.
     pub reloader: Reloader,
     /// Earlier runs of this node. Empty on a standalone server.

@@ -22,7 +22,10 @@ use crate::context::Api;
 use crate::message::reply::Reply;
 use crate::phase;
 use crate::request::key_problems;
-use crate::store_view::{cache_status, config_facts, keystore_status, metric_values};
+use crate::resources::ResourceFacts;
+use crate::store_view::{
+    cache_status, config_facts, keystore_status, metric_values, resource_facts,
+};
 
 /// How long the other members may take to send their facts.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,7 +60,10 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Reply {
     let check_files = async {
         if let Some(health) = &api.config_health {
             // Ignore a timeout: the report then has the result of the last check.
-            let _ = tokio::time::timeout(FACTS_TIMEOUT, health.refresh()).await;
+            let _ = tokio::time::timeout(FACTS_TIMEOUT, async {
+                tokio::join!(health.refresh(), api.resources.refresh())
+            })
+            .await;
         }
     };
     let probe_issuers = async {
@@ -86,7 +92,13 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
     for summary in &mut clients {
         key_problems::update_summary(api, summary);
     }
+    let ResourceFacts {
+        certificates,
+        folders,
+    } = resource_facts(api);
     NodeReport {
+        certificates,
+        folders,
         name: config.node.clone(),
         host: config.host.clone(),
         version: VERSION.to_owned(),

@@ -5,6 +5,7 @@
 
 mod announce;
 mod aws;
+mod client_certificates;
 mod cluster_id;
 mod config_summary;
 mod context;
@@ -21,6 +22,7 @@ mod message;
 mod phase;
 mod reloader;
 mod request;
+pub mod resources;
 mod route;
 mod route_list;
 mod settings;
@@ -29,7 +31,7 @@ mod store_view;
 mod tests;
 mod transit;
 
-pub use config_summary::{ConfigHealth, ConfigSummary};
+pub use config_summary::{ConfigHealth, ConfigSummary, PeriodicCheck};
 pub use context::{Api, Context};
 pub use drain::{DrainSignal, Draining, drain_signal};
 pub use front_ends::all_routes;

@@ -8,13 +8,14 @@ use keswick_keys::cache::KeyCache;
 use keswick_keys::gateway::{KeystoreStatusSnapshot, StoreStatus};
 use keswick_keystore::migration::MigrationView;
 use keswick_telemetry::keystore::{KeystoreCallStats, KeystoreStats, RemoteKeystoreStats};
-use keswick_telemetry::metrics::NodeStats;
+use keswick_telemetry::metrics::{NodeStats, ResourceStats};
 use keswick_wire::diagnosis::ConfigFacts;
 use keswick_wire::status::{CacheStatus, KeystoreMigration, KeystoreStatus};
 use tokio::time::Instant;
 
 use crate::context::Api;
 use crate::phase;
+use crate::resources::ResourceFacts;
 
 /// Returns the status of the keystore. An open circuit breaker takes precedence over the failure that opened it.
 pub(crate) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
@@ -77,7 +78,19 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
     let config = config_facts(api);
     let routes = api.routes.load();
     let mounts = routes.logins.mounts().iter();
+    let ResourceFacts {
+        certificates,
+        folders,
+    } = resource_facts(api);
+    let mut resources = ResourceStats::default();
+    for certificate in certificates {
+        resources.add_certificate(certificate.kind, certificate.expires, certificate.is_due);
+    }
+    for folder in folders {
+        resources.add_folder(folder.kind, folder.free_bytes, folder.low_bytes);
+    }
     NodeStats {
+        resources,
         phase: phase::last_known(api),
         error_events: api.error_log.events(),
         client_problems: api.client_problems().totals(),
@@ -95,6 +108,20 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
         would_not_start: config.restart_problem.is_some(),
         recent_crashes: api.restarts.recent_crashes(Timestamp::now().seconds),
     }
+}
+
+/// Returns the state of the certificate files and folders, and the 20 most urgent client certificates that are due.
+pub(crate) fn resource_facts(api: &Api) -> ResourceFacts {
+    let mut facts = api.resources.facts();
+    if api.config.load().resources.verifies_clients {
+        let due = api
+            .client_certificates
+            .due(Timestamp::now().seconds, |identity| {
+                api.authorizer.is_known_identity(identity)
+            });
+        facts.certificates.extend(due.into_iter().take(20));
+    }
+    facts
 }
 
 /// Returns the known problems with the configuration files.

@@ -93,6 +93,10 @@ pub const KEY_DELETED_MAX: usize = 100;
 /// response.
 pub const KEY_VERSIONS_MAX: u32 = 5000;
 
+/// Maximum number of key versions in a cluster, excluding each key's first version. All versions are kept in memory,
+/// and this many take about 1 GB.
+pub const CLUSTER_VERSIONS_MAX: usize = 2_000_000;
+
 /// Maximum number of command results that a cluster remembers, so that a retried request is not applied twice. At this
 /// limit, the older half is dropped.
 pub const CLUSTER_RESPONSES_MAX: usize = 8192;

@@ -145,7 +145,7 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
 }
 
 /// Runs a command on the current thread. Ctrl-C ends it silently, unless the command handles the signal itself.
-fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     block_on_without_ctrl_c_handler(async {
         tokio::select! {
             biased;
@@ -156,9 +156,9 @@ fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Fa
 }
 
 /// Runs a command on the current thread and leaves Ctrl-C handling to the command.
-fn block_on_without_ctrl_c_handler(
-    command: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
+fn block_on_without_ctrl_c_handler<T>(
+    command: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

@@ -1,16 +1,25 @@
 //! Repeats a check until it succeeds, for commands that wait for servers.
 
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use keswick_base::text::duration::display_seconds;
-use keswick_client::ClientError;
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::{Client, ClientError};
 use tokio::time::{sleep, timeout};
 
 use super::failure::{Failure, OrFailure};
 use super::terminal::progress::with_progress_details;
+use crate::cli::terminal::output::print_stderr;
+use crate::cli::terminal::progress::ERASE_LINE;
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(250);
+
+/// Time until a command first says why it waits, and between two such lines.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Reason why a check did not succeed.
 pub(super) enum NotYet {
@@ -31,7 +40,8 @@ impl From<ClientError> for NotYet {
     }
 }
 
-/// Repeats `check` until it succeeds, and returns its result. Shows `activity` at a terminal.
+/// Repeats `check` until it succeeds, and returns its result. Prints `activity` and the pending state on
+/// standard error whenever that state has changed.
 ///
 /// # Errors
 ///
@@ -41,22 +51,61 @@ pub(super) async fn wait_until<T>(
     limit: Duration,
     check: impl AsyncFn() -> Result<T, NotYet>,
 ) -> Result<T, Failure> {
-    let mut state = "no response".to_owned();
+    let state = RefCell::new("no response".to_owned());
     let checks = async {
         loop {
             match check().await {
                 Ok(result) => return Ok(result),
                 Err(NotYet::Final(error)) => return Err(error),
-                Err(NotYet::Pending(pending)) => state = pending,
+                Err(NotYet::Pending(pending)) => *state.borrow_mut() = pending,
             }
             sleep(PAUSE).await;
+        }
+    };
+    let checks = async {
+        tokio::select! {
+            result = checks => result,
+            never = report_changes(activity, &state) => match never {},
         }
     };
     match with_progress_details(activity, String::new, timeout(limit, checks)).await {
         Ok(result) => result.or_failure(""),
         Err(_) => Err(Failure::Refused(format!(
-            "timed out after {}: {state}",
-            display_seconds(limit.as_secs())
+            "timed out after {}: {}",
+            display_seconds(limit.as_secs()),
+            state.borrow()
         ))),
     }
+}
+
+async fn report_changes(activity: &str, state: &RefCell<String>) -> Infallible {
+    let erase = if io::stderr().is_terminal() {
+        ERASE_LINE
+    } else {
+        ""
+    };
+    let mut reported = String::new();
+    loop {
+        sleep(REPORT_INTERVAL).await;
+        if reported != *state.borrow() {
+            reported.clone_from(&state.borrow());
+            print_stderr(&format!(
+                "{erase}{activity}: {}\n",
+                escape_for_display(&reported)
+            ));
+        }
+    }
+}
+
+/// Fails with the reason if the start of the server of `node` is blocked, for example until key shares are entered. Succeeds
+/// if the server doesn't report that.
+pub(super) async fn check_not_blocked(node: &Client) -> Result<(), NotYet> {
+    let surveys = node.survey_all(false).await;
+    let reports = surveys.into_iter().flatten().map(|survey| survey.server);
+    let mut reasons = reports
+        .filter(|report| report.cluster.is_none())
+        .flat_map(|report| report.not_ready);
+    reasons
+        .find(|(_, details)| !details.is_empty())
+        .map_or(Ok(()), |(_, details)| Err(NotYet::Pending(details)))
 }

@@ -453,6 +453,11 @@ impl ClusterAdmin {
             }
         }
     }
+
+    /// Returns whether this node is running a rotation of the root key.
+    pub(crate) fn runs_rotation(&self) -> bool {
+        self.rotation.available_permits() == 0
+    }
 }
 
 /// Returns the names of members whose disks may still hold purged keys, or data encrypted with a root key older than

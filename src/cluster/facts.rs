@@ -3,8 +3,13 @@
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_machine::VersionStage;
-use keswick_wire::diagnosis::{FormerData, MemberFacts, NodeReport, ReportScope, SurveyedMember};
+use keswick_base::limits::{CLUSTER_VERSIONS_MAX, KEY_VERSIONS_MAX};
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_machine::{State, VersionStage};
+use keswick_wire::diagnosis::{
+    FormerData, LoadedSecrets, MemberFacts, NodeReport, ReportScope, SecretFacts, SurveyedMember,
+    Usage,
+};
 
 use crate::admin::ClusterAdmin;
 use crate::keys::removed_keys::deleted_keys_newest_first;
@@ -22,6 +27,12 @@ impl ClusterAdmin {
         MemberFacts {
             restart_problem: secrets.problem().or_else(|| secrets.join_secret_problem()),
             unseal_errors: secrets.service_errors(),
+            secrets: self.secret_facts(&state),
+            versions: Usage {
+                used: state.counts().versions as u64,
+                limit: Some(CLUSTER_VERSIONS_MAX as u64),
+            },
+            keys_near_version_limit: keys_near_version_limit(&state),
             snapshots: self.scheduled_snapshots(),
             snapshot_downloaded: self.backups().last_download(),
             keys_with_backup: Some(covered.verified),
@@ -36,6 +47,34 @@ impl ClusterAdmin {
             site,
             ..self.raft().facts()
         }
+    }
+
+    /// Returns the facts about this node's secrets, or `None` if the cluster has no root key yet.
+    fn secret_facts(&self, state: &State) -> Option<SecretFacts> {
+        let (root, raft) = (state.current_root()?, self.raft());
+        let active = RootKeyId(root.key_id);
+        let former = raft
+            .root_keys()
+            .used_root_keys()
+            .into_iter()
+            .filter(|id| *id != active);
+        Some(SecretFacts {
+            active_root_key: active.to_string(),
+            rotation_is_unfinished: state.roots().len() > 1,
+            runs_rotation: self.runs_rotation(),
+            has_old_records: raft.old_records().clean_epoch() != root.epoch,
+            root_keys: LoadedSecrets {
+                loaded: self
+                    .seals()
+                    .keyring()
+                    .keys()
+                    .iter()
+                    .map(|key| key.id().to_string())
+                    .collect(),
+                former: former.map(|id| id.to_string()).collect(),
+            },
+            join_secrets: self.root_key_availability().join_secrets(),
+        })
     }
 
     /// Registers the callback that provides this node's report to other members. Only the first call has an effect.
@@ -95,4 +134,18 @@ impl ClusterAdmin {
             .local()
             .with_state(|state| Some(state.version(name, number)?.stage))
     }
+}
+
+/// Returns the first ten keys whose schedule reaches the limit of versions within 30 days.
+pub(crate) fn keys_near_version_limit(state: &State) -> Vec<String> {
+    let near = state.all_settings().filter_map(|(name, settings)| {
+        // Skip the usual, longer schedules. They need decades, and a lookup for every key would take too long.
+        let every = settings
+            .schedule
+            .filter(|schedule| schedule.every < 7 * 24)?
+            .every;
+        let (newest, _) = state.versions_of(name).next_back()?;
+        (KEY_VERSIONS_MAX.saturating_sub(newest) * every < 30 * 24).then(|| name.to_owned())
+    });
+    near.take(10).collect()
 }

@@ -4,9 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::clock::Timestamp;
 use keswick_machine::level::level_of_name;
 use keswick_machine::{Op, Outcome, Proposal, Rejection, RequestId, State, UnconfirmedState};
-use keswick_raft::{ClusterError, MemberObjection, ProposeError, RaftHandle, Withdrawal};
+use keswick_raft::{
+    ClusterError, MemberObjection, MembersTime, ProposeError, RaftHandle, Withdrawal,
+};
 use tokio::time::Instant;
 
 use crate::admin::members_with_old_records;
@@ -112,6 +115,11 @@ pub trait Replica: Send + Sync + 'static {
     /// may still have them.
     fn until_wiped(&self) -> impl Future<Output = Vec<String>> + Send {
         std::future::ready(Vec::new())
+    }
+
+    /// Returns the time by the clocks of the members, or `None` if this replica is not part of a cluster.
+    fn time_of_members(&self) -> impl Future<Output = Option<MembersTime>> + Send {
+        std::future::ready(None)
     }
 
     /// Proposes several operations and returns the outcome of each. See [`keswick_raft::Writes::propose_batch_with_ids`].
@@ -234,6 +242,10 @@ impl Replica for RaftHandle {
 
     fn stale_reads_max(&self) -> Duration {
         self.members().longest_stale_reads()
+    }
+
+    async fn time_of_members(&self) -> Option<MembersTime> {
+        Some(self.members().time(Timestamp::now).await)
     }
 
     async fn until_wiped(&self) -> Vec<String> {

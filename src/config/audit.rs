@@ -83,7 +83,7 @@ impl RawAuditConfig {
             audit.syslog = Some(RawSyslogConfig {
                 address: reader.string(&mut syslog, "address"),
                 app_name: reader.string(&mut syslog, "app_name"),
-                ca: reader.string(&mut syslog, "ca"),
+                ca: reader.certificate_file(&mut syslog, "ca"),
             });
             reader.close(&syslog);
         }

@@ -38,6 +38,19 @@ pub(crate) fn settings(text: &str, section: &[&str]) -> Result<Vec<(String, Stri
         .collect())
 }
 
+/// Returns the names of the settings and subsections in `section`.
+///
+/// # Errors
+///
+/// [`EditError`] if `text` is not valid YAML.
+pub(crate) fn keys(text: &str, section: &[&str]) -> Result<Vec<String>, EditError> {
+    let root = parse_document(text)?.root;
+    let found = find(&root, section).map_or(&[][..], entries).iter();
+    Ok(found
+        .filter_map(|(key, _)| Some(key.scalar()?.text.to_string()))
+        .collect())
+}
+
 /// Returns `text` with the setting `key` of `section` set to the string `value`. `key` must need no quotes in YAML.
 ///
 /// # Errors

@@ -49,6 +49,7 @@ pub(super) struct File {
     pub(super) hints: Vec<String>,
     /// The configured settings without secrets, one per line.
     pub(super) listing: String,
+    pub(super) certificate_files: Vec<(String, std::path::PathBuf)>,
 }
 
 #[derive(Default)]
@@ -113,6 +114,7 @@ impl File {
         } else {
             check_version_of_invalid(&root)?;
         }
+        file.certificate_files = std::mem::take(&mut reader.certificate_files);
         file.listing = std::mem::take(&mut reader.listing).into_text();
         ReaderWarnings {
             warnings: file.warnings,
@@ -192,11 +194,11 @@ fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> RawTlsConfig {
         return file;
     };
     file.key = reader.string(&mut tls, "key");
-    file.cert = reader.string(&mut tls, "cert");
+    file.cert = reader.certificate_file(&mut tls, "cert");
     // Don't trim the password: the private key may have been encrypted with a trailing line break.
     file.password = SecretString::new(reader.string(&mut tls, "password"));
     file.auth = reader.string(&mut tls, "auth");
-    file.ca = reader.string(&mut tls, "ca");
+    file.ca = reader.certificate_file(&mut tls, "ca");
     if let Some(mut proxy) = reader.subsection(&mut tls, "proxy") {
         file.proxy_identities = reader.strings(&mut proxy, "identities");
         file.ignores_forwarded_for = reader.boolean(&mut proxy, "ignore_forwarded_for");

@@ -35,7 +35,9 @@ pub(super) fn read(
     read_entries(reader, transit, "login", |reader, name, mount| {
         let method = optional(reader, mount, "method").unwrap_or_else(|| name.to_owned());
         let access = IssuerAccess {
-            ca: optional(reader, mount, "ca").map(PathBuf::from),
+            ca: Some(reader.certificate_file(mount, "ca"))
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from),
             token_file: optional(reader, mount, "token_file").map(PathBuf::from),
         };
         // If the method is invalid, read the settings of both methods, so that they are not also reported as unknown.

@@ -96,6 +96,8 @@ pub(crate) struct Config {
     pub warnings: Vec<String>,
     /// The configured settings without secrets, one per line.
     pub listing: String,
+    /// The certificate files of all sections, each after the path of its setting.
+    pub certificate_files: Vec<(String, PathBuf)>,
 }
 
 /// Settings of the `migrate` section.

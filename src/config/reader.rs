@@ -4,6 +4,7 @@
 //! The amount of work is limited, because aliases can expand a small file into a huge document.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use keswick_base::secret::SecretString;
@@ -55,6 +56,8 @@ pub(super) struct Reader<'a> {
     visits: usize,
     /// The settings that have been read, without secrets.
     pub(super) listing: SettingsListing,
+    /// The certificate files that the settings name, each after the path of its setting.
+    pub(super) certificate_files: Vec<(String, PathBuf)>,
 }
 
 impl<'a> Reader<'a> {
@@ -67,6 +70,7 @@ impl<'a> Reader<'a> {
             hints: Vec::new(),
             visits: 0,
             listing: SettingsListing::default(),
+            certificate_files: Vec::new(),
         }
     }
 
@@ -310,6 +314,16 @@ impl<'a> Reader<'a> {
     /// Reads a string. Returns an empty string if `key` is missing.
     pub(super) fn string(&mut self, section: &mut Section, key: &'static str) -> String {
         std::mem::take(&mut *self.text_of(section, key))
+    }
+
+    /// Reads the path of a certificate file, whose expiry the server will watch. Returns an empty string if `key` is missing.
+    pub(super) fn certificate_file(&mut self, section: &mut Section, key: &'static str) -> String {
+        let path = self.string(section, key);
+        if !path.is_empty() {
+            self.certificate_files
+                .push((section.path_of(key), path.clone().into()));
+        }
+        path
     }
 
     /// Reads a secret, or returns an empty one if `key` is missing. Strips trailing line breaks, which often come from

@@ -86,6 +86,7 @@ pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {
     let audit = file.audit.map(RawAuditConfig::resolve).transpose()?;
     Ok(Config {
         listing: file.listing,
+        certificate_files: file.certificate_files,
         address: (!file.address.is_empty()).then_some(file.address),
         admin,
         tls,

@@ -15,7 +15,7 @@
 
 use std::io::{self, Read, Write};
 
-use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX};
+use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX};
 use sha2::{Digest, Sha256};
 
 use crate::codec::CodecError;
@@ -23,7 +23,7 @@ use crate::keys::attributes::KeyAttributes;
 use crate::keys::essential::ESSENTIAL_KEYS_MAX;
 use crate::limits::{
     CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX,
-    CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
+    RECORD_BYTES_MAX,
 };
 use crate::members::MemberRecord;
 use crate::record::{Digest32, RecordId, RecordKind};

@@ -71,6 +71,9 @@ pub const SITES_LEVEL: Level = 4;
 /// Feature level from which removed keys can be restored before a takeover has ended.
 pub const TAKEOVER_RESTORES_LEVEL: Level = 5;
 
+/// Feature level from which scheduled rotations follow each other without an additional hour.
+pub(crate) const PUNCTUAL_ROTATIONS_LEVEL: Level = 5;
+
 /// Test-only feature level of `Op::Note`. Only builds with debug assertions can support it.
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;
 

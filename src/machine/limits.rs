@@ -10,10 +10,6 @@ pub(crate) const CLUSTER_IDENTITIES_MAX: usize = 100_000;
 /// holds one claim.
 pub(crate) const CLUSTER_RESERVATIONS_MAX: usize = 10_000;
 
-/// Maximum number of key versions in a cluster, excluding each key's first version. All versions are kept in memory,
-/// and this many take about 1 GB.
-pub(crate) const CLUSTER_VERSIONS_MAX: usize = 2_000_000;
-
 /// Maximum number of removed (deleted but restorable) keys in a cluster. They are all kept in memory.
 pub(crate) const CLUSTER_DELETED_MAX: usize = 1_000_000;
 

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX};
+use keswick_base::limits::{CLUSTER_KEYS_MAX, CLUSTER_RESPONSES_MAX, CLUSTER_VERSIONS_MAX};
 use keswick_crypto::at_rest::ClusterId;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::Serialize;
@@ -26,7 +26,7 @@ use crate::level::{
 };
 use crate::limits::{
     CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX,
-    CLUSTER_VERSIONS_MAX, RECORD_BYTES_MAX,
+    RECORD_BYTES_MAX,
 };
 use crate::members::MemberRecord;
 use crate::record::{

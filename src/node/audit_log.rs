@@ -48,7 +48,7 @@ pub(super) fn settings(config: &Config) -> Option<AuditLogSettings> {
 
 /// Returns whether two paths are on the same device. For a path that doesn't exist yet, its nearest existing ancestor
 /// is used.
-fn is_on_same_device(path: &Path, other: &Path) -> bool {
+pub(super) fn is_on_same_device(path: &Path, other: &Path) -> bool {
     let device = |path: &Path| {
         // The ancestors of a relative path don't include the working directory.
         let path = std::path::absolute(path).ok()?;

@@ -41,9 +41,10 @@ use self::snapshots::SnapshotTask;
 use super::error::NodeError;
 use super::listen::{bind, start_listening};
 use super::policies;
-use super::secrets::root_keys::RootKeySource;
+use super::secrets::join_secrets::{self, JoinSecrets};
+use super::secrets::node_key;
+use super::secrets::root_key_monitor::{RootKeyMonitor, RootKeySource};
 use super::secrets::unseal::UnwrapRetry;
-use super::secrets::{node_key, root_keys};
 use super::startup::level_age;
 use super::startup::waiting::retry_while_unavailable;
 
@@ -243,15 +244,7 @@ impl RunningCluster {
                 .clone()
                 .watch_clocks_and_round_trips(Timestamp::now),
         ));
-        root_keys::monitor_root_keys(
-            running.node.handle().clone(),
-            running.root_key_place.clone(),
-            Arc::clone(&running.kept_root_keys),
-        );
-        drop(task::spawn(super::secrets::join_secrets::monitor(
-            running.join_secret_file.clone(),
-            Arc::clone(&running.kept_root_keys),
-        )));
+        running.monitor_secrets(&join_secrets);
         let external = external.map(|external| running.shared_keystore(external));
         running.external.publish(external.clone());
         let known = running.external.clone();
@@ -275,6 +268,23 @@ impl RunningCluster {
             .await;
         let store = running.store(external, can_migrate);
         Ok((running, store))
+    }
+
+    /// Starts the periodic checks that a restart would find the root keys and the `join_secrets`.
+    fn monitor_secrets(&self, join_secrets: &JoinSecrets) {
+        self.kept_root_keys.record_join_secrets(join_secrets.ids());
+        let monitor = RootKeyMonitor {
+            raft: self.raft(),
+            source: self.root_key_place.clone(),
+            seals: Arc::clone(&self.seals),
+            shares: self.key_holders.clone(),
+            results: Arc::clone(&self.kept_root_keys),
+        };
+        drop(task::spawn(monitor.run()));
+        drop(task::spawn(join_secrets::monitor(
+            self.join_secret_file.clone(),
+            Arc::clone(&self.kept_root_keys),
+        )));
     }
 
     /// Returns whether this node is the only member and is ready to create keys. If not, startup must not wait for the

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use keswick_api::ConfigSummary;
+use keswick_api::resources::Folder;
 use keswick_base::os::host_name::host_name;
 use keswick_base::text::redaction::redact_keys;
 use keswick_login::Logins;
+use keswick_wire::diagnosis::FolderFacts;
 use sha2::{Digest as _, Sha256};
 
 use crate::config::{ClusterConfig, Config, PolicyConfig};
@@ -34,6 +36,7 @@ pub(super) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
             .map(|(name, value)| (name.to_owned(), redact_keys(&value).into_owned()))
             .collect(),
         listing: config.listing.clone(),
+        resources: super::resources::of(config),
     }
 }
 
@@ -42,6 +45,16 @@ pub(super) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> 
     let kept = running.shared.clone().into_iter();
     next.shared
         .extend(kept.filter(|(name, _)| name.starts_with("cluster.") || name == "audit"));
+    let is_audit = |folder: &Folder| folder.kind == FolderFacts::AUDIT;
+    next.resources.folders.retain(|folder| !is_audit(folder));
+    next.resources.folders.extend(
+        running
+            .resources
+            .folders
+            .iter()
+            .filter(|folder| is_audit(folder))
+            .cloned(),
+    );
     next.node.clone_from(&running.node);
     next
 }

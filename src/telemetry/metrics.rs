@@ -16,6 +16,7 @@ mod openmetrics;
 mod otlp;
 mod prometheus_model;
 mod requests;
+mod resources;
 mod tls;
 
 use std::ops::Range;
@@ -42,6 +43,7 @@ use prometheus_model::Family;
 pub(crate) use prometheus_model::MetricFamilyBuilder;
 use requests::RequestMetrics;
 pub use requests::{MeasuredRoute, Rejection};
+pub use resources::ResourceStats;
 pub use tls::HandshakeOutcome;
 use tls::TlsMetrics;
 
@@ -82,6 +84,8 @@ pub struct NodeStats {
     pub login_mounts: Vec<(String, bool)>,
     /// Statistics of the keystore and the cache.
     pub keystore: KeystoreStats,
+    /// State of the certificate files, client certificates and folders.
+    pub resources: ResourceStats,
     /// Number of audit events waiting to be written.
     pub audit_queue: u64,
     /// Bytes waiting to be written to the audit log, or `None` if there is no audit log.
@@ -240,7 +244,14 @@ impl Metrics {
         self.logins.add_to(&mut families, &figures.login_mounts);
         let cluster = figures.cluster.as_ref();
         let certificates = cluster.map_or(&[][..], |cluster| &cluster.certificates);
-        self.tls.add_to(&mut families, certificates);
+        let certificates = Vec::from_iter(
+            certificates
+                .iter()
+                .copied()
+                .chain(figures.resources.expiries()),
+        );
+        self.tls.add_to(&mut families, &certificates);
+        figures.resources.add_to(&mut families);
         figures.keystore.add_to(&mut families);
         if let Some(cluster) = cluster {
             cluster.add_to(&mut families);

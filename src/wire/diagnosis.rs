@@ -3,6 +3,8 @@
 //! Nodes of different releases exchange [`NodeReport`], so the default of each field must mean that nothing is wrong.
 
 mod former_data;
+mod resources;
+mod secrets;
 mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +13,10 @@ use keswick_base::limits::RECENT_PERIOD;
 use serde::{Deserialize, Serialize};
 
 pub use self::former_data::{FormerData, FormerSnapshot};
+pub use self::resources::{CertificateFacts, FolderFacts};
+pub use self::secrets::{
+    ConfiguredSecrets, LoadedSecrets, ROOT_KEY_AS_JOIN_SECRET, SecretFacts, WRAP_OR_REMOVE_SERVICE,
+};
 pub use self::snapshots::{BucketEncryption, ScheduledSnapshots, SnapshotFile, SnapshotState};
 use crate::status::{CacheStatus, KeystoreStatus, reader};
 
@@ -82,6 +88,10 @@ pub struct NodeReport {
     pub not_ready: BTreeMap<String, String>,
     /// Unix time at which the server certificate expires, if known.
     pub certificate_expires: Option<i64>,
+    /// The other certificates that the server depends on. Of clients, only the first that are due are listed.
+    pub certificates: Vec<CertificateFacts>,
+    /// The folders that the server writes to, other than its data directory.
+    pub folders: Vec<FolderFacts>,
     /// Memory of the process, in bytes.
     pub memory: Usage,
     /// Open files and sockets of the process.
@@ -124,6 +134,8 @@ pub struct ConfigFacts {
     pub restart_problem: Option<String>,
     /// Value of `cluster.id` in the configuration file, or `None` if it is not set.
     pub cluster_id: Option<String>,
+    /// The secrets of a cluster node in its files, or `None` if they were not read.
+    pub secrets: Option<ConfiguredSecrets>,
 }
 
 /// Use of a limited resource.
@@ -226,6 +238,12 @@ pub struct MemberFacts {
     pub restart_problem: Option<String>,
     /// Errors of the unseal services at their last test.
     pub unseal_errors: Vec<String>,
+    /// The node's root keys and join secrets. `None` if it is not part of a cluster yet, or runs an older release.
+    pub secrets: Option<SecretFacts>,
+    /// Number of key versions besides the first of each key.
+    pub versions: Usage,
+    /// Names of keys whose schedule reaches the limit of versions soon. A long list is truncated.
+    pub keys_near_version_limit: Vec<String>,
     /// Description of a second cluster with the same ID, if there is one.
     pub duplicate: Option<String>,
     /// Names of the members of which a copy runs at another address.

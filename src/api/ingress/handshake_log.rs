@@ -7,14 +7,17 @@ use keswick_access::{ClientProblem, Peer};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::text::printable::truncate;
-use keswick_crypto::tls::certificate::{identity_of, not_after, subject_of};
+use keswick_crypto::tls::certificate::{identity_of, subject_of, validity};
+use keswick_crypto::tls::expiry::{Expiry, SUBJECT_BYTES_MAX};
 use keswick_wire::diagnosis::ClientProblemKind;
 use rustls::pki_types::CertificateDer;
 
 use crate::Api;
+use crate::client_certificates::Presented;
+use crate::ingress::tls::TlsState;
 
-/// Maximum length of a certificate's subject in a message.
-const SUBJECT_BYTES_MAX: usize = 128;
+/// Lifetime of the certificate that a client generates for its API key.
+const API_KEY_CERTIFICATE_DAYS: i64 = 90;
 
 /// Reports that a handshake has failed for `reason`. `rejected` is the client's certificate if it was the cause.
 pub(super) fn report_failure(
@@ -52,10 +55,16 @@ pub(super) fn report_failure(
 
 /// Reports if a client with rights was accepted with an expired `certificate`.
 pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &CertificateDer<'_>) {
-    let (Ok(identity), Ok(end)) = (&peer.identity, not_after(certificate)) else {
+    let (Ok(identity), Ok(valid)) = (&peer.identity, validity(certificate)) else {
         return;
     };
+    let end = *valid.end();
     if end >= Timestamp::now().seconds || !api.authorizer.is_known_identity(identity) {
+        return;
+    }
+    // Clients generate such a certificate from their API key at their start, so there is no file to renew.
+    let days = (end - valid.start()) / 86_400;
+    if days == API_KEY_CERTIFICATE_DAYS && subject_of(certificate) == Ok(format!("CN={identity}")) {
         return;
     }
     let message = format!(
@@ -75,6 +84,28 @@ pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &Certificat
     if api.client_problems().record(&problem, Instant::now()) {
         tracing::info!("{message}");
     }
+}
+
+/// Returns the identity of `peer` and the expiry of its `chain`. Returns `None` if certificates are not verified, or the peer
+/// has no rights.
+pub(super) fn certificate_to_watch<'a>(
+    api: &Api,
+    tls: &TlsState,
+    peer: &'a Peer,
+    chain: &[CertificateDer<'_>],
+) -> Option<(&'a Identity, Presented)> {
+    let identity = tls.verifier.as_ref().and(peer.identity.as_ref().ok())?;
+    let is_proxy = tls.proxy.identities.contains(identity);
+    let expiry = (is_proxy || api.authorizer.is_known_identity(identity))
+        .then(|| Expiry::of_chain(chain))??;
+    Some((
+        identity,
+        Presented {
+            expiry,
+            seen_at: Timestamp::now().seconds,
+            is_proxy,
+        },
+    ))
 }
 
 fn describe(certificate: &CertificateDer<'_>, identity: &Identity) -> String {

@@ -237,6 +237,8 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
     if let (Some(certificate), None) = (certificates.first(), &tls.verifier) {
         handshake_log::report_if_expired(api, &peer, certificate);
     }
+    let _token = handshake_log::certificate_to_watch(api, &tls, &peer, certificates)
+        .map(|(identity, presented)| api.client_certificates.record(identity, presented));
     let connection = Rc::new(Connection::new(peer, chain));
     slot.get_or_init(|| Rc::clone(&connection));
     let stream = IdentifiedStream::new(stream, Rc::clone(&connection), !is_http2);

@@ -14,6 +14,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::connection::peer;
 use super::tls::TlsState;
+use crate::Api;
+use crate::ingress::handshake_log::certificate_to_watch;
 use crate::{ApiError, Headers};
 
 /// Returns the original client of a request that a trusted proxy has forwarded, or `None` if the peer is not a proxy.
@@ -22,6 +24,7 @@ use crate::{ApiError, Headers};
 ///
 /// [`ApiError`] if proxies are configured and the client can't be identified. This applies to all routes.
 pub(super) fn forwarded_peer(
+    api: &Api,
     tls: &TlsState,
     proxy: &Peer,
     headers: &dyn Headers,
@@ -50,6 +53,10 @@ pub(super) fn forwarded_peer(
             .map_err(|_| ApiError::UntrustedForwardedCertificate)?;
     }
     let mut client = peer(None, std::slice::from_ref(&certificate));
+    if let Some((identity, presented)) = certificate_to_watch(api, tls, &client, &[certificate]) {
+        api.client_certificates
+            .record_forwarded(identity, presented);
+    }
     let forwarded_for = headers.last("x-forwarded-for");
     let forwarded_for = forwarded_for.filter(|_| !tls.proxy.ignores_forwarded_for);
     client.ip = forwarded_for.and_then(parse_address).or(proxy.ip);

@@ -182,7 +182,7 @@ impl RequestHandler {
     ) -> Result<Option<Peer>, ApiError> {
         let tls = self.tls.load();
         match connection.chain.is_trusted_by(&tls) {
-            true => forwarded_peer(&tls, &connection.peer, head.headers),
+            true => forwarded_peer(&self.api, &tls, &connection.peer, head.headers),
             false => Err(ApiError::OutdatedConnection),
         }
     }

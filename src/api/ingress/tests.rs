@@ -69,6 +69,8 @@ impl RunningServer {
             pulses: Vec::new(),
             config: Published::new(Default::default()),
             config_health: None,
+            resources: Arc::default(),
+            client_certificates: Arc::default(),
             reloader: crate::Reloader::WithoutFile,
             restarts: Default::default(),
             authorizer,

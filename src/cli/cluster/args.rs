@@ -402,11 +402,11 @@ pub(in crate::cli) struct RecoverArgs {
                   $ kes cluster snapshot show s3://backups/kes/before-upgrade"
 )]
 pub(in crate::cli) struct SnapshotShowArgs {
-    /// Use the root keys and the object store of the node with this configuration file
-    #[arg(long, value_name = "FILE", default_value = "/etc/kes/config.yml")]
-    pub(in crate::cli) config: PathBuf,
-    /// Use the root key in this file
-    #[arg(long, value_name = "FILE", conflicts_with = "config")]
+    /// Use the root keys, unseal services and object store of this configuration; /etc/kes/config.yml unless '--key' is given
+    #[arg(long, value_name = "FILE")]
+    pub(in crate::cli) config: Option<PathBuf>,
+    /// Use the root keys in this file instead. Wrapped keys need the services of '--config'
+    #[arg(long, value_name = "FILE")]
     pub(in crate::cli) key: Option<PathBuf>,
     /// Print the content as JSON
     #[arg(long)]
@@ -534,6 +534,7 @@ pub(in crate::cli) struct JoinSecretNewArgs {
 #[command(
     override_usage = "kes cluster root-key wrap [options] --config <file>",
     after_help = "Prints each root key of the configuration, wrapped by the services in 'cluster.root_key.unseal'.\n\
+                  A key keeps its key shares.\n\
                   Replace the root keys of all nodes with the output, and keep one copy of the old file in a safe place:\n\
                   if the services lose their keys, nothing else can decrypt the data of the cluster.\n\n\
                   Examples:\n    $ kes cluster root-key wrap --config /etc/kes/config.yml --out /etc/kes/root.key.wrapped"
@@ -634,8 +635,8 @@ pub(in crate::cli) struct UnsealArgs {
 #[command(
     override_usage = "kes cluster root-key rotate [options]",
     after_help = "First, give every node the new root key in addition to the old one, which existing snapshots still\n\
-                  need. Keys remain available during the rotation. If the connection breaks, the nodes continue;\n\
-                  see 'kes cluster status'.\n\n\
+                  need. Keys remain available during the rotation. If the command or its node is interrupted,\n\
+                  repeat the command. 'kes diagnose' names the next step.\n\n\
                   Examples:\n    $ kes cluster root-key rotate --save /backup/kes-$(date +%F)"
 )]
 pub(in crate::cli) struct RootKeyRotateArgs {

@@ -4,27 +4,28 @@ use std::path::Path;
 
 use keswick_base::secret::SecretString;
 use keswick_client::Client;
-use keswick_crypto::at_rest::{RootKey, WrappedRootKey};
+use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
 use zeroize::Zeroizing;
 
 use super::args::{RootKeyNewArgs, RootKeyRotateArgs, RootKeyWrapArgs};
 use super::{json_text, required_config, rows, snapshot};
 use crate::cli::args::positional::Arguments;
-use crate::cli::block_on;
 use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::files;
 use crate::cli::identity::IdentityError;
-use crate::cli::terminal::output::{Output, Style, print_labeled_error};
+use crate::cli::terminal::output::{Output, Style, print_labeled_error, print_note};
 use crate::cli::terminal::progress::with_progress;
-use crate::node::{RootKeySelection, wrap_root_keys};
+use crate::cli::{block_on, files};
+use crate::node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 
 /// Runs `kes cluster root-key new`.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
     let output = Output::detect_captured();
     let key = RootKey::generate().map_err(IdentityError::from)?;
     if let Some(config) = &args.config {
-        let wrapped = wrap_keys(config, RootKeySelection::Key(&key), &args.service)?;
-        return print_wrapped(&output, &wrapped, args.out.as_deref(), args.json);
+        let wrapped = with_settings(Some(config), async |settings| {
+            wrap_key(settings, &key.into(), &args.service, None).await
+        })?;
+        return print_wrapped(&output, &[wrapped], args.out.as_deref(), args.json);
     }
     print_key(
         &output,
@@ -43,10 +44,14 @@ pub(super) fn print_key(
     advice: Advice,
     json: bool,
 ) -> Result<(), Failure> {
-    let key = key.to_text();
+    let (protection, key) = (KeyProtection::Plain(key.id()), key.to_text());
     let text = match out {
         None if json => return output.print_fields(&[("root_key", key.expose())]),
-        Some(path) => write_key_file(output, path, &key, advice)?,
+        Some(path) => {
+            let text = write_key_file(output, path, &key, advice)?;
+            print_note(&protection.to_string());
+            text
+        }
         None => format_key(output, &key, advice),
     };
     output.print(&text)
@@ -72,30 +77,45 @@ pub(super) fn wrap(args: &RootKeyWrapArgs) -> Result<(), Failure> {
     Arguments::new(COMMAND, &args.rest).finish()?;
     let config = required_config(COMMAND, args.config.as_deref())?;
     let output = Output::detect_captured();
-    let keys = match &args.key {
-        Some(file) => RootKeySelection::In(file),
-        None => RootKeySelection::Configured,
-    };
-    let wrapped = wrap_keys(config, keys, &args.service)?;
+    let wrapped = with_settings(Some(config), async |settings| {
+        let file = args
+            .key
+            .as_deref()
+            .map(|path| RootKeyFile::read("--key", path))
+            .transpose()?;
+        let mut wrapped = Vec::new();
+        for key in settings.open(file).await? {
+            wrapped.push(wrap_key(settings, &key?, &args.service, None).await?);
+        }
+        Ok(wrapped)
+    })?;
     print_wrapped(&output, &wrapped, args.out.as_deref(), args.json)
 }
 
-/// Wraps root keys using the unseal services in the given configuration file.
-pub(super) fn wrap_keys(
-    config: &Path,
-    keys: RootKeySelection<'_>,
-    services: &[String],
-) -> Result<Vec<WrappedRootKey>, Failure> {
-    let mut wrapped = Vec::new();
+/// Runs `work` with the root key settings of the configuration file `config`.
+pub(super) fn with_settings<T>(
+    config: Option<&Path>,
+    work: impl AsyncFnOnce(&RootKeySettings) -> Result<T, NodeError>,
+) -> Result<T, Failure> {
     block_on(async {
-        let wrapping = wrap_root_keys(config, keys, services).await;
-        let warnings;
-        (wrapped, warnings) = wrapping.map_err(|error| Failure::Refused(error.to_string()))?;
-        for warning in warnings {
-            print_labeled_error("WARNING:", &warning);
-        }
-        Ok(())
-    })?;
+        let result = async { work(&RootKeySettings::load(config)?).await };
+        result
+            .await
+            .map_err(|error| Failure::Refused(error.to_string()))
+    })
+}
+
+/// Wraps a root key like [`RootKeySettings::wrap`], and prints the warnings.
+pub(super) async fn wrap_key(
+    settings: &RootKeySettings,
+    key: &OpenedRootKey,
+    services: &[String],
+    new_shares: Option<&ShareSetMetadata>,
+) -> Result<WrappedRootKey, NodeError> {
+    let (wrapped, warnings) = settings.wrap(key, services, new_shares).await?;
+    for warning in warnings {
+        print_labeled_error("WARNING:", &warning);
+    }
     Ok(wrapped)
 }
 
@@ -109,6 +129,12 @@ pub(super) fn print_wrapped(
 ) -> Result<(), Failure> {
     let lines = keys.iter().map(|key| key.to_text() + "\n");
     let lines: String = lines.collect();
+    if let Some(path) = out {
+        files::write_public(path, lines.as_bytes())?;
+    }
+    for key in keys {
+        print_note(&KeyProtection::Wrapped(key.clone()).to_string());
+    }
     let Some(path) = out else {
         return match json {
             true => output.print_json(
@@ -118,7 +144,6 @@ pub(super) fn print_wrapped(
             false => output.print(&lines),
         };
     };
-    files::write_public(path, lines.as_bytes())?;
     match output.terminal {
         true => output.print(&format!(
             "Stored at: {}. Copy it to every node as its root key.\n",

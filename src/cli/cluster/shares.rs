@@ -12,7 +12,7 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::args::{RootKeyCombineArgs, RootKeySplitArgs, UnsealArgs};
-use super::root_key::{Advice, print_key, print_wrapped, wrap_keys};
+use super::root_key::{Advice, print_key, print_wrapped, with_settings, wrap_key};
 use crate::cli::args::positional::Arguments;
 use crate::cli::block_on;
 use crate::cli::connect::{self, ConnectError};
@@ -20,7 +20,7 @@ use crate::cli::failure::Failure;
 use crate::cli::identity::IdentityError;
 use crate::cli::terminal::output::{Output, print_labeled_error};
 use crate::cli::terminal::password;
-use crate::node::{RootKeySelection, read_root_key_file};
+use crate::node::{NodeError, RootKeyFile};
 
 /// Buffer capacity for an input line with a key share and any surrounding text.
 const LINE_BYTES_MAX: usize = 4096;
@@ -42,28 +42,48 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
              '--shares'"
         )));
     }
+    if args.out.exists() {
+        return Err(Failure::Refused(format!(
+            "open {}: file exists. Shares are shown only once: if you never got them and no node uses the file, delete it",
+            args.out.display()
+        )));
+    }
+    let config = args.config.as_deref();
     let key = match &args.key {
-        Some(file) => {
-            read_root_key_file(file).map_err(|error| Failure::Refused(error.to_string()))?
-        }
-        None => RootKey::generate().map_err(IdentityError::from)?,
+        Some(path) => with_settings(config, async |settings| {
+            match <[_; 1]>::try_from(
+                settings
+                    .open(Some(RootKeyFile::read("--key", path)?))
+                    .await?,
+            ) {
+                Ok([key]) => key,
+                Err(_) => Err(NodeError::Cluster(format!(
+                    "--key: {}: expected one root key",
+                    path.display()
+                ))),
+            }
+        })?,
+        None => RootKey::generate().map_err(IdentityError::from)?.into(),
     };
-    let (set, shares) = split(&key, threshold, count).map_err(IdentityError::from)?;
-    let keys = match &args.config {
-        Some(config) => wrap_keys(config, RootKeySelection::Key(&key), &args.service)?,
-        None => vec![WrappedRootKey::new(key.id(), Vec::new())],
+    let (set, shares) = split(&key.key, threshold, count).map_err(IdentityError::from)?;
+    let wrapped = match config {
+        Some(_) => with_settings(config, async |settings| {
+            wrap_key(settings, &key, &args.service, Some(&set)).await
+        })?,
+        None => WrappedRootKey::new(key.key.id(), Vec::new()).with_shares(set),
     };
-    let keys = keys.into_iter().map(|key| key.with_shares(set.clone()));
     let output = Output::detect_captured().with_json(args.json);
-    print_wrapped(&output, &keys.collect::<Vec<_>>(), Some(&args.out), false)?;
+    print_wrapped(&output, &[wrapped], Some(&args.out), false)?;
     let text = format_shares(&output, &shares, threshold);
-    match args.json {
+    let printed = match args.json {
         true => output.print_json(
             &BTreeMap::from([("shares", Vec::from_iter(text.lines()))]),
             false,
         ),
         false => output.print(&text),
-    }
+    };
+    // Without its shares, the file must not reach a node. Ignore the error of the removal: the command fails anyway.
+    printed.inspect_err(|_| drop(std::fs::remove_file(&args.out)))
 }
 
 /// Formats the shares for printing: with labels and advice on a terminal, and otherwise one per line.

@@ -1,6 +1,8 @@
 //! `kes cluster snapshot show`, which verifies a snapshot file and lists its content.
 
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::Path;
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
@@ -13,8 +15,8 @@ use super::{file, json_text, rows};
 use crate::cli::args::positional::Arguments;
 use crate::cli::block_on_without_ctrl_c_handler;
 use crate::cli::failure::Failure;
-use crate::cli::terminal::output::Output;
-use crate::node::{configured_root_keys, open_snapshot_file, read_root_key_file};
+use crate::cli::terminal::output::{Output, print_labeled_error};
+use crate::node::{RootKeyFile, RootKeySettings, open_snapshot_file};
 
 /// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe to print.
 #[derive(Serialize)]
@@ -45,18 +47,19 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes cluster snapshot show", &args.rest);
     let path = file(&mut arguments)?;
     arguments.finish()?;
-    let config = args.key.is_none().then_some(args.config.as_path());
+    let config = args.config.as_deref().or(args
+        .key
+        .is_none()
+        .then_some(Path::new("/etc/kes/config.yml")));
     let object = BucketPath::object(path, config)?;
     // Let Ctrl-C end the process, because reading the snapshot blocks a thread.
     block_on_without_ctrl_c_handler(async {
-        let keyring = match &args.key {
-            Some(file) => read_root_key_file(file)
-                .map_err(|error| error.to_string())
-                .and_then(|key| Keyring::new(vec![key]).map_err(|error| error.to_string())),
-            None => configured_root_keys(&args.config)
-                .await
-                .map_err(|error| format!("{error}; use '--config' or '--key'")),
-        };
+        let keyring = open_root_keys(config, args.key.as_deref())
+            .await
+            .map_err(|error| match (&args.config, &args.key) {
+                (None, None) => format!("{error}; use '--config' or '--key'"),
+                _ => error.to_string(),
+            });
         let state = match (keyring, object) {
             (Ok(keyring), Some(object)) => object.open(keyring).await,
             (keyring, _) => keyring.and_then(|keyring| open_snapshot_file(path, keyring)),
@@ -73,6 +76,35 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
             false => content.text(&output),
         })
     })
+}
+
+/// Opens the root keys in the file `key`, or else those of `config`. Only warns of a key that stays closed while another one
+/// opens, because the snapshot may not need it.
+async fn open_root_keys(
+    config: Option<&Path>,
+    key: Option<&Path>,
+) -> Result<Keyring, Box<dyn Error>> {
+    let file = key
+        .map(|path| RootKeyFile::read("--key", path))
+        .transpose()?;
+    let opened = RootKeySettings::load(config)?.open(file).await?;
+    let problems = Vec::from_iter(
+        opened
+            .iter()
+            .filter_map(|key| Some(key.as_ref().err()?.to_string())),
+    );
+    let keyring = Keyring::new(
+        opened
+            .iter()
+            .flatten()
+            .map(|opened| opened.key.clone())
+            .collect(),
+    );
+    let keyring = keyring.map_err(|_| problems.join("; "))?;
+    for problem in &problems {
+        print_labeled_error("WARNING:", problem);
+    }
+    Ok(keyring)
 }
 
 impl<'a> Content<'a> {

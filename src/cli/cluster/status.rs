@@ -142,7 +142,10 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     if !status.problem.is_empty() {
         rows.push(("Problem", status.problem.replace(char::is_control, " ")));
     }
-    if !status.root_key.old_records.is_empty() {
+    if status.root_key.rotating {
+        let note = "the rotation is unfinished; unless 'kes cluster root-key rotate' is still running, repeat it";
+        rows.push(("Note", note.to_owned()));
+    } else if !status.root_key.old_records.is_empty() {
         let note = "older records are left by a purge or a root key rotation; each running node erases its own";
         rows.push(("Note", note.to_owned()));
     }

@@ -5,8 +5,7 @@ use keswick_client::{ClientConfig, Credentials, TrustedServerCertificates};
 use keswick_storage::DataDir;
 
 use super::*;
-use crate::cli::args::Command;
-use crate::cli::args::usage;
+use crate::cli::args::{Command, usage};
 use crate::cli::terminal::output::ColorSupport;
 
 const PIPE: Output = Output {
@@ -207,6 +206,7 @@ async fn the_status_is_printed_as_a_table() {
   Policies   2
   Identities 1
   Level      unknown: this node runs an older release
+  Note       the rotation is unfinished; unless 'kes cluster root-key rotate' is still running, repeat it
 
   Member Role    Voter Address             Version Applied Lag Health
   n1     leader  yes   n1.example.org:7374 v       42      0   ok

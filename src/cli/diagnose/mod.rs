@@ -5,10 +5,13 @@ pub(super) mod bundle;
 
 use std::collections::BTreeSet;
 
+use keswick_api::resources::certificate_facts;
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
 use keswick_client::diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
+use keswick_crypto::tls::expiry::{Expiry, certificates_at};
+use keswick_wire::diagnosis::CertificateFacts;
 use serde::Serialize;
 
 use super::args::positional::Arguments;
@@ -34,7 +37,17 @@ pub(super) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         .into_iter()
         .map(|result| result.map_err(survey_failure));
     let responses = Vec::from_iter(connection.endpoints.into_iter().zip(results));
-    let observed = Observations::new(&responses, Timestamp::now().seconds);
+    let now = Timestamp::now().seconds;
+    let mut observed = Observations::new(&responses, now);
+    observed.trusted_certificate = connect::ca_file().and_then(|path| {
+        let expiry = Expiry::of_authorities(&certificates_at(&path), now)?;
+        Some(certificate_facts(
+            CertificateFacts::AUTHORITY,
+            &path.to_string_lossy(),
+            expiry,
+            now,
+        ))
+    });
     let findings = diagnose(&observed);
     let ok = findings
         .iter()

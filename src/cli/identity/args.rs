@@ -76,9 +76,10 @@ pub(in crate::cli) enum IdentityCommand {
 #[derive(Args)]
 #[command(
     override_usage = "kes identity new [options] [<subject>]",
-    after_help = "Examples:\n    $ kes identity new --out my-app.apikey\n    \
-                  $ kes identity new --key client.key --cert client.crt my-app\n    \
-                  $ kes identity new --key kes.key --cert kes.crt --ip 127.0.0.1 --dns localhost"
+    after_help = "A certificate expires after 30 days, unless you add '--expiry'. Clients then reject a server that uses it.\n\n\
+                  Examples:\n    $ kes identity new --out my-app.apikey\n    \
+                  $ kes identity new --key client.key --cert client.crt --expiry 365d my-app\n    \
+                  $ kes identity new --key kes.key --cert kes.crt --ip 127.0.0.1 --dns localhost --expiry 3650d"
 )]
 pub(in crate::cli) struct IdentityNewArgs {
     /// Write the API key to this new file instead of printing it; only the identity is printed

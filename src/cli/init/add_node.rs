@@ -23,8 +23,9 @@ use crate::cli::args::ConnectionFlags;
 use crate::cli::args::positional::Arguments;
 use crate::cli::environment_file::{SERVER_CERTIFICATES, with_server};
 use crate::cli::failure::{Failure, OrFailure};
+use crate::cli::init::root_key_report;
 use crate::cli::terminal::output::{Output, print_labeled_error, quote, shell_word};
-use crate::cli::wait::{NotYet, wait_until};
+use crate::cli::wait::{NotYet, check_not_blocked, wait_until};
 use crate::cli::{connect, files};
 use crate::config::cluster::SnapshotPlace;
 use crate::config::{self, ClusterConfig, SharedSecretLocation, TlsConfig, edit};
@@ -65,9 +66,10 @@ pub(in crate::cli) async fn run(args: &AddArgs) -> Result<Option<Client>, Failur
         true => None,
         false => Some(connect::connect(&args.connection)?.client),
     };
-    if let Some(client) = &client {
-        check_cluster(client, &request, &nodes).await?;
-    }
+    let root_key = match &client {
+        Some(client) => Some(check_cluster(client, &request, &nodes).await?),
+        None => None,
+    };
 
     // Prepare all changes first, so that a configuration that can't be edited leaves nothing half-done.
     let add_member = |other: &ExistingNode| {
@@ -96,6 +98,14 @@ pub(in crate::cli) async fn run(args: &AddArgs) -> Result<Option<Client>, Failur
         files::rewrite(&other.directory.join(CONFIG_FILE), config.expose())?;
     }
     let needs_trust = announce_to_clients(&args.directory, &home, &node)?;
+    let text = files::read_text(&home.join(CONFIG_FILE))?;
+    root_key_report::print(
+        &[NodeConfig {
+            directory: home,
+            text,
+        }],
+        root_key.as_deref(),
+    );
 
     let (output, directory) = (
         Output::detect(),
@@ -279,12 +289,13 @@ fn check_site(
     }
 }
 
-/// Checks that `client` reaches the cluster of the `nodes`, and that `request` would not move one of its members.
+/// Checks that `client` reaches the cluster of the `nodes`, and that `request` would not move one of its members. Returns
+/// the ID of the cluster's root key.
 async fn check_cluster(
     client: &Client,
     request: &JoinRequest,
     nodes: &[ExistingNode],
-) -> Result<(), Failure> {
+) -> Result<String, Failure> {
     let status = client
         .cluster_status()
         .await
@@ -326,7 +337,7 @@ async fn check_cluster(
             quote(&member.name),
             member.address
         ),
-        None => return Ok(()),
+        None => return Ok(status.root_key.key_id),
     };
     Err(Failure::Refused(format!("{problem}; nothing was changed")))
 }
@@ -463,7 +474,7 @@ async fn join_when_running(
     let new_node = connect::connect_with_optional_credentials(&flags)?.client;
     let is_running = async || match new_node.live().await {
         Err(error @ ClientError::Connection { .. }) => Err(NotYet::from(error)),
-        _ => Ok(()),
+        _ => check_not_blocked(&new_node).await,
     };
     wait_until(
         &format!("Waiting for {}", node.name),

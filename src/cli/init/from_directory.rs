@@ -23,6 +23,7 @@ use crate::cli::files;
 use crate::cli::identity::{IdentityError, read_api_key};
 use crate::cli::terminal::output::{print_labeled_error, quote};
 use crate::config::edit;
+use crate::node::RootKeyFile;
 
 /// Start of the comments with the settings that create keys. A restore needs an empty cluster.
 pub(super) const POSTPONED_MARKER: &str = "#after-restore# ";
@@ -205,12 +206,13 @@ impl NewDirectory<'_> {
             (None, None) => return Ok(()),
             (None, Some(path)) => {
                 let file = path.file_name().unwrap_or_default();
-                let content = files::read_text(&config.directory.join(file)).map_err(|error| {
-                    Failure::Refused(format!(
-                        "{error}; give the root key of the snapshot with '--root-key'"
-                    ))
-                })?;
-                (file.to_string_lossy().into_owned(), content)
+                let content =
+                    RootKeyFile::read("--from", &config.directory.join(file)).map_err(|error| {
+                        Failure::Refused(format!(
+                            "{error}; give the root key of the snapshot with '--root-key'"
+                        ))
+                    })?;
+                (file.to_string_lossy().into_owned(), content.text)
             }
         };
         self.add_text(node, &file, content.expose());

@@ -8,6 +8,7 @@ mod from_directory;
 mod layout;
 mod node_config;
 pub(super) mod renew;
+mod root_key_report;
 pub(super) mod save_id;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use self::certificates::{
 };
 use self::from_directory::{POSTPONED_MARKER, Prepared};
 use self::layout::PlannedNode;
+use self::node_config::NodeConfig;
 use super::args::InitArgs;
 use super::args::positional::Arguments;
 use super::environment_file::{EnvironmentFile, SERVER_CERTIFICATES, absolute_directory};
@@ -33,7 +35,7 @@ use super::failure::Failure;
 use super::files;
 use super::identity::{IdentityError, api_key_line};
 use super::terminal::output::{Output, shell_word};
-use crate::node::read_root_key_file;
+use crate::node::RootKeyFile;
 
 const DEFAULT_DIRECTORY: &str = "kes-cluster";
 
@@ -66,26 +68,34 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
             "'{given}' is not empty, and nothing was changed; for another cluster, run 'kes init <directory>'"
         )));
     }
-    let root_key = args.root_key.as_deref().map(read_root_key_file).transpose();
+    let root_key = args
+        .root_key
+        .as_deref()
+        .map(|path| RootKeyFile::read("--root-key", path))
+        .transpose();
     let root_key = root_key
-        .map_err(|error| Failure::Refused(error.to_string().replacen("--key", "--root-key", 1)))?;
-    let to_file = |key: RootKey| SecretString::new([key.to_text().expose(), "\n"].concat());
+        .map_err(|error| Failure::Refused(error.to_string()))?
+        .map(|file| file.text);
     let shown = shell_word(given.trim_end_matches('/'));
     if let Some(kept) = &args.from {
-        let prepared =
-            from_directory::prepare(args, kept, directory, root_key.map(to_file).as_ref())?;
-        return Ok(restore_instructions(&prepared, &shown));
+        let prepared = from_directory::prepare(args, kept, directory, root_key.as_ref())?;
+        root_key_report::print(&NodeConfig::read_all(&root)?, None);
+        return Ok(restore_instructions(&prepared, &shown, root_key.is_some()));
     }
     let note = root_key.as_ref().map_or("", |_| {
         "\nThe admin and the certificates are new, so existing clients reject this cluster. To keep them, use '--from' instead.\n"
     });
+    let generated = || {
+        RootKey::generate().map(|key| SecretString::new([key.to_text().expose(), "\n"].concat()))
+    };
     let root_key = root_key
-        .map_or_else(RootKey::generate, Ok)
+        .map_or_else(generated, Ok)
         .map_err(IdentityError::from)?;
     files::create_tree(
         &directories(&root, &nodes),
-        &generate(&nodes, directory, &to_file(root_key))?,
+        &generate(&nodes, directory, &root_key)?,
     )?;
+    root_key_report::print(&NodeConfig::read_all(&root)?, None);
     Ok(instructions(&nodes, &shown) + note)
 }
 
@@ -237,7 +247,14 @@ fn restore_instructions(
         has_postponed_settings,
     }: &Prepared,
     directory: &str,
+    has_given_key: bool,
 ) -> String {
+    let if_outdated = match has_given_key {
+        true => "",
+        false => {
+            "If the root key was rotated, wrapped or split after the directory was kept, begin again with '--root-key'.\n"
+        }
+    };
     let enable = format!("sed -i 's/^{POSTPONED_MARKER}//'");
     let on_machines = match nodes[0].home {
         Some(_) => "",
@@ -252,7 +269,7 @@ fn restore_instructions(
     };
     format!(
         "Created {directory} for a restore. Stop the former cluster for good, and give the nodes empty data directories.\n\
-         If the root key was rotated after the directory was kept, begin again with '--root-key'.\n\n{}\
+         {if_outdated}\n{}\
          3. Restore the latest snapshot:\n\n    kes cluster snapshot restore FILE\n\n4. {}{last_step}",
         start_steps(nodes, directory),
         save_id_step(nodes, directory)

@@ -545,7 +545,17 @@ pub(in crate::cli) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     let at = at.get(..16).unwrap_or(&at);
     let operations = last.operations.join(", ");
     let hour = at.get(11..13).unwrap_or_default();
-    format!("{at}-{hour}:59 ({})", escape_for_display(&operations))
+    let is_ahead = Timestamp::parse_rfc3339(&last.at)
+        .is_some_and(|at| at.seconds > Timestamp::now().seconds + 3600);
+    let doubt = if is_ahead {
+        ", by a wrong clock: it may be in use"
+    } else {
+        ""
+    };
+    format!(
+        "{at}-{hour}:59 ({}){doubt}",
+        escape_for_display(&operations)
+    )
 }
 
 /// Formats a number of hours for display, in days where appropriate.

@@ -43,6 +43,7 @@ use super::args::MigrateArgs;
 use super::failure::Failure;
 use super::glob::{BadPattern, Glob};
 use super::terminal::output::Output;
+use crate::cli::terminal::output::print_note;
 use crate::config::{self, ConfigError};
 
 /// Time between two progress lines.
@@ -306,6 +307,9 @@ impl Migration<'_> {
         self.copy_all(names).await?;
         if self.waits && !self.from.properties().listing_lag.is_zero() {
             let mut left = self.from.properties().listing_lag;
+            print_note(&format!(
+                "waiting {left:?} for keys that the source does not list yet"
+            ));
             while !left.is_zero() && !self.stopping.get() {
                 let pause = left.min(PROGRESS_INTERVAL);
                 tokio::time::sleep(pause).await;

@@ -3,9 +3,8 @@
 use std::process::ExitCode;
 
 use crate::cli::args::ServerArgs;
-use crate::cli::terminal::output::{Output, print_labeled_error};
-use crate::node::check;
-use crate::node::{NodeError, harden, run_system};
+use crate::cli::terminal::output::{Output, print_labeled_error, print_note};
+use crate::node::{NodeError, check, harden, run_system};
 
 /// Checks the configuration file given in `args`. Fails if a server would not start with it, and prints warnings for
 /// suspicious settings.
@@ -26,6 +25,9 @@ pub(in crate::cli) fn run(args: &ServerArgs) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    for root_key in &findings.root_keys {
+        print_note(root_key);
+    }
     for warning in &findings.warnings {
         print_labeled_error("Warning:", warning);
     }

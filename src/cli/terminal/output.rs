@@ -270,6 +270,11 @@ pub(in crate::cli) fn print_labeled_error(label: &str, message: &str) {
     print_stderr(&format!("{label}{}\n", escape_lines_for_display(message)));
 }
 
+/// Prints information on standard error, where it doesn't disturb scripts that read the output.
+pub(in crate::cli) fn print_note(message: &str) {
+    print_stderr(&format!("Note: {}\n", escape_lines_for_display(message)));
+}
+
 /// Writes `text` to standard error and ignores write errors, which cannot be reported anywhere.
 ///
 /// API keys are redacted, so that a key that was passed as a name doesn't end up in the user's logs.

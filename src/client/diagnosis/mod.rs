@@ -10,6 +10,8 @@ mod node;
 mod observations;
 mod reachability;
 mod readiness;
+mod resources;
+mod rotations;
 mod sites;
 mod snapshots;
 #[cfg(test)]
@@ -27,6 +29,8 @@ pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
         reachability::findings,
         readiness::findings,
         node::findings,
+        rotations::findings,
+        resources::findings,
         cluster::findings,
         sites::findings,
         snapshots::findings,

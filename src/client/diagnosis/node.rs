@@ -3,7 +3,7 @@
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{PAUSES_REPORTED_FROM, SLOW_FSYNC};
 use keswick_base::text::duration::display_seconds;
-use keswick_wire::diagnosis::{MemberFacts, NodeReport, Usage};
+use keswick_wire::diagnosis::{MemberFacts, NodeReport, Usage, WRAP_OR_REMOVE_SERVICE};
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{Finding, Severity};
@@ -27,6 +27,9 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     failed_reload,
     other_cluster_id,
     unseal_services,
+    unable_unseal_services,
+    unconfigured_unseal_services,
+    repeated_root_key,
     duplicate_cluster,
     keystore,
     logins,
@@ -123,6 +126,39 @@ fn unseal_services(report: &NodeReport) -> Option<Finding> {
     let action = "see 'When a service fails' in deploy/auto-unseal.md";
     (!facts.unseal_errors.is_empty())
         .then(|| Finding::new(Warning, "unseal_service", message, action))
+}
+
+fn unable_unseal_services(report: &NodeReport) -> Option<Finding> {
+    let message = report.config.secrets.as_ref()?.unable_services.as_ref()?;
+    Some(Finding::new(
+        Warning,
+        "unseal_service_unused",
+        message,
+        WRAP_OR_REMOVE_SERVICE,
+    ))
+}
+
+fn unconfigured_unseal_services(report: &NodeReport) -> Option<Finding> {
+    let message = report
+        .config
+        .secrets
+        .as_ref()?
+        .unconfigured_services
+        .as_ref()?;
+    let action =
+        "add the service if this node should be able to start with it; see deploy/auto-unseal.md";
+    Some(Finding::new(
+        Note,
+        "unseal_service_missing",
+        message,
+        action,
+    ))
+}
+
+fn repeated_root_key(report: &NodeReport) -> Option<Finding> {
+    let message = report.config.secrets.as_ref()?.repetition.as_ref()?;
+    let action = "keep one line, and reload; 'kes server --check' says what opens each line";
+    Some(Finding::new(Warning, "root_key_repeated", message, action))
 }
 
 fn duplicate_cluster(report: &NodeReport) -> Option<Finding> {
@@ -260,7 +296,7 @@ fn slow_disk(report: &NodeReport) -> Option<Finding> {
 }
 
 /// Returns the used amount and the limit, or `None` if the usage is not close to a limit.
-fn high_usage(usage: &Usage) -> Option<(u64, u64)> {
+pub(super) fn high_usage(usage: &Usage) -> Option<(u64, u64)> {
     let limit = usage.limit?;
     (usage.used.saturating_mul(100) >= limit.saturating_mul(HIGH_USAGE_PERCENT))
         .then_some((usage.used, limit))

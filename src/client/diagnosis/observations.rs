@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keswick_wire::diagnosis::{MemberFacts, NodeReport, Survey};
+use keswick_wire::diagnosis::{CertificateFacts, MemberFacts, NodeReport, Survey};
 
 /// Why a server has provided no survey.
 #[derive(Clone, Debug)]
@@ -25,6 +25,8 @@ pub struct Observations<'a> {
     pub nodes: BTreeMap<&'a str, &'a NodeReport>,
     /// Unix time on the machine that runs the diagnosis.
     pub(super) now: i64,
+    /// The next to expire of the certificates that this machine trusts, if the caller knows it.
+    pub trusted_certificate: Option<CertificateFacts>,
 }
 
 impl<'a> Observations<'a> {
@@ -35,6 +37,7 @@ impl<'a> Observations<'a> {
             failures: Vec::new(),
             nodes: BTreeMap::new(),
             now,
+            trusted_certificate: None,
         };
         for (address, response) in responses {
             match response {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use keswick_base::text::duration::display_seconds;
-use keswick_wire::diagnosis::MemberFacts;
+use keswick_wire::diagnosis::{FolderFacts, MemberFacts, ScheduledSnapshots};
 
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Note, Warning};
@@ -11,6 +11,9 @@ use super::observations::Observations;
 
 /// Seconds by which a scheduled snapshot may be later than two intervals, as in the alert `KesSnapshotTooOld`.
 const GRACE_SECONDS: u64 = 15 * 60;
+
+/// Number of snapshots in a bucket that is a warning. Each has up to three objects, and a listing is limited to 100,000.
+const MANY_SNAPSHOTS_IN_BUCKET: usize = 30_000;
 
 /// How many of a cluster's keys would be lost with the disks of its members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,6 +116,9 @@ pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
             let finding = Finding::new(severity, "snapshot_bucket", encryption.to_string(), action);
             findings.push(finding.on([name]));
         }
+        findings.extend(
+            many_files(scheduled, &observed.nodes[name].folders).map(|finding| finding.on([name])),
+        );
         if scheduled.files_with_lost_keys > 0 {
             let message = format!(
                 "the snapshots marked as lost-keys in '{}' have keys, or settings of keys, that the cluster has lost",
@@ -124,6 +130,38 @@ pub(super) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Reports files that no node removes, and a bucket that approaches the limit of a listing.
+fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option<Finding> {
+    let (directory, count) = (
+        &scheduled.directory,
+        scheduled.files.len() + scheduled.more_files,
+    );
+    let action = "check with 'kes cluster snapshot merge --dry-run FILE' which files you need, and move or remove them; see \
+                  'Scheduled snapshots' in operate/backup.md";
+    if directory.starts_with("s3://") && count >= MANY_SNAPSHOTS_IN_BUCKET {
+        let message = format!(
+            "'{directory}' has {count} snapshots, and will soon have too many objects to list"
+        );
+        return Some(Finding::new(Warning, "snapshots_kept", message, action));
+    }
+    let is_short = folders
+        .iter()
+        .any(|folder| folder.kind == FolderFacts::SNAPSHOTS && folder.warning().is_some());
+    let message = format!(
+        "snapshots in '{directory}' that are marked as unverified, and stay until you remove them: {}, with {} KiB",
+        scheduled.unverified_files,
+        scheduled.unverified_bytes.div_ceil(1024)
+    );
+    (scheduled.unverified_files > 0).then(|| {
+        Finding::new(
+            if is_short { Warning } else { Note },
+            "snapshots_kept",
+            message,
+            action,
+        )
+    })
 }
 
 /// Reports the number of keys without a backup, and the age of the latest scheduled or downloaded snapshot. Returns `None`

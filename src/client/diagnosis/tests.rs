@@ -1,9 +1,8 @@
 //! Tests the rules on constructed reports.
 
-use keswick_wire::diagnosis::ScheduledSnapshots;
 use keswick_wire::diagnosis::{
-    AuditFacts, ClientProblemKind, ClientProblemSummary, MemberFacts, NodeReport, Survey,
-    SurveyedMember, Usage,
+    AuditFacts, ClientProblemKind, ClientProblemSummary, FolderFacts, LoadedSecrets, MemberFacts,
+    NodeReport, ScheduledSnapshots, SecretFacts, Survey, SurveyedMember, Usage,
 };
 
 use super::Severity::{Critical, Note, Warning};
@@ -383,6 +382,86 @@ fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
             backup.without_backup(),
             expected,
             "{saved:?} {downloaded:?}"
+        );
+    }
+}
+
+#[test]
+fn kept_snapshots_are_a_note_until_space_is_short() {
+    for (free_bytes, expected) in [
+        (2, &[(Note, "snapshots_kept")][..]),
+        (1, &[(Warning, "folder_space"), (Warning, "snapshots_kept")]),
+    ] {
+        check(expected, |node| {
+            facts(node).snapshots = Some(ScheduledSnapshots {
+                unverified_files: 33,
+                latest: Some(NOW),
+                ..ScheduledSnapshots::default()
+            });
+            node.folders.push(FolderFacts {
+                kind: FolderFacts::SNAPSHOTS.to_owned(),
+                path: String::new(),
+                free_bytes,
+                low_bytes: 2,
+            });
+        });
+    }
+}
+
+#[test]
+fn the_limits_of_versions_are_announced() {
+    check(&[(Warning, "version_limit")], |node| {
+        facts(node).keys_near_version_limit.push("k".to_owned());
+    });
+    check(&[(Warning, "version_limit")], |node| {
+        facts(node).versions = Usage {
+            used: 8,
+            limit: Some(10),
+        }
+    });
+}
+
+#[test]
+fn an_interrupted_rotation_is_a_warning() {
+    for (runs_rotation, severity) in [(true, Note), (false, Warning)] {
+        check(&[(severity, "root_key_rotation")], |node| {
+            facts(node).secrets = Some(SecretFacts {
+                rotation_is_unfinished: true,
+                runs_rotation,
+                ..SecretFacts::default()
+            });
+        });
+    }
+}
+
+#[test]
+fn the_next_step_follows_from_the_root_keys_of_all_members() {
+    // Each letter is a root key: the active one, a new one, or a former one.
+    for (files, step) in [
+        (["an", "a", "a"], "step 2"),
+        (["an", "an", "an"], "step 3"),
+        (["an", "na", "an"], "put it first on the other nodes"),
+        (["na", "na", "na"], "one, run 'kes cluster root-key rotate"),
+        (["af", "a", "a"], "step 6"),
+        (["fa", "fa", "fa"], "a rotation has replaced the first key"),
+    ] {
+        let [a, b, c] = [0, 1, 2].map(|index| {
+            let mut node = healthy(&"abc"[index..=index]);
+            let root_keys = LoadedSecrets {
+                loaded: files[index].chars().map(String::from).collect(),
+                former: vec!["f".to_owned()],
+            };
+            facts(&mut node).secrets = Some(SecretFacts {
+                active_root_key: "a".to_owned(),
+                root_keys,
+                ..SecretFacts::default()
+            });
+            node
+        });
+        let found = findings_of([survey(a, [("b", Some(b)), ("c", Some(c))])]);
+        assert!(
+            matches!(&found[..], [finding] if finding.action.contains(step)),
+            "{files:?}: {found:?}"
         );
     }
 }

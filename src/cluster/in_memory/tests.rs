@@ -6,6 +6,7 @@ mod members;
 #[expect(dead_code, reason = "the tests in `cluster-tests` use more of it")]
 mod model;
 mod model_changes;
+mod schedules;
 
 use std::collections::BTreeMap;
 

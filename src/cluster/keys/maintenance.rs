@@ -18,6 +18,7 @@ use keswick_keystore::StoreError;
 use keswick_keystore::recent_uses::UnreportedKeyUses;
 use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_machine::{DeletedStage, KeyLocation, KeyUse, Op, RequestId, State, VersionStage};
+use keswick_raft::MembersTime;
 use tokio::time::Instant;
 
 use crate::error::failed;
@@ -32,6 +33,9 @@ const USES_BATCH: usize = 256;
 
 /// Shortest time between two reports of keys that had not been used recently.
 const FIRST_USES_PAUSE: Duration = Duration::from_secs(1);
+
+/// Seconds within which a node normally reports a use.
+const USE_REPORT_SECONDS_MAX: i64 = 5 * 60;
 
 /// Number of hours after its last recorded use from which the next use of a key version is reported immediately.
 const IDLE_HOURS: u32 = 24;
@@ -121,16 +125,23 @@ pub async fn run_key_maintenance<R: Replica>(
     recorder: OwnChangeRecorder,
     forget: impl Fn(&str) + Send + Sync,
 ) {
+    let record_uses = async {
+        loop {
+            tokio::time::sleep(hour.0 / 60).await;
+            // This is usually a no-op, because each version and operation is recorded only once per hour.
+            store.record_key_uses(&uses).await;
+        }
+    };
     tokio::join!(
         store.record_first_uses(&uses),
-        run_clock(&store, hour.0, &uses, &recorder, &forget)
+        record_uses,
+        run_clock(&store, hour.0, &recorder, &forget)
     );
 }
 
 async fn run_clock<R: Replica>(
     store: &RaftKeyStore<R>,
     hour: Duration,
-    uses: &UnreportedKeyUses,
     recorder: &OwnChangeRecorder,
     forget: &(impl Fn(&str) + Sync),
 ) {
@@ -138,9 +149,11 @@ async fn run_clock<R: Replica>(
     let mut began = (now(), Instant::now());
     let mut done = None;
     loop {
-        tokio::time::sleep(hour / 60).await;
-        // This is usually a no-op, because each version and operation is recorded only once per hour.
-        store.record_key_uses(uses).await;
+        // Wake up exactly at the end of the hour, because every delay would add up.
+        let rest = hour
+            .checked_sub(began.1.elapsed())
+            .filter(|rest| !rest.is_zero());
+        tokio::time::sleep(rest.unwrap_or(hour).min(hour / 60)).await;
         if now() != began.0 {
             began = (now(), Instant::now());
         }
@@ -150,6 +163,9 @@ async fn run_clock<R: Replica>(
         if began.1.elapsed() >= hour {
             // Ignore the error: the next iteration tries again.
             let _ = store.propose_change(Op::PassHour { hour: began.0 }).await;
+            if now() != began.0 {
+                began = (now(), Instant::now());
+            }
         }
         if done != Some(now()) && !recorder.must_wait() {
             let hours = now();
@@ -195,12 +211,17 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Commits `uses`, and puts those back into `recent` that can't be committed.
-    async fn commit_uses(&self, uses: Vec<KeyUse>, recent: &UnreportedKeyUses) {
+    async fn commit_uses(&self, mut uses: Vec<KeyUse>, recent: &UnreportedKeyUses) {
         let is_stored = |state: &State| {
             state.level() >= KEY_VERSIONS_LEVEL && state.key_location() != KeyLocation::Elsewhere
         };
-        if !self.raft.with_state(is_stored) {
+        if uses.is_empty() || !self.raft.with_state(is_stored) {
             return;
+        }
+        if let Some(time) = self.raft.time_of_members().await {
+            for used in &mut uses {
+                used.last.hour = corrected_hour(used.last.hour, time);
+            }
         }
         for uses in uses.chunks(USES_BATCH) {
             let op = Op::NoteUses {
@@ -311,6 +332,20 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
+/// Corrects the `hour` of a recent use, which comes from this node's clock. Only a majority can make it earlier, because no
+/// wrong clock may make a key look unused.
+fn corrected_hour(hour: u32, time: MembersTime) -> u32 {
+    let hour_at = |seconds: i64| u32::try_from(seconds / 3600).unwrap_or_default();
+    let (now, earliest) = (
+        hour_at(time.seconds),
+        hour_at(time.seconds - USE_REPORT_SECONDS_MAX),
+    );
+    match hour < earliest || hour > now && time.has_majority {
+        true => now,
+        false => hour,
+    }
+}
+
 /// Describes the purge of a removed key or version whose retention period has ended, for the audit log.
 fn expiry(key: &str, version: Option<u32>) -> OwnChange<'_> {
     OwnChange {
@@ -318,5 +353,32 @@ fn expiry(key: &str, version: Option<u32>) -> OwnChange<'_> {
         key,
         version,
         cause: "expiry",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_makes_a_use_earlier() {
+        for (hour, has_majority, expected) in [
+            (9000, true, 100),
+            (9000, false, 9000),
+            (3, true, 100),
+            (3, false, 100),
+            (99, true, 99),
+        ] {
+            assert_eq!(
+                corrected_hour(
+                    hour,
+                    MembersTime {
+                        seconds: 100 * 3600 + 30,
+                        has_majority
+                    }
+                ),
+                expected
+            );
+        }
     }
 }

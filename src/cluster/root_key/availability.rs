@@ -8,6 +8,7 @@ use std::time::Duration;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_machine::State;
+use keswick_wire::diagnosis::LoadedSecrets;
 use tokio::time::Instant;
 
 /// Interval at which the error about a missing root key is logged again.
@@ -24,6 +25,8 @@ pub struct RootKeyAvailability {
     required_by_services: Published<Vec<RootKeyId>>,
     /// Why the join secrets couldn't be read at a restart.
     join_secret_problem: Published<Option<String>>,
+    /// The join secrets that this node has loaded.
+    join_secrets: Published<LoadedSecrets>,
 }
 
 /// Outcome of the most recent attempts to unwrap the root keys.
@@ -53,6 +56,7 @@ impl Default for RootKeyAvailability {
             service_errors: Published::new(Vec::new()),
             required_by_services: Published::new(Vec::new()),
             join_secret_problem: Published::new(None),
+            join_secrets: Published::new(LoadedSecrets::default()),
         }
     }
 }
@@ -161,6 +165,23 @@ impl RootKeyAvailability {
             None => tracing::info!("the join secrets can be read again"),
         }
         self.join_secret_problem.publish(problem);
+    }
+
+    /// Records the IDs of the join secrets after a start or reload. When a secret is added, the others become former ones.
+    pub fn record_join_secrets(&self, loaded: Vec<String>) {
+        let before = self.join_secrets.load();
+        let has_new = loaded.iter().any(|id| !before.loaded.contains(id));
+        let former = if has_new {
+            &before.loaded
+        } else {
+            &before.former
+        }
+        .clone();
+        self.join_secrets.publish(LoadedSecrets { loaded, former });
+    }
+
+    pub(crate) fn join_secrets(&self) -> LoadedSecrets {
+        LoadedSecrets::clone(&self.join_secrets.load())
     }
 
     pub(crate) fn join_secret_problem(&self) -> Option<String> {

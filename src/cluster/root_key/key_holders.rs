@@ -101,7 +101,7 @@ impl std::fmt::Display for MissingRootKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ids: Vec<_> = self.0.iter().map(ToString::to_string).collect();
         match ids.is_empty() {
-            true => f.write_str("; add the key to `cluster.root_key` and reload the node first"),
+            true => f.write_str("; put the line from 'root-key split' into `cluster.root_key`, and reload the node first"),
             false => write!(f, "; it needs shares of root key {}", ids.join(" or ")),
         }
     }
@@ -147,9 +147,9 @@ impl KeyShareCollector {
         }
     }
 
-    /// Drops the root keys that are not in `configured`, along with their shares.
-    pub fn retain_configured(&self, configured: &[RootKeyId]) {
-        self.keys().retain(|key| configured.contains(&key.id));
+    /// Drops the root keys for which `has_shares` returns `false`, and no longer accepts their shares.
+    pub fn retain(&self, has_shares: impl Fn(RootKeyId) -> bool) {
+        self.keys().retain(|key| has_shares(key.id));
     }
 
     /// Returns the root key `id`, or `None` if it is not available yet.
@@ -355,7 +355,7 @@ mod tests {
         holders.drop_spent_shares();
         assert!(!holders.has_spent_shares() && holders.shares(key.id()).is_empty());
         assert!(holders.key(key.id()).is_some());
-        holders.retain_configured(&[]);
+        holders.retain(|_| false);
         assert!(holders.add_share(shares[1].clone()).is_err());
     }
 

@@ -37,8 +37,9 @@ pub struct RootRotationResult {
 pub enum RotationError {
     /// The first configured root key is already the active one.
     #[error(
-        "root key {0} is already the active one; put the new root key first in `cluster.root_key` \
-         of every node, reload them, and try again"
+        "root key {0} is already the active one. If it is the new key, the rotation is complete: save a snapshot with \
+         'kes cluster snapshot save FILE'. Otherwise put the new root key first in `cluster.root_key` of every node, reload \
+         them, and try again"
     )]
     NothingNew(RootKeyId),
     /// These members did not respond, so their root keys are unknown.
@@ -182,6 +183,7 @@ pub(crate) async fn rotate(
                 // Wait for all members, because the operator will remove the old root key next. Each member needs that
                 // key until it has applied this entry.
                 raft.members().until_applied_by_all().await;
+                raft.root_keys().record_root_keys().await;
                 return Ok(RootRotationResult {
                     epoch,
                     key_id,

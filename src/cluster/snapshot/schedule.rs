@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::tasks::published::Published;
-use keswick_crypto::at_rest::ClusterId;
+use keswick_crypto::at_rest::{ClusterId, RootKeyId};
 use keswick_keystore::bucket::Bucket;
 use keswick_machine::State;
 use keswick_raft::{RaftHandle, SnapshotStatus};
@@ -31,7 +31,7 @@ use self::directory::SnapshotDirectory;
 pub use self::retention::scheduled_snapshot_time;
 use self::retention::{
     CLOCK_TOLERANCE_SECONDS, CleanupFailure, ClusterSnapshots, LatestFile, SnapshotFileError,
-    newest_verified, plausible_time,
+    newest_verified, plausible_time, sole_root_key,
 };
 use self::storage::SnapshotStorage;
 use crate::root_key::seals::RecordSealer;
@@ -83,6 +83,9 @@ pub trait SnapshotNode {
     /// Returns the ID of the cluster, or `None` if the node is not part of one.
     fn cluster_id(&self) -> Option<ClusterId>;
 
+    /// Returns the ID of the only root key in use, or `None` during a rotation.
+    fn sole_root_key(&self) -> Option<RootKeyId>;
+
     /// Returns a state with every acknowledged change, or `None` if the node can't get one now.
     fn confirmed_state(&self) -> impl Future<Output = Option<State>>;
 
@@ -106,6 +109,10 @@ impl SnapshotNode for RaftHandle {
         self.local()
             .with_state(State::cluster_id)
             .filter(|_| !self.recovery().is_removed())
+    }
+
+    fn sole_root_key(&self) -> Option<RootKeyId> {
+        self.local().with_state(sole_root_key)
     }
 
     async fn confirmed_state(&self) -> Option<State> {
@@ -135,6 +142,10 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     covered_file: Option<(String, u64)>,
     /// Whether this node has read `covered_file`, and could not restore it.
     is_covered_file_unusable: bool,
+    /// The cluster's only root key when `covered_file` was read, or `None` during a rotation.
+    root_key: Option<RootKeyId>,
+    /// Whether `covered_file` needs another root key than `root_key`.
+    is_covered_file_outdated: bool,
     /// Set if the object store may need this cluster to deliver `covered_file`.
     bucket_encryption: Option<BucketEncryption>,
     /// Unix time and result of the last listing, or `None` if the files have changed since.
@@ -174,6 +185,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             overview,
             coverage,
             covered_file: None,
+            root_key: None,
+            is_covered_file_outdated: false,
             bucket_encryption: None,
             listing: None,
             status: SnapshotStatus::default(),
@@ -312,10 +325,13 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             std::mem::replace(&mut self.is_unreadable, files.is_none()) && files.is_some();
         let mut files = files.unwrap_or_default();
         let newest = newest_verified(&files, now + correction).cloned();
+        let former_root_key = self.root_key;
         self.update_coverage(newest.as_ref().map(|file| (snapshots, file)))
             .await;
+        // The former root key may be lost, so a rotation makes a file due.
         let mut latest = newest
             .as_ref()
+            .filter(|_| !self.is_covered_file_outdated)
             .and_then(|file| Some(plausible_time(file, now + correction)? - correction));
         // A file that can't be restored is no backup, and must not postpone the next one.
         if self.is_covered_file_unusable
@@ -337,6 +353,9 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let with_lost_keys = files
             .iter()
             .filter(|file| file.state == SnapshotState::LostKeys);
+        let unverified = files
+            .iter()
+            .filter(|file| file.state == SnapshotState::Unverified);
         let others = self.node.others().await;
         self.overview.publish(Some(ScheduledSnapshots {
             interval: self.status.interval_seconds,
@@ -345,7 +364,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 .map(|age| now.saturating_sub_unsigned(age)),
             since: (**self.overview.load())
                 .as_ref()
-                .filter(|_| !self.is_unused)
+                .filter(|_| !self.is_unused && self.root_key == former_root_key)
                 .map_or(now, |known| known.since),
             directory: match &schedule.destination {
                 SnapshotDestination::Directory(path) => path.display().to_string(),
@@ -359,6 +378,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             files_are_unknown: self.is_unreadable || self.unlisted_file.is_some(),
             cluster_id: Some(snapshots.cluster.to_string()),
             files_with_lost_keys: with_lost_keys.count(),
+            unverified_files: unverified.clone().count(),
+            unverified_bytes: unverified.map(|file| file.bytes).sum(),
             files: files.into_iter().take(LISTED_FILES_MAX).collect(),
             more_files,
             bucket_encryption: self.bucket_encryption.clone(),
@@ -398,7 +419,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     async fn update_coverage(&mut self, newest: Option<(&ClusterSnapshots, &SnapshotFile)>) {
         let path_and_size =
             newest.map(|(snapshots, file)| (snapshots.storage.path_of(&file.name), file.bytes));
-        if self.covered_file == path_and_size {
+        let root_key = self.node.sole_root_key();
+        if std::mem::replace(&mut self.root_key, root_key) == root_key
+            && self.covered_file == path_and_size
+        {
             return;
         }
         let latest = match newest {
@@ -411,9 +435,17 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             None => Some(LatestFile::default()),
         };
         self.covered_file = path_and_size.filter(|_| latest.is_some());
-        let LatestFile { keys, encryption } = latest.unwrap_or_default();
+        let LatestFile {
+            keys,
+            encryption,
+            root_key: needed,
+        } = latest.unwrap_or_default();
+        self.is_covered_file_outdated = root_key.is_some() && needed != root_key;
         self.is_covered_file_unusable = newest.is_some() && keys.is_none();
-        self.coverage.set_scheduled(keys.unwrap_or_default());
+        self.coverage.set_scheduled(
+            keys.filter(|_| !self.is_covered_file_outdated)
+                .unwrap_or_default(),
+        );
         if let Some(encryption) = &encryption
             && self.bucket_encryption.as_ref() != Some(encryption)
         {

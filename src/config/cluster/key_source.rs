@@ -28,6 +28,14 @@ impl KeySource {
         }
     }
 
+    /// Returns the file with the keys, or `None` if they are in the configuration itself.
+    pub(crate) fn file(&self) -> Option<&Path> {
+        match &self.place {
+            SharedSecretLocation::File(path) => Some(path),
+            SharedSecretLocation::Value(_) => None,
+        }
+    }
+
     /// Reads the keys as text, in their configured order and without validating them. Returns at least one key.
     ///
     /// # Errors

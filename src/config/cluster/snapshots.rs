@@ -158,7 +158,7 @@ fn read_s3(reader: &mut Reader<'_>, snapshots: &mut Section) -> Option<(String, 
     let url = reader.string(&mut section, "url");
     let store = S3Config {
         access: read_aws_access(reader, &mut section),
-        ca: reader.string(&mut section, "ca"),
+        ca: reader.certificate_file(&mut section, "ca"),
     };
     reader.close(&section);
     Some((url, store))

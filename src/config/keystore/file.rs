@@ -140,7 +140,7 @@ fn read_nested<'r, T>(
 
 fn read_ca(reader: &mut Reader<'_>, section: &mut Section) -> Option<PathBuf> {
     read(reader, section, "tls", |reader, tls| {
-        optional_path(reader.string(tls, "ca"))
+        optional_path(reader.certificate_file(tls, "ca"))
     })
     .flatten()
 }
@@ -153,8 +153,8 @@ fn read_client_tls(
     let tls = read(reader, section, "tls", |reader, tls| {
         (
             reader.string(tls, "key"),
-            reader.string(tls, "cert"),
-            optional_path(reader.string(tls, "ca")),
+            reader.certificate_file(tls, "cert"),
+            optional_path(reader.certificate_file(tls, "ca")),
         )
     });
     tls.unwrap_or_default()

@@ -140,7 +140,7 @@ impl RawExportConfig {
             ..Self::default()
         };
         if let Some(mut tls) = reader.subsection(section, "tls") {
-            file.ca = reader.string(&mut tls, "ca");
+            file.ca = reader.certificate_file(&mut tls, "ca");
             reader.close(&tls);
         }
         file

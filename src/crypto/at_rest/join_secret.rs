@@ -46,6 +46,13 @@ impl JoinSecret {
         TEXT.write(&self.0)
     }
 
+    /// Returns an ID that reveals nothing about the secret. It is derived like that of a root key.
+    pub fn id(&self) -> String {
+        super::RootKey::from_bytes(self.authority_seed())
+            .id()
+            .to_string()
+    }
+
     /// Derives the seed of the CA that issues the nodes' certificates.
     pub fn authority_seed(&self) -> Key256 {
         let prk = Hkdf::new(Some(b"kes cluster join"), self.0.as_slice());

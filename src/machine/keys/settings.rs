@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::Batch;
 use crate::command::RequestId;
+use crate::level::PUNCTUAL_ROTATIONS_LEVEL;
 use crate::outcome::{Outcome, Rejection};
 use crate::state::State;
 
@@ -118,7 +119,13 @@ impl Batch<'_> {
         let Some(Schedule { every, .. }) = settings.schedule else {
             return Ok(());
         };
-        let next = self.state.hour_after(every);
+        let now = self.state.hours();
+        let next =
+            match self.state.level() >= PUNCTUAL_ROTATIONS_LEVEL && settings.is_rotation_due(now) {
+                // A scheduled rotation happens at the beginning of an hour, so that hour counts in full.
+                true => now.saturating_add(every.into()),
+                false => self.state.hour_after(every),
+            };
         let schedule = Some(Schedule { every, next });
         self.put_settings(
             name,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use keswick_cluster::{KeyLifecycleSettings, SnapshotDestination, SnapshotSchedule};
 use keswick_keystore::{KeyStore, StoreDescription};
-use keswick_raft::Settings;
+use keswick_raft::{Settings, last_active_root_key};
 
 use super::snapshots::schedule;
 use crate::config::{ClusterConfig, Config};
@@ -157,7 +157,13 @@ impl PreparedCluster {
     pub(in crate::node) async fn check_root_keys(
         self,
     ) -> Result<(PathBuf, Vec<String>), NodeError> {
-        let warnings = self.root_keys.check().await?;
+        let mut warnings = self.root_keys.check().await?;
+        // Only warn, because the record lags behind a rotation by some seconds.
+        let missing =
+            last_active_root_key(&self.path).filter(|id| !self.root_keys.ids().contains(id));
+        warnings.extend(missing.map(|id| format!(
+"this node has last used root key {id}, which `cluster.root_key` lacks. It will not start, unless a rotation has \
+                 just replaced that key")));
         Ok((self.path, warnings))
     }
 

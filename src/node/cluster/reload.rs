@@ -13,7 +13,7 @@ use super::keystore::check_key_location;
 use super::{ExternalKeystore, PreparedCluster, RunningCluster, ids};
 use crate::node::error::NodeError;
 use crate::node::keystore::{KeystoreOpening, ensure_has_keys_of};
-use crate::node::secrets::root_keys::IN_MEMORY;
+use crate::node::secrets::root_key_file::IN_MEMORY;
 use crate::node::secrets::unseal::UnwrapRetry;
 
 impl RunningCluster {
@@ -80,6 +80,8 @@ impl RunningCluster {
             store,
             ReloadedClusterSecrets {
                 seals: next,
+                with_shares: given.ids_with_shares(),
+                join_secrets: prepared.join_secrets.ids(),
                 authorities: Arc::new(authorities),
             },
         ))
@@ -173,7 +175,9 @@ impl RunningCluster {
             .map_err(|error| NodeError::Cluster(error.to_string()))?;
         self.seals.replace(&next.seals);
         let ids = ids(&next.seals.keyring());
-        self.key_holders.retain_configured(&ids);
+        self.key_holders.retain(|id| next.with_shares.contains(&id));
+        self.kept_root_keys
+            .record_join_secrets(next.join_secrets.clone());
         self.root_keys.publish(ids);
         Ok(())
     }
@@ -182,6 +186,10 @@ impl RunningCluster {
 /// Root keys and join secrets that a reload installs.
 pub(in crate::node) struct ReloadedClusterSecrets {
     seals: RecordSealer,
+    /// IDs of the root keys that key shares can open.
+    with_shares: Vec<RootKeyId>,
+    /// IDs of the join secrets.
+    join_secrets: Vec<String>,
     /// The certificate authorities that nodes use to authenticate each other.
     authorities: Arc<AuthorityPlan>,
 }

@@ -33,6 +33,8 @@ const ABSENT_KEY: &str = "kes-server-check";
 pub(crate) struct Findings {
     /// Problems that the operator should look at.
     pub warnings: Vec<String>,
+    /// What opens each root key.
+    pub root_keys: Vec<String>,
     /// Things that can't be checked without starting the server or making a change.
     pub unchecked: Vec<String>,
 }
@@ -64,13 +66,16 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
     routes::checked_addresses(&config)?;
     let mut findings = Findings {
         warnings: parts.warnings,
-        unchecked: Vec::new(),
+        ..Findings::default()
     };
     let validity = parts
         .tls
         .validity_seconds()
         .and_then(certificate_expiry::warning);
     findings.warnings.extend(validity);
+    findings
+        .warnings
+        .extend(crate::node::resources::of(&config).warnings());
     parts.logins.probe().await;
     findings.warnings.extend(parts.logins.issuer_problems());
     let missing = parts.policies.missing_login_policies();
@@ -83,6 +88,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
             if let Some(destination) = cluster.snapshot_destination() {
                 check_snapshot_destination(destination, &mut findings).await;
             }
+            findings.root_keys = cluster.root_keys.describe();
             let (data, warnings) = cluster.check_root_keys().await?;
             findings.warnings.extend(warnings);
             Some(data)

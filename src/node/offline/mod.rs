@@ -2,4 +2,5 @@
 
 pub(super) mod check;
 pub(super) mod recover;
+pub(super) mod root_keys;
 pub(super) mod snapshot_file;

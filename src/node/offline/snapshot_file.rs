@@ -4,30 +4,9 @@ use std::io::{BufReader, Read};
 use std::path::Path;
 
 use keswick_base::os::{input_file, os_error};
-use keswick_cluster::{KeyShareCollector, OpenSnapshotError, read_snapshot};
+use keswick_cluster::{OpenSnapshotError, read_snapshot};
 use keswick_crypto::at_rest::Keyring;
 use keswick_machine::State;
-
-use crate::config;
-use crate::node::cluster::PreparedCluster;
-use crate::node::error::NodeError;
-use crate::node::secrets::unseal::UnwrapRetry;
-
-/// Returns the root keys of the node with the configuration file `path`. Unwraps them if necessary.
-///
-/// # Errors
-///
-/// [`NodeError`] if the configuration has no cluster, or a root key is unavailable.
-pub(crate) async fn configured_root_keys(path: &Path) -> Result<Keyring, NodeError> {
-    let cluster = PreparedCluster::load(&config::load(path)?)?;
-    let cluster = cluster.ok_or_else(|| {
-        NodeError::Cluster("the configuration has no section 'cluster'".to_owned())
-    })?;
-    let (_, root_keys, ..) = cluster.into_recovery_parts();
-    root_keys
-        .keyring(None, &[], &KeyShareCollector::default(), UnwrapRetry::Once)
-        .await
-}
 
 /// Verifies the snapshot file at `path`, and returns its content. Blocks.
 ///

@@ -78,6 +78,8 @@ impl CommonParts {
             pulses: self.pulses.clone(),
             config: self.summary.clone(),
             config_health: None,
+            resources: Arc::default(),
+            client_certificates: Arc::default(),
             reloader: Reloader::Starting,
             restarts: RestartHistory::default(),
         }
@@ -225,9 +227,15 @@ impl Node {
             )));
             health
         });
+        let resources = Arc::default();
+        drop(task::spawn(crate::node::resources::monitor(
+            common.summary.clone(),
+            Arc::clone(&resources),
+        )));
         drop(task::spawn(monitor_issuers(common.routes.clone())));
         let api = Api::new(keswick_api::Context {
             config_health: config_health.clone(),
+            resources,
             reloader,
             cluster: cluster.as_ref().map(RunningCluster::admin),
             key_holders: cluster.is_some().then_some(key_holders),

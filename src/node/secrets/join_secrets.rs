@@ -10,13 +10,10 @@ use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_cluster::RootKeyAvailability;
 use keswick_crypto::at_rest::{JoinSecret, Keyring, RootKey};
+use keswick_wire::diagnosis::ROOT_KEY_AS_JOIN_SECRET;
 
 use crate::config::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 use crate::node::error::NodeError;
-
-/// Placeholder for the root keys in a list of join secrets. Used while a cluster switches between root keys and join
-/// secrets.
-const ROOT_KEY: &str = "root-key";
 
 /// The configured join secrets, with the preferred one first.
 pub(in crate::node) struct JoinSecrets {
@@ -51,22 +48,19 @@ impl JoinSecrets {
         let texts = source.read()?;
         let entries = (1..).zip(&texts).map(|(number, text)| {
             let entry = match text.expose() {
-                ROOT_KEY => Ok(Entry::RootKeys),
+                ROOT_KEY_AS_JOIN_SECRET => Ok(Entry::RootKeys),
                 text => JoinSecret::parse(text).map(Entry::Secret),
             };
             let key_path = source.setting_path();
             entry.map_err(|error| {
                 NodeError::Cluster(format!(
-                    "{key_path}: join secret {number}: {error}; '{ROOT_KEY}' stands for the root key"
+                    "{key_path}: join secret {number}: {error}; '{ROOT_KEY_AS_JOIN_SECRET}' stands for the root key"
                 ))
             })
         });
         Ok(Self {
             entries: entries.collect::<Result<_, _>>()?,
-            file: match &source.place {
-                SharedSecretLocation::File(path) => Some(path.clone()),
-                SharedSecretLocation::Value(_) => None,
-            },
+            file: source.file().map(PathBuf::from),
         })
     }
 
@@ -77,6 +71,15 @@ impl JoinSecrets {
             Entry::RootKeys => None,
         });
         seeds.collect()
+    }
+
+    /// Returns an ID for each line, which reveals nothing about the secret.
+    pub(in crate::node) fn ids(&self) -> Vec<String> {
+        let ids = self.entries.iter().map(|entry| match entry {
+            Entry::Secret(secret) => secret.id(),
+            Entry::RootKeys => ROOT_KEY_AS_JOIN_SECRET.to_owned(),
+        });
+        ids.collect()
     }
 
     /// Returns whether the first certificate authority is derived from a root key.

@@ -1,34 +1,19 @@
-//! Reads a node's configured root keys, and checks periodically that they would still be available at a restart.
+//! Opens a node's configured root keys, with unseal services or key shares if necessary.
 
-use std::collections::BTreeSet;
-use std::fmt::Display;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::path::PathBuf;
 
-use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
-use keswick_base::secret::SecretString;
-use keswick_base::tasks::published::Published;
-use keswick_base::tasks::task;
-use keswick_cluster::{KeyShareCollector, RootKeyAvailability};
+use keswick_cluster::KeyShareCollector;
 use keswick_crypto::at_rest::{
-    Keyring, RootKey, RootKeyError, RootKeyId, ShareSetMetadata, WRAPPED_KEY_PREFIX, WrappedRootKey,
+    Keyring, RootKey, RootKeyError, RootKeyId, ShareSetMetadata, WrappedRootKey,
 };
-use keswick_raft::RaftHandle;
-use tokio::time::Instant;
+use keswick_wire::diagnosis::WRAP_OR_REMOVE_SERVICE;
 
+use super::protection::KeyProtection;
+use super::root_key_file::{RootKeyLine, invalid, read};
+use super::root_key_monitor::RootKeySource;
 use super::unseal::{ConfigFile, UnsealServices, UnwrapRetry};
-use crate::config::{self, ClusterConfig, ConfigError, KeySource, SharedSecretLocation};
+use crate::config::ClusterConfig;
 use crate::node::error::NodeError;
-
-/// How often a running node test-unwraps its root keys, to check that it could restart.
-const UNSEAL_TEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
-
-/// Delay before the next test-unwrap after one has failed.
-const UNSEAL_TEST_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(60);
-
-/// Placeholder in the root key list for lost keys that the running node still has in memory.
-pub(in crate::node) const IN_MEMORY: &str = "in-memory";
 
 /// The root keys in configuration order, not yet unwrapped.
 pub(in crate::node) struct ConfiguredRootKeys {
@@ -37,36 +22,6 @@ pub(in crate::node) struct ConfiguredRootKeys {
     key_path: &'static str,
     file: Option<PathBuf>,
     services: UnsealServices,
-}
-
-/// One line in a root key file.
-enum RootKeyLine {
-    Plain(RootKey),
-    Wrapped(WrappedRootKey),
-    /// Placeholder for the root keys that exist only in this node's memory.
-    InMemory,
-}
-
-impl RootKeyLine {
-    fn parse(text: &str) -> Result<Self, String> {
-        match text {
-            IN_MEMORY => Ok(Self::InMemory),
-            text if text.starts_with(WRAPPED_KEY_PREFIX) => WrappedRootKey::parse(text)
-                .map(Self::Wrapped)
-                .map_err(|error| error.to_string()),
-            text => RootKey::parse(text)
-                .map(Self::Plain)
-                .map_err(|error| error.to_string()),
-        }
-    }
-
-    fn id(&self) -> Option<RootKeyId> {
-        match self {
-            Self::Plain(key) => Some(key.id()),
-            Self::Wrapped(wrapped) => Some(wrapped.id()),
-            Self::InMemory => None,
-        }
-    }
 }
 
 impl ConfiguredRootKeys {
@@ -80,10 +35,7 @@ impl ConfiguredRootKeys {
         Ok(Self {
             keys: read(source)?,
             key_path: source.setting_path(),
-            file: match &source.place {
-                SharedSecretLocation::File(path) => Some(path.clone()),
-                SharedSecretLocation::Value(_) => None,
-            },
+            file: source.file().map(PathBuf::from),
             services: UnsealServices::new(&cluster.unseal)?,
         })
     }
@@ -223,28 +175,29 @@ impl ConfiguredRootKeys {
         }
     }
 
-    /// Wraps each root key with all configured unseal services, or only with those in `chosen`.
-    ///
-    /// # Errors
-    ///
-    /// [`NodeError::Cluster`] if there is no service, or a service fails.
-    pub(in crate::node) async fn wrap_all(
-        &self,
-        chosen: &[String],
-    ) -> Result<Vec<WrappedRootKey>, NodeError> {
-        let no_shares = KeyShareCollector::default();
-        let keyring = self
-            .keyring(None, &[], &no_shares, UnwrapRetry::Once)
-            .await?;
-        let mut wrapped = Vec::with_capacity(keyring.keys().len());
-        for key in keyring.keys() {
-            wrapped.push(self.services.wrap(key, chosen).await?);
-        }
-        Ok(wrapped)
-    }
-
     pub(in crate::node) fn ids(&self) -> Vec<RootKeyId> {
         self.keys.iter().filter_map(RootKeyLine::id).collect()
+    }
+
+    pub(in crate::node) fn protections(&self) -> Vec<KeyProtection> {
+        self.keys
+            .iter()
+            .filter_map(RootKeyLine::protection)
+            .collect()
+    }
+
+    /// Returns the IDs of the root keys that key shares can open.
+    pub(in crate::node) fn ids_with_shares(&self) -> Vec<RootKeyId> {
+        self.with_shares().map(|(key, _)| key.id()).collect()
+    }
+
+    /// Describes what opens each root key on this node.
+    pub(in crate::node) fn describe(&self) -> Vec<String> {
+        let services = self.services.names();
+        self.protections()
+            .iter()
+            .map(|key| key.describe_for(&services))
+            .collect()
     }
 
     /// Checks that a node could start with these root keys. Returns warnings about unseal services that fail or depend on
@@ -266,6 +219,8 @@ impl ConfiguredRootKeys {
                         return Err(NodeError::Cluster(problems.join("; ")));
                     }
                     warnings.extend(problems);
+                    let unable = KeyProtection::Wrapped(wrapped.clone()).unable_services(&self.services.names());
+                    warnings.extend(unable.map(|problem| format!("{problem}; {WRAP_OR_REMOVE_SERVICE}")));
                 }
                 RootKeyLine::Plain(key) if !self.services.is_empty() => warnings.push(format!(
                     "{}: root key {} is not wrapped, although `cluster.root_key.unseal` names a service; run 'kes \
@@ -282,195 +237,20 @@ impl ConfiguredRootKeys {
 
     /// Returns the sources of the root keys, for the periodic check that they would be available at a restart.
     pub(in crate::node) fn restart_source(&self) -> RootKeySource {
-        let wrapped = self.keys.iter().filter_map(|key| match key {
-            RootKeyLine::Wrapped(wrapped) => Some(wrapped.clone()),
-            _ => None,
-        });
         RootKeySource {
             file: self.file.clone(),
-            ids: self.ids(),
-            wrapped: wrapped.collect(),
+            keys: self.protections(),
             services: self.services.clone(),
         }
     }
 }
 
-/// Selects the root keys to wrap.
-#[derive(Clone, Copy)]
-pub(crate) enum RootKeySelection<'a> {
-    /// The given root key.
-    Key(&'a RootKey),
-    /// The root keys of the configuration.
-    Configured,
-    /// The root keys in the given file.
-    In(&'a Path),
-}
-
-/// Wraps root keys with the unseal services of the configuration at `path`, or only with those in `chosen`. Also returns
-/// warnings about services that depend on this cluster. Must be called on a runtime.
-///
-/// # Errors
-///
-/// [`NodeError`] if the configuration or a key is invalid, or a service fails.
-pub(crate) async fn wrap_root_keys(
-    path: &Path,
-    keys: RootKeySelection<'_>,
-    chosen: &[String],
-) -> Result<(Vec<WrappedRootKey>, Vec<String>), NodeError> {
-    let mut config = config::load(path)?;
-    let missing = "the configuration has no section 'cluster'";
-    let cluster = config.cluster.as_mut();
-    let cluster = cluster.ok_or_else(|| NodeError::Cluster(missing.to_owned()))?;
-    // Ignore the error: a new cluster has no root key file yet.
-    let configured = read(&cluster.root_keys).unwrap_or_default();
-    if let RootKeySelection::In(file) = keys {
-        cluster.root_keys = KeySource::root_keys_from_file(file);
-    }
-    let wrapping = async {
-        if let RootKeySelection::Key(key) = keys {
-            let services = UnsealServices::new(&cluster.unseal)?;
-            return Ok((vec![services.wrap(key, chosen).await?], services));
-        }
-        let given = ConfiguredRootKeys::load(cluster)?;
-        Ok((given.wrap_all(chosen).await?, given.services))
-    };
-    let (wrapped, services) = wrapping.await.map_err(|error| match keys {
-        RootKeySelection::In(_) => as_key_flag_error(&error),
-        _ => error,
-    })?;
-    let own = configured.iter().filter_map(RootKeyLine::id);
-    let own: Vec<_> = own.chain(wrapped.iter().map(WrappedRootKey::id)).collect();
-    Ok((wrapped, services.cycle_warnings(&own)))
-}
-
-/// Reads one plaintext root key from the file at `path`.
-///
-/// # Errors
-///
-/// [`NodeError::Cluster`] if the file doesn't contain exactly one root key, or the key is wrapped.
-pub(crate) fn read_root_key_file(path: &Path) -> Result<RootKey, NodeError> {
-    let given = read(&KeySource::root_keys_from_file(path));
-    let mut given = given.map_err(|error| as_key_flag_error(&error))?;
-    match (given.pop(), given.is_empty()) {
-        (Some(RootKeyLine::Plain(key)), true) => Ok(key),
-        _ => Err(NodeError::Cluster(format!(
-            "--key: {}: expected one root key that is not wrapped",
-            path.display()
-        ))),
-    }
-}
-
-/// Rewrites an error about a root key file to name the flag `--key` instead of the setting.
-fn as_key_flag_error(error: &NodeError) -> NodeError {
-    let told = error.to_string();
-    NodeError::Cluster(told.replace("cluster.root_key.file", "--key"))
-}
-
-/// Reads and parses the root keys from `source`, preserving their order.
-fn read(source: &KeySource) -> Result<Vec<RootKeyLine>, NodeError> {
-    let texts: Vec<SecretString> = source.read()?;
-    let numbered = (1..).zip(&texts);
-    let keys = numbered.map(|(number, text)| {
-        let key = RootKeyLine::parse(text.expose());
-        key.map_err(|error| invalid(source.setting_path(), number, error))
-    });
-    keys.collect()
-}
-
-/// Returns the IDs of the root keys in `source`, without unwrapping any key.
-pub(in crate::node) fn read_ids(source: &KeySource) -> Result<Vec<RootKeyId>, NodeError> {
-    Ok(read(source)?.iter().filter_map(RootKeyLine::id).collect())
-}
-
-fn invalid(key_path: &str, number: usize, error: impl Display) -> NodeError {
-    NodeError::Cluster(format!("{key_path}: root key {number}: {error}"))
-}
-
-/// Where a running node would get its root keys from at a restart.
-#[derive(Clone)]
-pub(in crate::node) struct RootKeySource {
-    /// File with the root keys. `None` if they are in the configuration itself, which is not monitored.
-    file: Option<PathBuf>,
-    /// IDs of all configured root keys.
-    ids: Vec<RootKeyId>,
-    /// Root keys that must be unwrapped at the next start.
-    wrapped: Vec<WrappedRootKey>,
-    services: UnsealServices,
-}
-
-/// Spawns tasks that check periodically whether this node would get the cluster's root keys if it restarted now.
-pub(in crate::node) fn monitor_root_keys(
-    raft: RaftHandle,
-    place: Published<RootKeySource>,
-    kept: Arc<RootKeyAvailability>,
-) {
-    let (services, seen) = (place.clone(), Arc::clone(&kept));
-    drop(task::spawn(async move {
-        loop {
-            tokio::time::sleep(ROOT_KEY_CHECK_INTERVAL).await;
-            let Some(path) = place.load().file.clone() else {
-                continue;
-            };
-            let place = path.display().to_string();
-            let look = move || root_key_ids_in_file(&path);
-            // This fails when the runtime shuts down.
-            let Ok(found) = task::spawn_blocking(look).await else {
-                return;
-            };
-            raft.local()
-                .with_state(|state| kept.record_stored_keys(state, &place, &found));
-        }
-    }));
-    drop(task::spawn(test_services(services, seen)));
-}
-
-/// Test-unwraps the wrapped root keys periodically, and right after each reload.
-async fn test_services(place: Published<RootKeySource>, kept: Arc<RootKeyAvailability>) {
-    let mut tested = None::<(Arc<RootKeySource>, Instant)>;
-    loop {
-        let now = place.load_full();
-        let is_due = tested
-            .as_ref()
-            .is_none_or(|(place, due)| !Arc::ptr_eq(place, &now) || Instant::now() >= *due);
-        if is_due {
-            let (mut can_start, mut problems, mut required) = (true, Vec::new(), BTreeSet::new());
-            for wrapped in &now.wrapped {
-                let (is_open, found) = now.services.test(wrapped).await;
-                can_start &= is_open;
-                problems.extend(found);
-                required.extend(now.services.required_root_keys(wrapped));
-            }
-            for warning in now.services.cycle_warnings(&now.ids) {
-                tracing::warn!("{warning}");
-            }
-            required.retain(|id| !now.ids.contains(id));
-            kept.record_required_by_services(Vec::from_iter(required));
-            kept.record_unwrap_result(can_start, &problems);
-            let pause = match problems.is_empty() {
-                true => UNSEAL_TEST_INTERVAL,
-                false => UNSEAL_TEST_INTERVAL_AFTER_FAILURE,
-            };
-            tested = Some((now, Instant::now() + pause));
-        }
-        tokio::time::sleep(ROOT_KEY_CHECK_INTERVAL).await;
-    }
-}
-
-fn root_key_ids_in_file(path: &Path) -> Result<Vec<RootKeyId>, String> {
-    match read_ids(&KeySource::root_keys_from_file(path)) {
-        Ok(ids) => Ok(ids),
-        Err(NodeError::Config(ConfigError::Cluster { problem, .. })) => {
-            let prefix = format!("{}: ", path.display());
-            Err(problem.strip_prefix(&prefix).unwrap_or(&problem).to_owned())
-        }
-        Err(error) => Err(error.to_string()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use keswick_base::secret::SecretString;
+
     use super::*;
-    use crate::config::SharedSecretKind;
+    use crate::config::{KeySource, SharedSecretKind, SharedSecretLocation};
 
     fn given(text: &str) -> Result<ConfiguredRootKeys, String> {
         let source = KeySource {

@@ -84,6 +84,11 @@ impl UnsealServices {
         self.services.load_full()
     }
 
+    /// Returns the names of the services.
+    pub(in crate::node) fn names(&self) -> Vec<String> {
+        self.all().iter().map(|(name, _)| name.clone()).collect()
+    }
+
     /// Returns whether no service is configured.
     pub(in crate::node) fn is_empty(&self) -> bool {
         self.all().is_empty()
@@ -262,7 +267,7 @@ impl UnsealServices {
                 Some(Err(problem)) => {
                     problems.push(format!("root key {}: {problem}", wrapped.id()));
                 }
-                // Not a problem: a new service is configured before the keys are wrapped with it.
+                // `KeyProtection::unable_services` reports the services that have not wrapped the key.
                 None => {}
             }
         }

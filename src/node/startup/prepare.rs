@@ -28,6 +28,7 @@ use crate::node::keystore::migration::StoreFingerprints;
 use crate::node::keystore::open::UnconnectedKeystore;
 use crate::node::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
 use crate::node::logs::{Telemetry, error_levels, format};
+use crate::node::secrets::protection::repetition;
 use crate::node::secrets::unseal::ConfigFile;
 use crate::node::tls::TlsSettings;
 use crate::node::{audit_log, config_summary, logins, policies, routes};
@@ -135,6 +136,7 @@ impl NonKeystoreConfig {
         let cluster = PreparedCluster::load(config)?;
         if let Some(cluster) = &cluster {
             warnings.extend(cluster.check_advertised_address()?);
+            warnings.extend(repetition(&cluster.root_keys.protections()));
         }
         let root_keys = cluster.as_ref().map(|cluster| cluster.root_keys.ids());
         Ok(Self {

@@ -14,10 +14,12 @@ use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_raft::RaftHandle;
+use keswick_wire::diagnosis::ConfiguredSecrets;
 
 use crate::config::{self, Config, KeystoreConfig, SharedSecretLocation};
 use crate::node::secrets::join_secrets::JoinSecrets;
-use crate::node::secrets::root_keys;
+use crate::node::secrets::protection::{KeyProtection, repetition};
+use crate::node::secrets::root_key_file::read_protections;
 use crate::node::tls::TlsSettings;
 use crate::node::{logins, policies, routes};
 
@@ -31,8 +33,12 @@ struct FileCheck {
     /// The configuration file, and the files that it names.
     files: Vec<WatchedFiles>,
     problem: Option<&'static str>,
-    /// IDs of the configured root keys, or `None` if they were not read.
-    root_keys: Option<Vec<RootKeyId>>,
+    /// The configured root keys, or `None` if they were not read.
+    root_keys: Option<Vec<KeyProtection>>,
+    /// Names of the unseal services.
+    services: Vec<String>,
+    /// IDs of the join secrets.
+    join_secrets: Vec<String>,
     cluster_id: Option<String>,
 }
 
@@ -55,8 +61,10 @@ pub(in crate::node) async fn monitor(
             return;
         };
         let problem = check.problem.map(str::to_owned);
-        let problem = problem.or_else(|| check.missing_root_key(raft.as_ref()?));
+        let used = raft.as_ref().map(used_root_keys).unwrap_or_default();
+        let problem = problem.or_else(|| check.unavailable_root_key(&used));
         health.update(|facts| {
+            facts.secrets = check.secrets(&used).filter(|_| problem.is_none());
             (facts.restart_problem, facts.cluster_id) = (problem, check.cluster_id.clone());
         });
         last = Some(check);
@@ -70,6 +78,8 @@ impl FileCheck {
             files: Vec::new(),
             problem: None,
             root_keys: None,
+            services: Vec::new(),
+            join_secrets: Vec::new(),
             cluster_id: None,
         };
         check.problem = check.read_files(path).err();
@@ -111,30 +121,74 @@ impl FileCheck {
             key.map_err(|_| "the master key of the keystore is missing or invalid")?;
         }
         if let Some(cluster) = &config.cluster {
-            let ids = root_keys::read_ids(&cluster.root_keys);
-            self.root_keys = Some(ids.map_err(|_| "'cluster.root_key' is missing or invalid")?);
-            JoinSecrets::load(cluster)
-                .map_err(|_| "'cluster.join_secret' is missing or invalid")?;
+            let keys = read_protections(&cluster.root_keys);
+            self.root_keys = Some(keys.map_err(|_| "'cluster.root_key' is missing or invalid")?);
+            self.services = cluster
+                .unseal
+                .iter()
+                .map(|(name, _)| name.clone())
+                .collect();
+            self.join_secrets = JoinSecrets::load(cluster)
+                .map_err(|_| "'cluster.join_secret' is missing or invalid")?
+                .ids();
         }
-        let logins = logins::load(&config, self.root_keys.as_deref().unwrap_or_default());
+        let logins = logins::load(
+            &config,
+            &Vec::from_iter(self.root_keys.iter().flatten().map(KeyProtection::id)),
+        );
         logins.map_err(
             |_| "a file of 'transit.login' or 'transit.token_secrets' is missing or invalid",
         )?;
         Ok(())
     }
 
-    /// Returns a message if the cluster uses a root key that the files don't have.
-    fn missing_root_key(&self, raft: &RaftHandle) -> Option<String> {
+    /// Returns a message if the files lack one of the `used` root keys, or any way to open a key that a start needs.
+    fn unavailable_root_key(&self, used: &[RootKeyId]) -> Option<String> {
         let configured = self.root_keys.as_ref()?;
-        let missing = raft.local().with_state(|state| {
-            let mut used = state.roots().iter().map(|root| RootKeyId(root.key_id));
-            used.find(|id| !configured.contains(id))
-        });
-        Some(format!(
-            "root key {} is missing from 'cluster.root_key'",
-            missing?
-        ))
+        if let Some(missing) = used
+            .iter()
+            .find(|id| configured.iter().all(|key| key.id() != **id))
+        {
+            return Some(format!(
+                "root key {missing} is missing from 'cluster.root_key'"
+            ));
+        }
+        let mut needed = configured
+            .iter()
+            .filter(|key| used.contains(&key.id()))
+            .chain(configured.first());
+        Some(
+            needed
+                .find(|key| !key.can_open_with(&self.services))?
+                .describe_for(&self.services),
+        )
     }
+
+    /// Returns the secrets in the files, or `None` if they were not read. The last of the `used` root keys is the active one.
+    fn secrets(&self, used: &[RootKeyId]) -> Option<ConfiguredSecrets> {
+        let keys = self.root_keys.as_ref()?;
+        let active = keys.iter().find(|key| used.last() == Some(&key.id()));
+        Some(ConfiguredSecrets {
+            root_keys: keys.iter().map(|key| key.id().to_string()).collect(),
+            join_secrets: self.join_secrets.clone(),
+            repetition: repetition(keys),
+            unconfigured_services: active
+                .filter(|key| !key.unconfigured_services(&self.services).is_empty())
+                .map(|key| key.describe_for(&self.services)),
+            unable_services: active.and_then(|key| key.unable_services(&self.services)),
+        })
+    }
+}
+
+/// Returns the IDs of the root keys that encrypt records of the cluster, oldest first.
+fn used_root_keys(raft: &RaftHandle) -> Vec<RootKeyId> {
+    raft.local().with_state(|state| {
+        state
+            .roots()
+            .iter()
+            .map(|root| RootKeyId(root.key_id))
+            .collect()
+    })
 }
 
 fn named_files(config: &Config) -> Vec<PathBuf> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::CLOCK_DIFFERENCE_MAX;
 use keswick_base::text::duration::display_seconds;
@@ -104,7 +105,51 @@ impl Probe {
     }
 }
 
+/// The time by the clocks of the members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MembersTime {
+    /// Unix time of a majority of the members, or without one the latest time of any member.
+    pub seconds: i64,
+    /// Whether the clocks of a majority agree. One clock alone is no majority.
+    pub has_majority: bool,
+}
+
+impl MembersTime {
+    /// Combines the `times` of those who have responded, in a cluster with that many `members`.
+    fn of(times: &[i64], members: usize) -> Self {
+        let votes = |time: i64| {
+            times
+                .iter()
+                .filter(|other| other.abs_diff(time) <= CLOCK_DIFFERENCE_MAX.as_secs())
+                .count()
+        };
+        let agreed = times
+            .iter()
+            .find(|time| votes(**time) > (members / 2).max(1));
+        Self {
+            seconds: agreed.or(times.iter().max()).copied().unwrap_or_default(),
+            has_majority: agreed.is_some(),
+        }
+    }
+}
+
 impl Members {
+    /// Queries the clocks of the other members until a majority agrees. `wall_clock` returns this node's time.
+    pub async fn time(&self, wall_clock: fn() -> Timestamp) -> MembersTime {
+        let view = self.local.view();
+        let mut probes = FuturesUnordered::from_iter(
+            view.other_members()
+                .map(|member| self.probe_member(member, wall_clock)),
+        );
+        let mut times = vec![wall_clock().seconds];
+        while !MembersTime::of(&times, view.members.len()).has_majority
+            && let Some(probe) = probes.next().await
+        {
+            times.extend(probe.map(|probe| probe.member_time));
+        }
+        MembersTime::of(&times, view.members.len())
+    }
+
     /// Probes the other members again and again. `wall_clock` returns this node's time. Never returns.
     pub async fn watch_clocks_and_round_trips(self: Arc<Self>, wall_clock: fn() -> Timestamp) {
         let mut differing = BTreeSet::new();

@@ -69,6 +69,14 @@ impl UsedRootKeysFile {
     }
 }
 
+/// Returns the root key that the node with this data `directory` has last recorded as active, or `None` if that is unknown.
+/// The node may be running. Blocks.
+pub fn last_active_root_key(directory: &Path) -> Option<RootKeyId> {
+    UsedRootKeysFile::parse(&std::fs::read_to_string(directory.join(FILE)).ok()?)
+        .ids
+        .pop()
+}
+
 impl UsedRootKeys {
     /// Creates an empty list for the data directory `directory`. The file is read by the first call of [`Self::record_from_state`].
     pub(crate) fn new(directory: &Path) -> Self {
@@ -117,9 +125,8 @@ impl UsedRootKeys {
         }
         for root in state.roots() {
             let id = RootKeyId(root.key_id);
-            if !used.ids.contains(&id) {
-                used.ids.push(id);
-            }
+            used.ids.retain(|known| *known != id);
+            used.ids.push(id);
         }
         let surplus = used.ids.len().saturating_sub(USED_ROOT_KEYS_MAX);
         used.ids.drain(..surplus);

@@ -77,7 +77,11 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
         },
         certificates: vec![("cluster_node", 1_800_000_000)],
     };
+    let mut resources = ResourceStats::default();
+    resources.add_certificate("client".to_owned(), 1, true);
+    resources.add_folder("audit".to_owned(), 1, 2);
     let figures = NodeStats {
+        resources,
         phase: Phase::Sealed,
         recent_crashes: 1,
         has_failed_reload: true,

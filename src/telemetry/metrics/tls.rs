@@ -85,11 +85,7 @@ impl TlsMetrics {
     }
 
     /// Adds the TLS metrics. `others` are the names and expiry times of the node's other certificates.
-    pub(super) fn add_to(
-        &self,
-        families: &mut MetricFamilyBuilder,
-        others: &[(&'static str, i64)],
-    ) {
+    pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder, others: &[(&str, i64)]) {
         families.gauge(
             "kes_connections_open",
             "Number of open client connections, including handshakes.",
@@ -112,7 +108,7 @@ impl TlsMetrics {
         );
         families.gauges(
             "kes_tls_certificate_expiry_timestamp_seconds",
-            "When a certificate that this node presents expires, in seconds since 1970.",
+            "When a certificate that this node depends on expires, in seconds since 1970.",
             |family| {
                 let own = self.expiry().map(|expiry| ("server", expiry));
                 for (certificate, expiry) in own.iter().chain(others) {

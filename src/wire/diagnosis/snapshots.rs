@@ -28,6 +28,10 @@ pub struct ScheduledSnapshots {
     pub cluster_id: Option<String>,
     /// Number of files in the directory that have keys which the cluster lacked.
     pub files_with_lost_keys: usize,
+    /// Number of files that are kept because they can't be compared with the cluster.
+    pub unverified_files: usize,
+    /// Total size of those files.
+    pub unverified_bytes: u64,
     /// The cluster's files in the directory, newest first. A long list is truncated.
     pub files: Vec<SnapshotFile>,
     /// Number of entries that were truncated from `files`.

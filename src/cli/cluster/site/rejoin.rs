@@ -197,7 +197,9 @@ async fn save_directory(
 async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result<(), Failure> {
     let (name, address) = (node.name.clone(), node.advertise.clone());
     if !is_running {
-        print_line(&format!("Start {name} now."))?;
+        print_line(&format!(
+            "Start {name} now. If its root key has key shares, enter them with 'kes cluster unseal'."
+        ))?;
     }
     let request = JoinRequest {
         name,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use keswick_base::os::os_error;
-use keswick_crypto::at_rest::ClusterId;
+use keswick_crypto::at_rest::{ClusterId, RootKeyId};
 use keswick_keystore::bucket::ObjectEncryption;
 use keswick_machine::State;
 use keswick_wire::diagnosis::{BucketEncryption, SnapshotFile, SnapshotState};
@@ -69,8 +69,18 @@ pub(super) struct CleanupFailure {
 pub(super) struct LatestFile {
     /// The keys in the file, or `None` if this node can't restore it.
     pub(super) keys: Option<SavedKeys>,
+    /// The root key that opens the file, or `None` if it needs several.
+    pub(super) root_key: Option<RootKeyId>,
     /// Set if the object store may need this cluster to deliver the file.
     pub(super) encryption: Option<BucketEncryption>,
+}
+
+/// Returns the ID of the only root key of `state`, or `None` during a rotation.
+pub(super) fn sole_root_key(state: &State) -> Option<RootKeyId> {
+    match state.roots() {
+        [root] => Some(RootKeyId(root.key_id)),
+        _ => None,
+    }
 }
 
 /// Returns the Unix time of `file`, or `None` if it is ahead of the Unix time `now`.
@@ -227,6 +237,7 @@ impl ClusterSnapshots {
         match opened.and_then(|(content, encryption)| Ok((content?, encryption))) {
             Ok((opened, encryption)) => LatestFile {
                 keys: Some(SavedKeys::of(opened.state())),
+                root_key: sole_root_key(opened.state()),
                 encryption: dependency_on(opened.state(), encryption),
             },
             Err(error) => {

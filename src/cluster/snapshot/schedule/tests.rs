@@ -50,6 +50,10 @@ impl SnapshotNode for TestNode {
         self.1.borrow().state.cluster_id()
     }
 
+    fn sole_root_key(&self) -> Option<RootKeyId> {
+        sole_root_key(&self.1.borrow().state)
+    }
+
     async fn confirmed_state(&self) -> Option<State> {
         let world = self.1.borrow();
         (world.cut_off != Some(self.0)).then(|| world.state.clone())

@@ -1,0 +1,147 @@
+//! Remembers the latest verified certificate of each client, so that its expiry can be announced.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use keswick_base::identity::Identity;
+use keswick_crypto::tls::expiry::Expiry;
+use keswick_wire::diagnosis::CertificateFacts;
+
+use crate::resources::certificate_facts;
+
+/// Maximum number of remembered clients.
+const CLIENTS_MAX: usize = 10_000;
+
+/// Seconds for which a client without an open connection is reported. It covers daily jobs.
+const RETENTION_SECONDS: i64 = 25 * 60 * 60;
+
+/// The certificate with which each client has last connected.
+#[derive(Default)]
+pub struct ClientCertificates(Mutex<HashMap<Identity, Entry>>);
+
+/// Value that each open connection of a client holds.
+pub(crate) type ConnectionToken = Arc<()>;
+
+type Entry = (Presented, ConnectionToken);
+
+/// A certificate that a client has presented.
+pub(crate) struct Presented {
+    pub(crate) expiry: Expiry,
+    /// Unix time at which the client has presented the certificate.
+    pub(crate) seen_at: i64,
+    /// Whether the client is a TLS proxy, which needs no rights.
+    pub(crate) is_proxy: bool,
+}
+
+impl ClientCertificates {
+    /// Records the certificate of a new connection, which must hold the result while it is open.
+    pub(crate) fn record(&self, identity: &Identity, presented: Presented) -> ConnectionToken {
+        insert(&mut self.table(), identity, presented)
+    }
+
+    /// Records a certificate that a proxy has forwarded with a request. Does nothing if that would block.
+    pub(crate) fn record_forwarded(&self, identity: &Identity, presented: Presented) {
+        if let Ok(mut table) = self.0.try_lock() {
+            insert(&mut table, identity, presented);
+        }
+    }
+
+    /// Returns the certificates that are due at the Unix time `now`, most urgent first. Drops the clients that have left or
+    /// lost their rights.
+    pub(crate) fn due(
+        &self,
+        now: i64,
+        has_rights: impl Fn(&Identity) -> bool,
+    ) -> Vec<CertificateFacts> {
+        let mut table = self.table();
+        table.retain(|identity, (presented, token)| {
+            let is_present =
+                Arc::strong_count(token) > 1 || now - presented.seen_at < RETENTION_SECONDS;
+            is_present && (presented.is_proxy || has_rights(identity))
+        });
+        let due = table
+            .iter()
+            .filter(|(_, (presented, _))| presented.expiry.is_due(now));
+        let mut due = Vec::from_iter(due.map(|(identity, (presented, _))| {
+            certificate_facts(
+                CertificateFacts::CLIENT,
+                identity.as_str(),
+                presented.expiry.clone(),
+                now,
+            )
+        }));
+        due.sort_by_key(|certificate| certificate.expires);
+        due
+    }
+
+    fn table(&self) -> MutexGuard<'_, HashMap<Identity, Entry>> {
+        // Ignore poisoning: no operation leaves the table inconsistent.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn insert(
+    table: &mut HashMap<Identity, Entry>,
+    identity: &Identity,
+    presented: Presented,
+) -> ConnectionToken {
+    let token = table
+        .remove(identity)
+        .map(|(_, token)| token)
+        .unwrap_or_default();
+    if table.len() < CLIENTS_MAX {
+        table.insert(identity.clone(), (presented, Arc::clone(&token)));
+    }
+    token
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use keswick_base::clock::Timestamp;
+    use keswick_crypto::api_key::ApiKey;
+    use keswick_crypto::tls::certificate::{CertificateRequest, self_signed};
+
+    use super::*;
+
+    #[test]
+    fn a_client_is_reported_until_it_renews_leaves_or_loses_its_rights() {
+        let (clients, key, start) = (
+            ClientCertificates::default(),
+            ApiKey::generate().expect("a key"),
+            Timestamp::now().seconds,
+        );
+        let connect = |lifetime_days: u64, day: i64| {
+            let not_after = Duration::from_secs(lifetime_days * 86_400);
+            let request = CertificateRequest {
+                common_name: None,
+                dns: &[],
+                ips: &[],
+                not_after,
+                server_auth: false,
+            };
+            let expiry = Expiry::of_chain(&[self_signed(&key, &request).expect("a certificate")])
+                .expect("an expiry");
+            clients.record(
+                &key.identity(),
+                Presented {
+                    expiry,
+                    seen_at: start + day * 86_400,
+                    is_proxy: false,
+                },
+            )
+        };
+        let due = |day: i64| clients.due(start + day * 86_400, |_| true).len();
+        let (lasting, _) = (connect(100, 0), connect(100, 1));
+        assert_eq!([due(89), due(91)], [0, 1]);
+        drop(lasting);
+        assert_eq!(due(91), 0);
+        connect(100, 92);
+        assert_eq!(due(93), 1);
+        connect(200, 93);
+        assert_eq!(due(93), 0);
+        connect(100, 94);
+        assert_eq!(clients.due(start + 94 * 86_400, |_| false), []);
+    }
+}

@@ -1,0 +1,112 @@
+//! Checks the certificate files and the free space of the folders in a server's configuration.
+
+use std::path::PathBuf;
+
+use keswick_base::clock::Timestamp;
+use keswick_base::os::free_space::free_bytes;
+use keswick_crypto::tls::expiry::{Expiry, certificates_at};
+use keswick_wire::diagnosis::{CertificateFacts, FolderFacts};
+
+/// The certificate files and folders of a configuration.
+#[derive(Clone, Default)]
+pub struct Resources {
+    /// Paths of certificate files, each after the name of its setting, which ends in `ca` or `cert`.
+    pub certificates: Vec<(String, PathBuf)>,
+    /// The folders that the server writes to, other than its data directory.
+    pub folders: Vec<Folder>,
+    /// Whether expired client certificates are rejected (`tls.auth`).
+    pub verifies_clients: bool,
+}
+
+/// A folder whose disk should have a tenth of its space free.
+#[derive(Clone)]
+pub struct Folder {
+    /// One of the kinds of [`FolderFacts`].
+    pub kind: &'static str,
+    /// Path of the folder.
+    pub path: PathBuf,
+    /// Free space that even a small disk should have.
+    pub free_bytes_min: u64,
+    /// Free space that is enough even on a large disk.
+    pub free_bytes_enough: u64,
+}
+
+/// Result of a check of the [`Resources`].
+#[derive(Clone, Default)]
+pub struct ResourceFacts {
+    pub(crate) certificates: Vec<CertificateFacts>,
+    pub(crate) folders: Vec<FolderFacts>,
+}
+
+impl Folder {
+    /// Returns `None` if the folder is missing, or its file system reports no size. Blocks.
+    fn facts(&self) -> Option<FolderFacts> {
+        let disk = rustix::fs::statvfs(&self.path)
+            .ok()
+            .filter(|disk| disk.f_blocks > 0)?;
+        let tenth = disk.f_blocks.saturating_mul(disk.f_frsize) / 10;
+        Some(FolderFacts {
+            kind: self.kind.to_owned(),
+            path: self.path.display().to_string(),
+            free_bytes: free_bytes(&disk),
+            low_bytes: tenth.min(self.free_bytes_enough).max(self.free_bytes_min),
+        })
+    }
+}
+
+impl Resources {
+    /// Reads the files, and measures the folders. `now` is the Unix time. Blocks.
+    pub fn facts(&self, now: i64) -> ResourceFacts {
+        let certificates = self.certificates.iter().filter_map(|(setting, path)| {
+            let found = certificates_at(path);
+            let (kind, expiry) = match setting.rsplit_once('.')? {
+                // A Kubernetes Secret has the authority in a file of its own.
+                ("tls", "cert") => (
+                    CertificateFacts::SERVER_ISSUER,
+                    Expiry::of_issuers(&found, &certificates_at(&path.with_file_name("ca.crt"))),
+                ),
+                ("tls", "ca") if !self.verifies_clients => return None,
+                (_, "cert") => (CertificateFacts::OUTGOING, Expiry::of_chain(&found)),
+                _ => (
+                    CertificateFacts::AUTHORITY,
+                    Expiry::of_authorities(&found, now),
+                ),
+            };
+            Some(certificate_facts(kind, setting, expiry?, now))
+        });
+        ResourceFacts {
+            certificates: certificates.collect(),
+            folders: self.folders.iter().filter_map(Folder::facts).collect(),
+        }
+    }
+
+    /// Checks the resources now, and returns the warnings. Blocks.
+    pub fn warnings(&self) -> Vec<String> {
+        let now = Timestamp::now().seconds;
+        self.facts(now).warnings(now)
+    }
+}
+
+impl ResourceFacts {
+    /// Returns a warning for each certificate that is due, and each folder that is short of space.
+    pub fn warnings(&self, now: i64) -> Vec<String> {
+        let due = self
+            .certificates
+            .iter()
+            .filter(|certificate| certificate.is_due);
+        due.map(|certificate| certificate.describe(now))
+            .chain(self.folders.iter().filter_map(FolderFacts::warning))
+            .collect()
+    }
+}
+
+/// Converts the `expiry` of a certificate from `source`, as of the Unix time `now`.
+pub fn certificate_facts(kind: &str, source: &str, expiry: Expiry, now: i64) -> CertificateFacts {
+    CertificateFacts {
+        kind: kind.to_owned(),
+        source: source.to_owned(),
+        is_due: expiry.is_due(now),
+        expires: expiry.at,
+        subject: expiry.subject,
+    }
+}

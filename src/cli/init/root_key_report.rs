@@ -1,0 +1,82 @@
+//! Tells the operator what opens the root keys of newly written nodes, and what these nodes still need to start.
+
+use std::path::Path;
+
+use super::node_config::NodeConfig;
+use crate::cli::terminal::output::{print_labeled_error, print_note};
+use crate::config::edit;
+use crate::node::{KeyProtection, RootKeyFile, service_list};
+
+#[derive(PartialEq)]
+enum Line {
+    Note(String),
+    Warning(String),
+}
+
+/// Prints the report on standard error. `active` is the ID of the root key of the cluster that the nodes will join, if any.
+pub(super) fn print(nodes: &[NodeConfig], active: Option<&str>) {
+    let lines = Vec::from_iter(nodes.iter().flat_map(|node| lines(node, active)));
+    for (index, line) in lines.iter().enumerate() {
+        match line {
+            _ if lines[..index].contains(line) => {}
+            Line::Note(text) => print_note(text),
+            Line::Warning(text) => print_labeled_error("WARNING:", text),
+        }
+    }
+}
+
+fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
+    let Some(keys) = root_keys(node) else {
+        let note = "the root key is not in a file of the node's directory; 'kes server --check' shows what opens it";
+        return vec![Line::Note(note.to_owned())];
+    };
+    let services =
+        edit::keys(node.text.expose(), &["cluster", "root_key", "unseal"]).unwrap_or_default();
+    let mut lines = Vec::new();
+    for key in &keys {
+        lines.push(Line::Note(key.to_string()));
+        let missing = key.unconfigured_services(&services);
+        if key.shares().is_some() && missing.len() == key.services().count() {
+            lines.push(Line::Note(format!(
+                "after the start, enter the shares of root key {} with 'kes cluster unseal'",
+                key.id()
+            )));
+        }
+        let purpose = if key.can_open_with(&services) {
+            "to keep that way to start a node"
+        } else {
+            "before you start a node"
+        };
+        lines.extend(service_list(missing).map(|missing| {
+            Line::Warning(format!(
+                "add {missing} to `cluster.root_key.unseal` {purpose}; see deploy/auto-unseal.md"
+            ))
+        }));
+        lines.extend(key.unable_services(&services).map(|problem| {
+            Line::Warning(format!("{problem}; use the root key file of the cluster's nodes, or run 'kes cluster root-key wrap'"))
+        }));
+    }
+    if keys.len() > 1 {
+        lines.push(Line::Note(
+            "a new node must open all of these root keys at its first start".to_owned(),
+        ));
+    }
+    if let Some(active) =
+        active.filter(|active| keys.iter().all(|key| key.id().to_string() != *active))
+    {
+        lines.push(Line::Warning(format!(
+            "the cluster uses root key {active}, which the new node lacks; copy the root key file of a member to {}",
+            node.directory.display()
+        )));
+    }
+    lines
+}
+
+/// Returns the keys of the root key file in the directory of `node`, or `None` if it has no such file.
+fn root_keys(node: &NodeConfig) -> Option<Vec<KeyProtection>> {
+    const SETTING: &str = "cluster.root_key.file";
+    let path = node
+        .directory
+        .join(Path::new(&node.get(SETTING)?).file_name()?);
+    Some(RootKeyFile::read(SETTING, &path).ok()?.protections())
+}

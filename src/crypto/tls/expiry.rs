@@ -1,0 +1,238 @@
+//! Decides which of several certificates expires next, and from when an operator should be warned.
+//!
+//! A certificate is due in the last tenth of its lifetime. Programs that renew certificates act earlier than that.
+
+use std::fs;
+use std::path::Path;
+
+use keswick_base::text::printable::truncate;
+use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
+use zeroize::Zeroizing;
+
+use super::certificate::parse;
+use super::pem;
+
+const DAY: i64 = 24 * 60 * 60;
+
+/// Maximum length of a certificate's subject in a message.
+pub const SUBJECT_BYTES_MAX: usize = 128;
+
+/// Number of trusted certificates above which a file counts as a public bundle, in which some are always about to expire.
+const OWN_AUTHORITIES_MAX: usize = 20;
+
+/// Longest lifetime of a certificate that is never due. Only a program can renew it, and no operator could react in time.
+const SHORT_LIFETIME_MAX: i64 = DAY + 2 * 60 * 60;
+
+/// The end of a certificate.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Expiry {
+    /// Subject of the certificate, possibly truncated.
+    pub subject: String,
+    /// Unix time at which the certificate expires.
+    pub at: i64,
+    /// Unix time from which the certificate should be replaced.
+    due_from: i64,
+}
+
+impl Expiry {
+    fn of(certificate: &X509Certificate<'_>) -> Self {
+        let at = end(certificate);
+        // Replacing an authority takes longer, because all its users are involved.
+        let notice_max = if certificate.is_ca() {
+            90 * DAY
+        } else {
+            30 * DAY
+        };
+        Self {
+            subject: truncate(&certificate.subject().to_string(), SUBJECT_BYTES_MAX).to_owned(),
+            at,
+            due_from: match at - certificate.validity().not_before.timestamp() {
+                ..=SHORT_LIFETIME_MAX => i64::MAX,
+                lifetime => at - (lifetime / 10).min(notice_max),
+            },
+        }
+    }
+
+    /// Returns whether the certificate should be replaced at the Unix time `now`.
+    pub fn is_due(&self, now: i64) -> bool {
+        now >= self.due_from
+    }
+
+    /// Returns the certificate of `chain` that is due first, or `None` if none can be parsed.
+    pub fn of_chain(chain: &[CertificateDer<'_>]) -> Option<Self> {
+        first_due(latest_of_each_key(parse_all(chain)))
+    }
+
+    /// Returns the issuer in a server's `chain` that is due first, or `None` without issuers. Of the `authorities`, those count
+    /// that have issued a certificate of the chain. Like the server's own certificate, an issuer is due for at least 14 days.
+    pub fn of_issuers(
+        chain: &[CertificateDer<'_>],
+        authorities: &[CertificateDer<'_>],
+    ) -> Option<Self> {
+        let (chain, mut issuers) = (parse_all(chain), parse_all(authorities));
+        let (own, others) = chain.split_first()?;
+        issuers.retain(|issuer| {
+            issuer.subject() != own.subject()
+                && chain
+                    .iter()
+                    .any(|issued| issued.issuer() == issuer.subject())
+        });
+        issuers.extend_from_slice(others);
+        first_due(latest_of_each_key(issuers).into_iter().map(|issuer| Self {
+            due_from: issuer.due_from.min(issuer.at - 14 * DAY),
+            ..issuer
+        }))
+    }
+
+    /// Returns the one of the `trusted` certificates that is due first, or `None` for a public bundle. Certificates that have
+    /// expired at `now` count only if no other is left, because they often remain in a file after their replacement.
+    pub fn of_authorities(trusted: &[CertificateDer<'_>], now: i64) -> Option<Self> {
+        let trusted = Some(trusted).filter(|trusted| trusted.len() <= OWN_AUTHORITIES_MAX)?;
+        let (valid, expired): (Vec<_>, Vec<_>) = latest_of_each_key(parse_all(trusted))
+            .into_iter()
+            .partition(|expiry| expiry.at >= now);
+        first_due(valid).or_else(|| expired.into_iter().max_by_key(|expiry| expiry.at))
+    }
+}
+
+fn end(certificate: &X509Certificate<'_>) -> i64 {
+    certificate.validity().not_after.timestamp()
+}
+
+fn parse_all<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
+    certificates
+        .iter()
+        .filter_map(|der| parse(der).ok())
+        .collect()
+}
+
+/// Leaves out the certificates for whose public key there is a renewed one.
+fn latest_of_each_key(mut certificates: Vec<X509Certificate<'_>>) -> Vec<Expiry> {
+    certificates.sort_by_key(|certificate| {
+        (
+            certificate.tbs_certificate.subject_pki.raw,
+            -end(certificate),
+        )
+    });
+    certificates.dedup_by_key(|certificate| certificate.tbs_certificate.subject_pki.raw);
+    certificates.iter().map(Expiry::of).collect()
+}
+
+fn first_due(expiries: impl IntoIterator<Item = Expiry>) -> Option<Expiry> {
+    expiries
+        .into_iter()
+        .min_by_key(|expiry| (expiry.due_from, expiry.at))
+}
+
+/// Returns the certificates in a file, or in the files of a directory. Skips pipes, and files that can't be read: the
+/// code that uses a file reports that. Blocks.
+pub fn certificates_at(path: &Path) -> Vec<CertificateDer<'static>> {
+    let files = match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
+        Err(_) => vec![path.to_owned()],
+    };
+    let contents = files
+        .iter()
+        .filter(|file| file.is_file())
+        .filter_map(|file| fs::read(file).ok().map(Zeroizing::new));
+    let certificates = contents.flat_map(|content| pem::certificates(&content).unwrap_or_default());
+    certificates.take(OWN_AUTHORITIES_MAX + 1).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use rcgen::{BasicConstraints, IsCa};
+
+    use super::*;
+    use crate::api_key::ApiKey;
+    use crate::tls::certificate::{CertificateRequest, Signer, parameters};
+
+    /// Returns a certificate that is valid for the first `days` of 1970.
+    fn certificate_of(key: &ApiKey, days: u64, is_ca: bool) -> CertificateDer<'static> {
+        let request = CertificateRequest {
+            common_name: None,
+            dns: &[],
+            ips: &[],
+            not_after: Duration::ZERO,
+            server_auth: false,
+        };
+        let mut params = parameters(key, &request).expect("parameters");
+        params.not_before = SystemTime::UNIX_EPOCH.into();
+        params.not_after = (SystemTime::UNIX_EPOCH + Duration::from_secs(days * 86_400)).into();
+        if is_ca {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        params
+            .self_signed(&Signer::new(key))
+            .expect("a certificate")
+            .der()
+            .clone()
+    }
+
+    fn certificate(days: u64, is_ca: bool) -> CertificateDer<'static> {
+        certificate_of(&ApiKey::generate().expect("a key"), days, is_ca)
+    }
+
+    fn first_due_day(expiry: Option<Expiry>) -> Option<i64> {
+        let expiry = expiry?;
+        (0..5000).find(|day| expiry.is_due(day * DAY))
+    }
+
+    #[test]
+    fn the_notice_depends_on_the_lifetime() {
+        for (days, is_ca, due) in [
+            (1, false, None),
+            (30, false, Some(27)),
+            (3650, false, Some(3620)),
+            (3650, true, Some(3560)),
+        ] {
+            assert_eq!(
+                first_due_day(Expiry::of_chain(&[certificate(days, is_ca)])),
+                due
+            );
+        }
+        assert_eq!(
+            first_due_day(Expiry::of_chain(&[
+                certificate(1, false),
+                certificate(100, true)
+            ])),
+            Some(90)
+        );
+    }
+
+    #[test]
+    fn only_the_issuers_of_a_server_count() {
+        let (chain, unrelated) = (
+            [certificate(5, false), certificate(20, true)],
+            [certificate(2, true)],
+        );
+        assert_eq!(
+            first_due_day(Expiry::of_issuers(&chain, &unrelated)),
+            Some(6)
+        );
+        assert_eq!(Expiry::of_issuers(&chain[..1], &chain[..1]), None);
+    }
+
+    #[test]
+    fn renewed_expired_and_public_authorities_cause_no_warning() {
+        let key = ApiKey::generate().expect("a key");
+        let trusted = [
+            certificate_of(&key, 10, true),
+            certificate(100, true),
+            certificate_of(&key, 200, true),
+        ];
+        for (day, end) in [(0, 100), (101, 200), (201, 200)] {
+            assert_eq!(
+                Expiry::of_authorities(&trusted, day * DAY).map(|expiry| expiry.at),
+                Some(end * DAY)
+            );
+        }
+        assert_eq!(
+            Expiry::of_authorities(&vec![certificate(10, true); 21], 0),
+            None
+        );
+    }
+}

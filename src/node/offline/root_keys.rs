@@ -1,0 +1,173 @@
+//! Opens and wraps root keys for commands, with the unseal services of a node's configuration.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
+
+use crate::config::{self, KeySource};
+use crate::node::error::NodeError;
+use crate::node::secrets::protection::{KeyProtection, service_list};
+use crate::node::secrets::root_key_file::{self, RootKeyFile, RootKeyLine};
+use crate::node::secrets::unseal::UnsealServices;
+
+/// A root key, and its protection in the file that it came from.
+pub(crate) struct OpenedRootKey {
+    pub(crate) key: RootKey,
+    pub(crate) protection: KeyProtection,
+}
+
+impl From<RootKey> for OpenedRootKey {
+    fn from(key: RootKey) -> Self {
+        Self {
+            protection: KeyProtection::Plain(key.id()),
+            key,
+        }
+    }
+}
+
+/// The section `cluster.root_key` of a node's configuration.
+pub(crate) struct RootKeySettings {
+    /// Place of the node's root keys, or `None` without a configuration.
+    source: Option<KeySource>,
+    services: UnsealServices,
+}
+
+impl RootKeySettings {
+    /// Reads the configuration at `path`. Without one, there are no services and no keys. Must be called on a runtime.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError`] if the configuration is invalid, or has no cluster.
+    pub(crate) fn load(path: Option<&Path>) -> Result<Self, NodeError> {
+        let Some(path) = path else {
+            return Ok(Self {
+                source: None,
+                services: UnsealServices::new(&[])?,
+            });
+        };
+        let cluster = config::load(path)?.cluster;
+        let cluster = cluster.ok_or_else(|| {
+            NodeError::Cluster("the configuration has no section 'cluster'".to_owned())
+        })?;
+        Ok(Self {
+            services: UnsealServices::new(&cluster.unseal)?,
+            source: Some(cluster.root_keys),
+        })
+    }
+
+    /// Opens the keys of `file`, or without one those of the node. Returns a result for each key.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError`] if the node's keys can't be read, or there are none.
+    pub(crate) async fn open(
+        &self,
+        file: Option<RootKeyFile>,
+    ) -> Result<Vec<Result<OpenedRootKey, NodeError>>, NodeError> {
+        let lines = match (file, &self.source) {
+            (Some(file), _) => file.lines,
+            (None, Some(source)) => root_key_file::read(source)?,
+            (None, None) => Vec::new(),
+        };
+        let mut opened = Vec::with_capacity(lines.len());
+        for line in &lines {
+            match line {
+                RootKeyLine::Plain(key) => opened.push(Ok(key.clone().into())),
+                RootKeyLine::Wrapped(wrapped) => opened.push(self.unwrap(wrapped).await),
+                RootKeyLine::InMemory => {}
+            }
+        }
+        match opened.is_empty() {
+            true => Err(NodeError::Cluster(
+                "cluster.root_key: no root key specified".to_owned(),
+            )),
+            false => Ok(opened),
+        }
+    }
+
+    async fn unwrap(&self, wrapped: &WrappedRootKey) -> Result<OpenedRootKey, NodeError> {
+        let protection = KeyProtection::Wrapped(wrapped.clone());
+        let mut problem = match self.services.unwrap(wrapped).await {
+            Ok(key) => return Ok(OpenedRootKey { key, protection }),
+            Err(_) if wrapped.services().next().is_none() => protection.to_string(),
+            Err(_) if self.source.is_none() => {
+                format!("{protection}; to use a service, add '--config'")
+            }
+            Err(error) => error.to_string(),
+        };
+        if wrapped.shares().is_some() {
+            problem += "; to use the key shares, run 'kes cluster root-key combine --out FILE', and name that file in '--key'";
+        }
+        Err(NodeError::Cluster(problem))
+    }
+
+    /// Wraps a key with the services in `chosen`, or with all if that is empty. The key keeps its shares, unless it gets
+    /// `new_shares`. Also returns warnings about each way to open the node's root key that the result lacks.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Cluster`] if there is no service, or a service fails.
+    pub(crate) async fn wrap(
+        &self,
+        OpenedRootKey { key, protection }: &OpenedRootKey,
+        chosen: &[String],
+        new_shares: Option<&ShareSetMetadata>,
+    ) -> Result<(WrappedRootKey, Vec<String>), NodeError> {
+        let (id, mut warnings) = (key.id(), Vec::new());
+        let installed = self.installed_keys().unwrap_or_else(|error| {
+            warnings.push(format!(
+                "{error}; if the root key has key shares there, the result may lack them"
+            ));
+            Vec::new()
+        });
+        // The node's file comes first, because a kept copy may name shares that have been replaced since.
+        let same_key = Vec::from_iter(
+            installed
+                .iter()
+                .filter(|line| line.id() == id)
+                .chain([protection]),
+        );
+        let former_shares = same_key.iter().find_map(|line| line.shares());
+        let mut wrapped = self.services.wrap(key, chosen).await?;
+        if let Some(shares) = new_shares.or(former_shares) {
+            wrapped = wrapped.with_shares(shares.clone());
+        }
+
+        let configured = self.services.names();
+        let mut left_out = BTreeSet::from_iter(same_key.iter().flat_map(|line| line.services()));
+        left_out.extend(configured.iter().map(String::as_str));
+        left_out.retain(|name| wrapped.ciphertext_for(name).is_none());
+        warnings.extend(service_list(left_out).map(|services| {
+            format!("the result leaves out {services}, which cannot open root key {id} from it")
+        }));
+        if new_shares.and(former_shares).is_some() {
+            warnings.push(format!(
+                "nodes with the new file reject the former shares of root key {id}, but their holders can still combine them"
+            ));
+        }
+        if let Some(current) = installed
+            .first()
+            .filter(|line| line.shares().is_some() && wrapped.shares().is_none())
+        {
+            warnings.push(format!(
+                "the node's root key {} has key shares, but root key {id} has none; to keep that way to start a node, use \
+                 'kes cluster root-key split --config'",
+                current.id()
+            ));
+        }
+        let own = Vec::from_iter(installed.iter().map(KeyProtection::id).chain([id]));
+        warnings.extend(self.services.cycle_warnings(&own));
+        Ok((wrapped, warnings))
+    }
+
+    /// Returns the node's root keys. A new cluster has none yet.
+    fn installed_keys(&self) -> Result<Vec<KeyProtection>, NodeError> {
+        let is_absent = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
+        let source = self
+            .source
+            .as_ref()
+            .filter(|source| !source.file().is_some_and(is_absent));
+        source.map_or(Ok(Vec::new()), root_key_file::read_protections)
+    }
+}

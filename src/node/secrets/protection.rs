@@ -1,0 +1,120 @@
+//! Describes what opens a root key: the file alone, unseal services, or key shares.
+
+use std::fmt;
+
+use keswick_crypto::at_rest::{RootKeyId, ShareSetMetadata, WrappedRootKey};
+
+/// A line of a root key file, without any secret. It displays the ways to open the key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum KeyProtection {
+    /// The line is the root key itself.
+    Plain(RootKeyId),
+    Wrapped(WrappedRootKey),
+}
+
+impl KeyProtection {
+    pub(crate) fn id(&self) -> RootKeyId {
+        match self {
+            Self::Plain(id) => *id,
+            Self::Wrapped(wrapped) => wrapped.id(),
+        }
+    }
+
+    /// Returns the wrapped key, or `None` for a plain one.
+    pub(crate) fn wrapped(&self) -> Option<&WrappedRootKey> {
+        match self {
+            Self::Plain(_) => None,
+            Self::Wrapped(wrapped) => Some(wrapped),
+        }
+    }
+
+    /// Returns the set of key shares, or `None` if the key has none.
+    pub(crate) fn shares(&self) -> Option<&ShareSetMetadata> {
+        self.wrapped()?.shares()
+    }
+
+    /// Returns the names of the services that have wrapped the key.
+    pub(crate) fn services(&self) -> impl Iterator<Item = &str> {
+        self.wrapped()
+            .into_iter()
+            .flat_map(WrappedRootKey::services)
+    }
+
+    /// Returns the services that have wrapped the key, but are not among the `configured` ones.
+    pub(crate) fn unconfigured_services(&self, configured: &[String]) -> Vec<&str> {
+        self.services()
+            .filter(|name| !configured.iter().any(|known| known == name))
+            .collect()
+    }
+
+    /// Returns whether a node with the `configured` services has any way to open the key.
+    pub(crate) fn can_open_with(&self, configured: &[String]) -> bool {
+        self.wrapped().is_none_or(|key| {
+            key.shares().is_some()
+                || configured
+                    .iter()
+                    .any(|name| key.ciphertext_for(name).is_some())
+        })
+    }
+
+    /// Names the `configured` services that have not wrapped the key. Returns `None` if all have.
+    pub(crate) fn unable_services(&self, configured: &[String]) -> Option<String> {
+        let unable = configured
+            .iter()
+            .map(String::as_str)
+            .filter(|name| self.services().all(|known| known != *name));
+        let (unable, id) = (service_list(unable)?, self.id());
+        Some(match self {
+            Self::Plain(_) => {
+                format!("root key {id} is stored in plain text, although {unable} could wrap it")
+            }
+            Self::Wrapped(_) => format!("{unable} did not wrap root key {id}, and cannot open it"),
+        })
+    }
+
+    /// Describes the ways to open the key on a node with the `configured` services.
+    pub(crate) fn describe_for(&self, configured: &[String]) -> String {
+        match service_list(self.unconfigured_services(configured)) {
+            Some(missing) => format!("{self}, but `cluster.root_key.unseal` lacks {missing}"),
+            None => self.to_string(),
+        }
+    }
+}
+
+/// Returns a warning if a root key has several lines in `keys`.
+pub(in crate::node) fn repetition(keys: &[KeyProtection]) -> Option<String> {
+    let (_, key) = keys.iter().enumerate().find(|(index, key)| {
+        keys[..*index]
+            .iter()
+            .any(|earlier| earlier.id() == key.id())
+    })?;
+    Some(format!(
+        "root key {} has several lines in `cluster.root_key`: a start needs all of them, only the last key shares count, and a \
+         plain line reveals the key",
+        key.id()
+    ))
+}
+
+/// Formats `names` like "services 'a' and 'b'". Returns `None` if there are none.
+pub(crate) fn service_list<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<String> {
+    match &Vec::from_iter(names)[..] {
+        [] => None,
+        [name] => Some(format!("service '{name}'")),
+        names => Some(format!("services '{}'", names.join("' and '"))),
+    }
+}
+
+impl fmt::Display for KeyProtection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let services = self.services().map(|name| format!("service '{name}'"));
+        let shares = self
+            .shares()
+            .map(|set| format!("{} of its {} key shares", set.threshold(), set.count()));
+        write!(f, "root key {} ", self.id())?;
+        match &Vec::from_iter(services.chain(shares))[..] {
+            [] => f.write_str("is stored in plain text, and needs no service or key shares"),
+            [way] => write!(f, "opens only with {way}"),
+            ways => write!(f, "opens with {}", ways.join(" or ")),
+        }
+    }
+}

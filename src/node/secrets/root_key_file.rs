@@ -1,0 +1,123 @@
+//! Parses root key files, without opening wrapped keys.
+
+use std::fmt::Display;
+use std::path::Path;
+
+use keswick_base::secret::SecretString;
+use keswick_crypto::at_rest::{
+    RootKey, RootKeyError, RootKeyId, WRAPPED_KEY_PREFIX, WrappedRootKey,
+};
+
+use super::protection::KeyProtection;
+use crate::config::KeySource;
+use crate::config::cluster::read_key_file;
+use crate::node::error::NodeError;
+
+/// Placeholder in the root key list for lost keys that the running node still has in memory.
+pub(in crate::node) const IN_MEMORY: &str = "in-memory";
+
+/// One line in a root key file.
+pub(in crate::node) enum RootKeyLine {
+    Plain(RootKey),
+    Wrapped(WrappedRootKey),
+    /// Placeholder for the root keys that exist only in this node's memory.
+    InMemory,
+}
+
+impl RootKeyLine {
+    fn parse(text: &str) -> Result<Self, String> {
+        match text {
+            IN_MEMORY => Ok(Self::InMemory),
+            text if text.starts_with(WRAPPED_KEY_PREFIX) => WrappedRootKey::parse(text)
+                .map(Self::Wrapped)
+                .map_err(|error| error.to_string()),
+            text => RootKey::parse(text)
+                .map(Self::Plain)
+                .map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Returns what opens the key, or `None` for the placeholder.
+    pub(super) fn protection(&self) -> Option<KeyProtection> {
+        match self {
+            Self::Plain(key) => Some(KeyProtection::Plain(key.id())),
+            Self::Wrapped(wrapped) => Some(KeyProtection::Wrapped(wrapped.clone())),
+            Self::InMemory => None,
+        }
+    }
+
+    pub(super) fn id(&self) -> Option<RootKeyId> {
+        match self {
+            Self::Plain(key) => Some(key.id()),
+            Self::Wrapped(wrapped) => Some(wrapped.id()),
+            Self::InMemory => None,
+        }
+    }
+}
+
+/// Reads and parses the root keys from `source`, preserving their order.
+pub(in crate::node) fn read(source: &KeySource) -> Result<Vec<RootKeyLine>, NodeError> {
+    parse(&source.read()?, source.setting_path())
+}
+
+/// Parses the lines of a file. `place` names the file in errors.
+fn parse(texts: &[SecretString], place: &str) -> Result<Vec<RootKeyLine>, NodeError> {
+    let lines = (1..).zip(texts).map(|(number, text)| {
+        RootKeyLine::parse(text.expose()).map_err(|error| invalid(place, number, error))
+    });
+    lines.collect()
+}
+
+/// Returns what opens each root key in `source`.
+pub(in crate::node) fn read_protections(
+    source: &KeySource,
+) -> Result<Vec<KeyProtection>, NodeError> {
+    Ok(read(source)?
+        .iter()
+        .filter_map(RootKeyLine::protection)
+        .collect())
+}
+
+pub(super) fn invalid(place: &str, number: usize, error: impl Display) -> NodeError {
+    NodeError::Cluster(format!("{place}: root key {number}: {error}"))
+}
+
+/// A root key file that a command has read. It has at least one key.
+pub(crate) struct RootKeyFile {
+    pub(in crate::node) lines: Vec<RootKeyLine>,
+    /// The lines of the file, without comments.
+    pub(crate) text: SecretString,
+}
+
+impl RootKeyFile {
+    /// Reads the file at `path`. Errors begin with `origin`, such as the name of a flag.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Cluster`] if the file can't be read, has an invalid line, or has no key.
+    pub(crate) fn read(origin: &str, path: &Path) -> Result<Self, NodeError> {
+        let place = format!("{origin}: {}", path.display());
+        let texts =
+            read_key_file(path).map_err(|error| NodeError::Cluster(format!("{place}: {error}")))?;
+        let lines = parse(&texts, &place)?;
+        if lines.iter().all(|line| line.id().is_none()) {
+            return Err(NodeError::Cluster(format!(
+                "{place}: {}",
+                RootKeyError::Missing
+            )));
+        }
+        let parts = Vec::from_iter(texts.iter().flat_map(|text| [text.expose(), "\n"]));
+        Ok(Self {
+            lines,
+            text: SecretString::new(parts.concat()),
+        })
+    }
+
+    /// Returns what opens each key.
+    pub(crate) fn protections(&self) -> Vec<KeyProtection> {
+        self.lines
+            .iter()
+            .filter_map(RootKeyLine::protection)
+            .collect()
+    }
+}

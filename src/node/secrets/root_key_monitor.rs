@@ -1,0 +1,159 @@
+//! Checks periodically that a running node could open its root keys at a restart, with the root key file as it is now.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
+use keswick_cluster::{KeyShareCollector, RecordSealer, RootKeyAvailability};
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_raft::RaftHandle;
+use keswick_wire::diagnosis::WRAP_OR_REMOVE_SERVICE;
+use tokio::time::{Instant, sleep};
+
+use super::protection::KeyProtection;
+use super::root_key_file::read_protections;
+use super::unseal::UnsealServices;
+use crate::config::{ConfigError, KeySource};
+use crate::node::error::NodeError;
+
+/// How often a running node test-unwraps its root keys, to check that it could restart.
+const UNSEAL_TEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+/// Delay before the next test-unwrap after one has failed.
+const UNSEAL_TEST_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(60);
+
+/// Where a running node would get its root keys from at a restart.
+pub(in crate::node) struct RootKeySource {
+    /// File with the root keys. `None` if they are in the configuration itself.
+    pub(super) file: Option<PathBuf>,
+    /// The root keys at the start or at the last reload.
+    pub(super) keys: Vec<KeyProtection>,
+    pub(super) services: UnsealServices,
+}
+
+impl RootKeySource {
+    /// Reads the root key file again. Returns `None` if none is configured, if it is a pipe, or if the runtime shuts down.
+    async fn read_file(&self) -> Option<(&Path, Result<Vec<KeyProtection>, String>)> {
+        let path = self.file.as_deref()?;
+        let source = KeySource::root_keys_from_file(path);
+        let is_pipe = |path: &Path| path.metadata().is_ok_and(|file| file.file_type().is_fifo());
+        let read = move || (!source.file().is_some_and(is_pipe)).then(|| read_protections(&source));
+        let read = task::spawn_blocking(read).await.ok()??;
+        let read = read.map_err(|error| match error {
+            NodeError::Config(ConfigError::Cluster { problem, .. }) => {
+                let prefix = format!("{}: ", path.display());
+                problem.strip_prefix(&prefix).unwrap_or(&problem).to_owned()
+            }
+            error => error.to_string(),
+        });
+        Some((path, read))
+    }
+}
+
+/// The periodic checks of a node's root keys.
+pub(in crate::node) struct RootKeyMonitor {
+    pub(in crate::node) raft: RaftHandle,
+    pub(in crate::node) source: Published<RootKeySource>,
+    pub(in crate::node) seals: Arc<RecordSealer>,
+    pub(in crate::node) shares: KeyShareCollector,
+    pub(in crate::node) results: Arc<RootKeyAvailability>,
+}
+
+impl RootKeyMonitor {
+    /// Runs the checks. Never returns.
+    pub(in crate::node) async fn run(self) {
+        tokio::join!(self.watch_file(), self.watch_services());
+    }
+
+    async fn watch_file(&self) {
+        loop {
+            sleep(ROOT_KEY_CHECK_INTERVAL).await;
+            let source = self.source.load_full();
+            let Some((path, found)) = source.read_file().await else {
+                continue;
+            };
+            // After a reload in the meantime, the content may be outdated.
+            if let Ok(lines) = &found
+                && Arc::ptr_eq(&source, &self.source.load_full())
+            {
+                self.accept_only_shares_of(lines);
+            }
+            let (place, found) = (path.display().to_string(), found.map(|lines| ids(&lines)));
+            self.raft
+                .local()
+                .with_state(|state| self.results.record_stored_keys(state, &place, &found));
+        }
+    }
+
+    /// Makes a practice run of `kes cluster unseal` accept exactly the shares that a restart with `lines` would accept.
+    fn accept_only_shares_of(&self, lines: &[KeyProtection]) {
+        for key in self.seals.keyring().keys() {
+            let own = lines.iter().filter(|line| line.id() == key.id());
+            match own.rev().find_map(KeyProtection::shares) {
+                Some(set) => {
+                    self.shares.accept_shares_of(key.id(), set);
+                    self.shares.mark_available(key);
+                }
+                None => self.shares.retain(|id| id != key.id()),
+            }
+        }
+    }
+
+    /// Tests the services periodically, after each reload, and when the root key file has changed.
+    async fn watch_services(&self) {
+        let mut tested = None::<(Arc<RootKeySource>, Vec<KeyProtection>, Instant)>;
+        loop {
+            let source = self.source.load_full();
+            let read = source.read_file().await;
+            let keys = read
+                .and_then(|(_, keys)| keys.ok())
+                .unwrap_or_else(|| source.keys.clone());
+            let is_due = tested.as_ref().is_none_or(|(former, former_keys, due)| {
+                !Arc::ptr_eq(former, &source) || *former_keys != keys || Instant::now() >= *due
+            });
+            if is_due {
+                let pause = self.test(&source.services, &keys).await;
+                tested = Some((source, keys, Instant::now() + pause));
+            }
+            sleep(ROOT_KEY_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Lets each service unwrap the `keys`, and returns the time until the next test.
+    async fn test(&self, services: &UnsealServices, keys: &[KeyProtection]) -> Duration {
+        let (mut can_start, mut problems, mut required) = (true, Vec::new(), BTreeSet::new());
+        for wrapped in keys.iter().filter_map(KeyProtection::wrapped) {
+            let (is_open, found) = services.test(wrapped).await;
+            can_start &= is_open;
+            problems.extend(found);
+            required.extend(services.required_root_keys(wrapped));
+        }
+        let own = ids(keys);
+        for warning in services.cycle_warnings(&own) {
+            tracing::warn!("{warning}");
+        }
+        // With several keys, a service may be being replaced.
+        if let [key] = keys
+            && let Some(problem) = key.unable_services(&services.names())
+        {
+            tracing::warn!("{problem}; {WRAP_OR_REMOVE_SERVICE}");
+        }
+        required.retain(|id| !own.contains(id));
+        self.results
+            .record_required_by_services(Vec::from_iter(required));
+        self.results.record_unwrap_result(can_start, &problems);
+        match problems.is_empty() {
+            true => UNSEAL_TEST_INTERVAL,
+            false => UNSEAL_TEST_INTERVAL_AFTER_FAILURE,
+        }
+    }
+}
+
+fn ids(keys: &[KeyProtection]) -> Vec<RootKeyId> {
+    keys.iter().map(KeyProtection::id).collect()
+}

@@ -1,0 +1,88 @@
+//! Facts about certificates that expire, and folders that fill up.
+
+use keswick_base::clock::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// The next certificate to expire in a file, or in the chain of a client.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct CertificateFacts {
+    /// One of `server_issuer`, `authority`, `outgoing` and `client`.
+    pub kind: String,
+    /// The setting that names the file, or the identity of the client.
+    pub source: String,
+    /// Subject of the certificate.
+    pub subject: String,
+    /// Unix time at which the certificate expires.
+    pub expires: i64,
+    /// Whether it is time to replace the certificate.
+    pub is_due: bool,
+}
+
+impl CertificateFacts {
+    /// Kind of an issuer of the server's own certificate.
+    pub const SERVER_ISSUER: &str = "server_issuer";
+    /// Kind of a certificate that is trusted.
+    pub const AUTHORITY: &str = "authority";
+    /// Kind of a certificate that the server presents to another service.
+    pub const OUTGOING: &str = "outgoing";
+    /// Kind of a certificate that a client has presented.
+    pub const CLIENT: &str = "client";
+
+    /// Says which certificate expires when. `now` is the Unix time.
+    pub fn describe(&self, now: i64) -> String {
+        let Self {
+            source, subject, ..
+        } = self;
+        let certificate = match &*self.kind {
+            Self::SERVER_ISSUER => {
+                format!("the issuer '{subject}' of the certificate in '{source}'")
+            }
+            Self::CLIENT => format!("the certificate '{subject}' that a client presents"),
+            _ => format!("the certificate '{subject}' in '{source}'"),
+        };
+        let verb = if self.expires < now {
+            "expired"
+        } else {
+            "expires"
+        };
+        format!(
+            "{certificate} {verb} at {}",
+            Timestamp::from_seconds(self.expires)
+        )
+    }
+}
+
+/// Free space of a folder that a server writes to, other than its data directory.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct FolderFacts {
+    /// One of `audit`, `snapshots` and `keystore`.
+    pub kind: String,
+    /// Path of the folder.
+    pub path: String,
+    /// Free space on the folder's file system.
+    pub free_bytes: u64,
+    /// Free space below which an operator should act.
+    pub low_bytes: u64,
+}
+
+impl FolderFacts {
+    /// Kind of the folder of the audit log.
+    pub const AUDIT: &str = "audit";
+    /// Kind of the folder of the scheduled snapshots.
+    pub const SNAPSHOTS: &str = "snapshots";
+    /// Kind of a folder with key files.
+    pub const KEYSTORE: &str = "keystore";
+
+    /// Returns a warning, or `None` if there is enough space.
+    pub fn warning(&self) -> Option<String> {
+        let Self { kind, path, .. } = self;
+        let (free, low) = (self.free_bytes >> 20, self.low_bytes >> 20);
+        (self.free_bytes < self.low_bytes).then(|| {
+            format!("the {kind} folder '{path}' has {free} MiB free, and should have {low} MiB")
+        })
+    }
+}
