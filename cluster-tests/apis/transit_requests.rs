@@ -82,11 +82,30 @@ async fn a_nonce_is_ignored_and_the_response_of_encrypt_can_be_decrypted() {
         "aGk="
     );
 
-    body["key_version"] = 1.into();
-    assert_eq!(
-        client.send("POST", "transit/encrypt/k", &body).await.status,
-        400
-    );
+    client
+        .send_ok("POST", "transit/keys/k/rotate", &json!({}))
+        .await;
+    body["ciphertext"] =
+        client.send_ok("POST", "transit/encrypt/k", &body).await["ciphertext"].take();
+    for (version, status) in [(1, 400), (2, 200), (3, 400)] {
+        body["key_version"] = version.into();
+        for (path, body) in [
+            ("encrypt", &body),
+            ("rewrap", &body),
+            ("datakey/wrapped", &body),
+            ("encrypt", &json!({"batch_input": [body]})),
+        ] {
+            let response = client
+                .send("POST", &format!("transit/{path}/k"), body)
+                .await;
+            assert_eq!(
+                response.status,
+                status,
+                "{path} {body}: {}",
+                response.text()
+            );
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

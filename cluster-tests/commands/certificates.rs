@@ -221,3 +221,13 @@ fn an_added_node_gets_the_token_secrets() {
         printf 'transit:\n  enabled: true\n  token_secrets: ["%s/node1/token.key"]\n' "$PWD" >>node1/config.yml
         kes cluster add --directory . --files-only node2; cmp node1/token.key node2/token.key"#);
 }
+
+#[test]
+fn an_added_name_stays_in_later_certificates() {
+    let printed =
+        NewCluster::init(1).succeeds(&format!("{RENEW} --add-name kms.test >first; {RENEW}"));
+    assert!(
+        printed.contains("kms.test") && printed.contains("127.0.0.1"),
+        "{printed}"
+    );
+}

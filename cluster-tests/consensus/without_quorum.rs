@@ -143,7 +143,12 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
     )
     .await;
 
-    for (path, status) in [("/v1/ready", 503), ("/v1/ready?decrypt", 200)] {
+    for (path, status) in [
+        ("/v1/ready", 503),
+        ("/v1/ready?decrypt", 200),
+        ("/v1/sys/health", 503),
+        ("/v1/sys/health?standbyok=true", 200),
+    ] {
         assert_eq!(
             admin.get(path).await.expect("a response").status,
             status,

@@ -3,6 +3,7 @@
 mod issuers;
 mod jwt_checks;
 mod tokens;
+mod vault_habits;
 
 use std::sync::Arc;
 

@@ -200,3 +200,107 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
     );
     assert_import(node, &bao, "--dry-run", 3, &["version 1 differs"]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn conflicts_and_missing_rights_change_nothing_and_a_rate_limit_only_delays() {
+    let cluster = start().await;
+    let (node, bao) = (&cluster.nodes[0], start_source(&cluster.nodes[0]));
+    bao.put("sys/mounts/sops", &json!({"type": "transit"}));
+    for path in [
+        "transit/keys/a",
+        "transit/keys/same",
+        "sops/keys/b",
+        "sops/keys/same",
+    ] {
+        bao.put(path, &json!({}));
+    }
+    let both = "--make-exportable --mount transit --mount sops";
+    assert_import(
+        node,
+        &bao,
+        both,
+        1,
+        &["conflict", "\"same\" at \"sops\" and \"transit\""],
+    );
+    bao.put(
+        "sys/policy/no-backup",
+        &json!({"policy": r#"path "transit/keys*" { capabilities = ["list", "read", "update"] }"#}),
+    );
+    for (no_default_policy, reason) in [
+        (false, "lack 'read' on 'transit/backup/a'"),
+        (true, "failed to read the backup"),
+    ] {
+        let created = bao.put(
+            "auth/token/create",
+            &json!({"policies": ["no-backup"], "no_default_policy": no_default_policy}),
+        );
+        node.run.write(
+            "weak.token",
+            created["auth"]["client_token"].as_str().expect("a token"),
+        );
+        for flag in ["--dry-run", ""] {
+            assert_import(
+                node,
+                &bao,
+                &format!("--make-exportable --token-file weak.token {flag} a"),
+                3,
+                &[reason],
+            );
+        }
+    }
+    bao.put(
+        "sys/policy/no-backup",
+        &json!({"policy": r#"path "transit/*" { capabilities = ["list", "read"] }"#}),
+    );
+    assert_import(
+        node,
+        &bao,
+        "--make-exportable --token-file weak.token --dry-run a",
+        3,
+        &["failed to encrypt"],
+    );
+    assert_import(
+        node,
+        &bao,
+        "--token-file hvs.CAESIJ7x0Qn4Zk1",
+        1,
+        &["looks like a secret"],
+    );
+    assert_import(
+        node,
+        &bao,
+        "--make-exportable --dry-run --mount sops",
+        0,
+        &[
+            "also serves the mount \"transit\"",
+            "does not serve the mount \"sops\"",
+        ],
+    );
+    assert_eq!(
+        bao.root_request("GET", "transit/keys/a", &Value::Null)["data"]["exportable"],
+        false
+    );
+    bao.put(
+        "sys/quotas/rate-limit/all",
+        &json!({"rate": 7, "interval": "4s"}),
+    );
+    assert_import(node, &bao, &format!("{both} a b"), 0, &["Keys: 2 copied"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn a_cluster_that_has_just_started_is_not_told_to_update() {
+    let mut cluster = crate::harness::cluster::Cluster::prepare(1);
+    cluster.remove_predefined_keys();
+    let bao = start_source(&cluster.nodes[0]);
+    bao.put("transit/keys/k", &json!({}));
+    cluster.start_all();
+    assert_import(
+        &cluster.nodes[0],
+        &bao,
+        "--make-exportable",
+        0,
+        &["Keys: 1 copied"],
+    );
+}

@@ -11,7 +11,7 @@ cd "$(dirname "$0")/../.."
 
 runs=(bao-cli hvac aws-cli encryption-sdk mongodb ansible-{vault,aws} {sops,tink,terraform}\ {transit,aws} ceph\ sse-{s3,kms})
 for version in "${kube_apiserver_versions[@]}" "${apiserver_library_versions[@]}"; do runs+=("kubernetes $version"); done
-runs+=("login ${kube_apiserver_versions[-1]}")
+runs+=("login ${kube_apiserver_versions[-1]}" spring opentofu two-mounts)
 
 passed=0 failed=0
 for run in "${runs[@]}"; do

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Installs the clients that all.sh tests, in the versions of versions.sh and requirements.txt.
 # Usage: scripts/front-ends/install.sh CLIENTS [PART]...
-# CLIENTS is the target folder. PART is programs, mongodb, kube-apiserver, apiserver-library or ceph; the default is all.
-# Needs micromamba and Go, and for Ceph root and debootstrap.
+# CLIENTS is the target folder. PART is programs, opentofu, spring, mongodb, kube-apiserver, apiserver-library or ceph; the default is all.
+# Needs micromamba, Maven and Go, and for Ceph root and debootstrap.
 set -euo pipefail
 clients=$(realpath -m "${1:?name a folder for the clients}")
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../testing/isolate.sh" --caches --write "$clients" bash "$0" "$@"
@@ -38,7 +38,7 @@ install_ceph() { # ROOT
 }
 
 parts=("${@:2}")
-[ $# -gt 1 ] || parts=(programs mongodb kube-apiserver apiserver-library ceph)
+[ $# -gt 1 ] || parts=(programs opentofu spring mongodb kube-apiserver apiserver-library ceph)
 for part in "${parts[@]}"; do
     echo "== $part"
     case $part in
@@ -46,6 +46,11 @@ for part in "${parts[@]}"; do
         conda_environment programs "${conda_packages[@]}"
         "$clients/programs/bin/python" -m venv "$clients/python"
         "$clients/python/bin/pip" install --quiet --requirement scripts/front-ends/requirements.txt
+        ;;
+    opentofu) conda_environment opentofu "opentofu=$opentofu_version" ;;
+    spring)
+        install -D scripts/front-ends/spring/pom.xml "$clients/spring/pom.xml"
+        mvn --quiet --batch-mode --file "$clients/spring" -Dmaven.repo.local="$clients/maven" dependency:copy-dependencies -DoutputDirectory=.
         ;;
     mongodb) conda_environment mongodb "mongodb=$mongodb_version" ;;
     kube-apiserver)

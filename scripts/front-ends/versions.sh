@@ -4,6 +4,7 @@ conda_packages=(
     awscli=2.36.47 etcd=3.4.16 go-sops=3.13.1 python=3.12
     terraform=1.15.5 terraform-provider-aws=6.46.0 terraform-provider-vault=5.9.0
 )
+opentofu_version=1.11.5
 mongodb_version=8.0.23
 # Releases of kube-apiserver that conda-forge has. Newer releases are tested through their library, k8s.io/apiserver.
 kube_apiserver_versions=(1.29.4 1.30.3 1.31.4 1.32.3 1.33.4 1.34.3)

@@ -297,7 +297,8 @@ impl Guard {
                         "the role of the client's login token was removed or changed; the client must log in again"
                     }
                     AuthenticationError::InvalidSignature => {
-                        "the AWS signature is missing or wrong: check access key, secret and clock of the client"
+                        "the AWS signature is missing or wrong: check access key, secret and clock of the client, and that no proxy \
+                         changes the Host header"
                     }
                     AuthenticationError::OtherHost => {
                         "the request is signed for a host that 'aws_kms.hosts' does not list"

@@ -47,10 +47,12 @@ fn grants_any(rule: &Pattern) -> bool {
 
 /// Returns whether the rule can match any request path.
 fn matches_any(rule: &str) -> bool {
-    // Names can't contain whitespace.
     let is_below = |path: &str, route: &str| {
         let name = path.strip_prefix(route).filter(|_| route.ends_with('/'));
-        name.is_some_and(|name| !name.contains(char::is_whitespace))
+        let is_impossible = |char: char| {
+            char.is_whitespace() || char == '$' || char == '/' && route.starts_with("/v1/key/")
+        };
+        name.is_some_and(|name| !name.contains(is_impossible))
     };
     let mut paths = ROUTES
         .iter()
@@ -129,6 +131,12 @@ mod tests {
         ];
         let found = ineffective_rules(&Policy::new(rules, rules));
         assert!(found.is_empty(), "{found:?}");
+    }
+
+    #[test]
+    fn a_key_name_has_no_mount_and_no_variable() {
+        let policy = Policy::new([], ["/v1/key/encrypt/transit/k", "/v1/key/encrypt/${KEY}"]);
+        assert_eq!(ineffective_rules(&policy).len(), 2);
     }
 
     #[test]

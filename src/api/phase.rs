@@ -71,6 +71,14 @@ fn key_availability(api: &Api) -> Phase {
     })
 }
 
+/// Returns whether a node in `phase` decrypts, although it is not ready.
+pub(crate) fn still_decrypts(phase: Phase) -> bool {
+    matches!(
+        phase,
+        Phase::NoQuorum | Phase::DecryptOnly | Phase::DiskFull
+    )
+}
+
 fn is_audit_log_unwritable(api: &Api) -> bool {
     let trail = api.audit.audit_log();
     trail.is_some_and(|trail| trail.refuses(Instant::now()))

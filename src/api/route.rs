@@ -542,7 +542,7 @@ impl RouteSettingsTable {
     }
 
     /// Returns the settings of the Vault transit API, or `None` if it is disabled.
-    pub(crate) fn transit(&self) -> Option<&TransitSettings> {
+    pub fn transit(&self) -> Option<&TransitSettings> {
         self.transit.as_ref()
     }
 

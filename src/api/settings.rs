@@ -3,8 +3,8 @@
 /// Settings of the Vault transit API.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransitSettings {
-    /// Mount path below `/v1/`, without leading or trailing slashes.
-    pub mount: String,
+    /// Mount paths below `/v1/`, without leading or trailing slashes. All have the same keys, and none is below another.
+    pub mounts: Vec<String>,
     /// Whether a token counts only on a connection with a client certificate.
     pub requires_certificate: bool,
 }

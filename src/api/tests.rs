@@ -72,7 +72,7 @@ impl TestApi {
         let console = Console::start("test", std::io::sink()).expect("a thread");
         let (drain, draining) = drain_signal();
         let transit = TransitSettings {
-            mount: "transit".to_owned(),
+            mounts: vec!["transit".to_owned()],
             requires_certificate: false,
         };
         let api = Api::new(Context {

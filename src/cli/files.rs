@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use keswick_base::os::output_file::{self, IfExists, OutputFile, PRIVATE, PUBLIC};
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_base::text::misplaced_secret::{HIDDEN_PATH, looks_like_secret};
 
 /// Maximum size of a key or certificate file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -49,7 +50,15 @@ fn io_error_text(error: &io::Error) -> String {
 ///
 /// [`FileError`] if the file cannot be read or is larger than 1 MiB.
 pub(super) fn read(path: &Path) -> Result<SecretBytes, FileError> {
-    let file = File::open(path).map_err(failed("open", path))?;
+    let is_secret = path.to_str().is_some_and(looks_like_secret) && !path.exists();
+    let file = File::open(path).map_err(failed(
+        "open",
+        if is_secret {
+            Path::new(HIDDEN_PATH)
+        } else {
+            path
+        },
+    ))?;
     read_bounded(file).map_err(failed("read", path))
 }
 

@@ -46,6 +46,16 @@ impl Client {
         }
     }
 
+    /// Returns the mounts of the transit API. Fails if that API is not served at this address.
+    pub async fn transit_mounts(&self) -> Result<Vec<String>, ClientError> {
+        self.get(
+            "/v1/sys/mounts",
+            RESPONSE_BYTES_MAX,
+            keswick_wire::transit::parse_mounts,
+        )
+        .await
+    }
+
     /// Decrypts a ciphertext of Vault, which had `version` in its prefix.
     pub async fn decrypt_from_vault(
         &self,

@@ -28,7 +28,7 @@ use tokio::sync::Semaphore;
 use crate::external::shared_keystore::SharedKeyStore;
 use crate::keys::keystore::RaftKeyStore;
 use crate::keys::limit::key_limit_warning;
-use crate::keys::versions::require_level;
+use crate::keys::versions::catch_up_to_level;
 use crate::migration::MigrationProgress;
 use crate::root_key::availability::RootKeyAvailability;
 use crate::root_key::rotation::{RootRotationResult, RotationError, rotate};
@@ -120,15 +120,13 @@ pub struct ClusterStatusView {
 }
 
 impl ClusterAdmin {
-    /// Checks that the cluster has at least the feature level `level`, as far as this node knows.
+    /// Checks that the cluster has at least the feature level `level`.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Unsupported`] with advice, if the level is lower.
-    pub fn require_level(&self, level: Level) -> Result<(), StoreError> {
-        self.raft
-            .local()
-            .with_state(|state| require_level(state, level))
+    /// [`StoreError::Unsupported`] with advice, if the level is lower. Other errors if this node can't catch up.
+    pub async fn require_level(&self, level: Level) -> Result<(), StoreError> {
+        catch_up_to_level(&self.raft, level).await
     }
 
     /// Creates an admin handle for the cluster. Long-running operations are spawned on `runtime`.

@@ -13,6 +13,7 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError`] if the change is rejected or cannot be committed.
     pub async fn demote(&self, name: &str) -> Result<(), MembershipError> {
+        self.raft().levels().until_first_level().await?;
         self.raft().membership().demote(name).await
     }
 
@@ -22,6 +23,7 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError`] if the member can't lead, or is not elected.
     pub async fn transfer_leadership(&self, name: &str) -> Result<(), MembershipError> {
+        self.raft().levels().until_first_level().await?;
         self.raft().membership().transfer_leadership(name).await
     }
 

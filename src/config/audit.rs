@@ -108,6 +108,13 @@ impl RawAuditConfig {
         if self.path.is_empty() {
             return Err(invalid("audit.file.path", "not specified".to_owned()));
         }
+        // A missing key file is created, so this text would become the name of a file.
+        if self.key.contains("-----BEGIN") && !std::path::Path::new(&self.key).exists() {
+            return Err(invalid(
+                "audit.key",
+                "give the path of a file, not the key itself".to_owned(),
+            ));
+        }
         let key = match self.key.is_empty() {
             true => format!("{}.key", self.path),
             false => self.key,

@@ -113,6 +113,9 @@ pub(crate) enum ConfigError {
         "kesconf: invalid 'transit.mount' '{0}': must be a path such as 'transit' that no other API uses"
     )]
     TransitMount(String),
+    /// A mount of the transit API is below another one, so requests would be ambiguous.
+    #[error("invalid transit.mount: '{0}' is below another mount")]
+    NestedTransitMount(String),
     /// `aws_kms.clients_key` is not a valid key name.
     #[error("kesconf: invalid 'aws_kms.clients_key' '{0}': not a valid name for a key")]
     AwsClientsKey(String),

@@ -14,6 +14,7 @@ use crate::config::cache::RawCacheConfig;
 use crate::config::cluster::RawClusterConfig;
 use crate::config::env::Lookup;
 use crate::config::error::ConfigError;
+use crate::config::ineffective::GivenSettings;
 use crate::config::keystore::RawKeystoreConfig;
 use crate::config::node::{Document, Kind, Node, YamlSubtreeFingerprint, parse_document};
 use crate::config::reader::{Reader, ReaderWarnings};
@@ -49,6 +50,7 @@ pub(super) struct File {
     pub(super) hints: Vec<String>,
     /// The configured settings without secrets, one per line.
     pub(super) listing: String,
+    pub(super) given: GivenSettings,
     pub(super) certificate_files: Vec<(String, std::path::PathBuf)>,
 }
 
@@ -101,9 +103,8 @@ impl File {
     pub(super) fn parse(text: &str, env: Lookup<'_>) -> Result<Self, ConfigError> {
         let Document { root, ignored_from } = parse_document(text)?;
         let mut reader = Reader::new(env);
-        if let Some(at) = ignored_from {
-            let problem = "ignored from here on: indented less than the beginning of the file";
-            reader.hint(at, problem.to_owned());
+        if let Some((at, reason)) = ignored_from {
+            reader.hint(at, format!("ignored from here on: {reason}"));
         }
         let mut file = Self::default();
         let section = reader.section(&root, "", "configuration");
@@ -115,6 +116,7 @@ impl File {
             check_version_of_invalid(&root)?;
         }
         file.certificate_files = std::mem::take(&mut reader.certificate_files);
+        file.given = std::mem::take(&mut reader.given);
         file.listing = std::mem::take(&mut reader.listing).into_text();
         ReaderWarnings {
             warnings: file.warnings,

@@ -59,7 +59,11 @@ impl IdentityReader {
     pub(super) fn list(&mut self, key: &str, texts: &[String]) -> Vec<Identity> {
         let mut identities = Vec::with_capacity(texts.len());
         for text in texts {
-            if let Some(mistake) = describe_mistake(text) {
+            let is_placeholder = text.is_empty() || NO_ADMIN.contains(&text.as_str());
+            let is_usable = is_placeholder || Identity::from_user_input(text).is_key_hash();
+            if let Some(mistake) = describe_mistake(text)
+                .or_else(|| (!is_usable).then(|| "no client can have".to_owned()))
+            {
                 self.warn(format!(
                     "'{key}' has an entry that {mistake}; {IDENTITY_FORMAT_HINT}"
                 ));

@@ -24,6 +24,9 @@ const TTL_MAX: u64 = 24 * 3600;
 /// Directory in which Kubernetes gives a pod its token and the CA of the API server.
 const POD_CREDENTIALS: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
+/// Maximum number of segments in the path of a mount.
+const MOUNT_SEGMENTS_MAX: usize = 4;
+
 /// Mounts that the Vault API always has.
 const BUILT_IN_MOUNTS: [&str; 3] = ["approle", "cert", "token"];
 
@@ -33,7 +36,8 @@ pub(super) fn read(
     transit: &mut Section,
 ) -> BTreeMap<String, MountSettings> {
     read_entries(reader, transit, "login", |reader, name, mount| {
-        let method = optional(reader, mount, "method").unwrap_or_else(|| name.to_owned());
+        let method = optional(reader, mount, "method")
+            .unwrap_or_else(|| name.split('/').next().unwrap_or(name).to_owned());
         let access = IssuerAccess {
             ca: Some(reader.certificate_file(mount, "ca"))
                 .filter(|path| !path.is_empty())
@@ -73,8 +77,15 @@ fn read_entries<T>(
         let mut section = reader
             .section(&node, &path, &path)
             .unwrap_or_else(|| Section::new(&path));
+        // The name of a mount may be a path, as in Vault.
+        let segments_max = if key == "login" {
+            MOUNT_SEGMENTS_MAX
+        } else {
+            1
+        };
+        let is_valid = name.splitn(segments_max, '/').all(is_valid_key_name);
         match read_entry(reader, &name, &mut section) {
-            Ok(entry) if is_valid_key_name(&name) => drop(entries.insert(name, entry)),
+            Ok(entry) if is_valid => drop(entries.insert(name, entry)),
             Ok(_) => reader.record_error(
                 node.at,
                 format!(
@@ -241,6 +252,21 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
     }
 }
 
+/// Returns why the value `text` of the condition `key` is unlikely to match any JWT, or `None` if it may match.
+fn pattern_problem(key: &str, text: &str, is_in_list: bool) -> Option<&'static str> {
+    let is_account = matches!(key, "namespaces" | "service_accounts");
+    let is_name_char = |char| matches!(char, 'a'..='z' | '0'..='9' | '-' | '.' | '*');
+    if text.contains(',') && (is_account || !is_in_list) {
+        Some("which counts as one value with a comma; write a list, such as [a, b]")
+    } else if is_account && !text.chars().all(is_name_char) {
+        Some("which no name in Kubernetes can match")
+    } else if matches!(text, "True" | "TRUE" | "False" | "FALSE") {
+        Some("which does not match a boolean claim; write it in lower case")
+    } else {
+        (text.trim() != text).then_some("which begins or ends with white space")
+    }
+}
+
 /// Reads one pattern or a list of patterns from `node`, which is the setting `key` of `role`.
 fn read_patterns(
     reader: &mut Reader<'_>,
@@ -260,6 +286,12 @@ fn read_patterns(
             return Err(format!(
                 "a value of '{key}' is empty, or has a '*' before its end"
             ));
+        }
+        if let Some(problem) = pattern_problem(key, &text, matches!(node.kind, Kind::Sequence(_))) {
+            reader.warn(
+                item.at,
+                format!("'{}' has the value '{text}', {problem}", role.path_of(key)),
+            );
         }
         reader.listing.add_text(&role.path_of(key), &text);
         patterns.0.insert(text);

@@ -16,6 +16,7 @@ pub(crate) mod env;
 pub(crate) mod error;
 mod file;
 mod identities;
+mod ineffective;
 pub(crate) mod keystore;
 mod lenient_yaml;
 pub(crate) mod level;
@@ -25,6 +26,7 @@ mod look_alikes;
 mod node;
 mod reader;
 mod resolve;
+mod secret_files;
 mod section;
 pub(crate) mod telemetry;
 #[cfg(test)]
@@ -218,8 +220,11 @@ pub(crate) fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigE
     let parsed = file::File::parse(text, env);
     let mut file = parsed.map_err(|error| error.with_hints(look_alikes::look_alike_hints(text)))?;
     let mut hints = std::mem::take(&mut file.hints);
-    resolve::resolve(file).map_err(|error| {
+    let given = std::mem::take(&mut file.given);
+    let mut config = resolve::resolve(file).map_err(|error| {
         hints.extend(look_alikes::look_alike_hints(text));
         error.with_hints(hints)
-    })
+    })?;
+    config.warnings.extend(given.warnings(&config));
+    Ok(config)
 }

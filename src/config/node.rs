@@ -204,9 +204,9 @@ impl Node {
 /// The first document in a YAML file.
 pub(super) struct Document {
     pub(super) root: Rc<Node>,
-    /// Position of any trailing text outside the document, such as lines indented less than the first line. This text
-    /// is ignored, as in MinIO KES.
-    pub(super) ignored_from: Option<Position>,
+    /// Position of any trailing text outside the document, such as lines indented less than the first line, and why
+    /// it is outside. This text is ignored, as in MinIO KES.
+    pub(super) ignored_from: Option<(Position, &'static str)>,
 }
 
 /// Parses the first document in `text` and ignores the rest.
@@ -254,11 +254,24 @@ fn first_document(text: &str) -> Result<Result<Document, ConfigError>, ScanError
 /// Returns the position of any trailing text outside the document. `rest` yields the parser events after the root node.
 fn find_trailing_text<'a>(
     mut rest: impl Iterator<Item = Result<(Event<'a>, Span), ScanError>>,
-) -> Option<Position> {
+) -> Option<(Position, &'static str)> {
+    const SECOND_DOCUMENT: &str =
+        "a line with '---' or '...' has ended the configuration; remove that line";
     while !matches!(rest.next()?.ok()?, (Event::DocumentEnd { .. }, _)) {}
-    let error = rest.next()?.err()?;
-    let goes_on = matches!(error.kind(), ErrorKind::ExpectedDocumentStart);
-    goes_on.then(|| position(error.marker()))
+    rest.find_map(|event| match event {
+        Err(error) if matches!(error.kind(), ErrorKind::ExpectedDocumentStart) => Some((
+            position(error.marker()),
+            "indented less than the beginning of the file",
+        )),
+        Err(error) => Some((position(error.marker()), SECOND_DOCUMENT)),
+        // An empty document has a scalar that was left out.
+        Ok((Event::Scalar { style, .. }, span))
+            if !matches!(style, ScalarStyle::Plain { implicit: true, .. }) =>
+        {
+            Some((position(&span.start), SECOND_DOCUMENT))
+        }
+        Ok(_) => None,
+    })
 }
 
 /// Returns parser options that imitate libyaml, because the parser of MinIO KES is a port of libyaml.
@@ -531,7 +544,7 @@ mod tests {
     #[test]
     fn trailing_text_after_a_fixed_document_is_detected() {
         let document = super::parse_document("  a: \"b\"#c\nd: e").expect("YAML");
-        assert_eq!(document.ignored_from.map(|at| at.line), Some(2));
+        assert_eq!(document.ignored_from.map(|(at, _)| at.line), Some(2));
     }
 
     #[test]

@@ -14,8 +14,10 @@ use zeroize::Zeroizing;
 
 use crate::config::env::{Lookup, reference};
 use crate::config::error::ConfigError;
+use crate::config::ineffective::{GivenSettings, misread_text};
 use crate::config::listing::SettingsListing;
 use crate::config::node::{Kind, Node, Position, Scalar, Tag};
+use crate::config::secret_files::hide_secret_given_as_path;
 use crate::config::section::{IgnoredKey, Section};
 
 /// Maximum number of node visits while reading a document. A long string counts as several visits. Only YAML aliases
@@ -56,6 +58,7 @@ pub(super) struct Reader<'a> {
     visits: usize,
     /// The settings that have been read, without secrets.
     pub(super) listing: SettingsListing,
+    pub(super) given: GivenSettings,
     /// The certificate files that the settings name, each after the path of its setting.
     pub(super) certificate_files: Vec<(String, PathBuf)>,
 }
@@ -70,6 +73,7 @@ impl<'a> Reader<'a> {
             hints: Vec::new(),
             visits: 0,
             listing: SettingsListing::default(),
+            given: GivenSettings::default(),
             certificate_files: Vec::new(),
         }
     }
@@ -265,13 +269,11 @@ impl<'a> Reader<'a> {
     /// Reads a list of strings and resolves environment references.
     pub(super) fn strings(&mut self, section: &mut Section, key: &'static str) -> Vec<String> {
         let items = self.list(section, key, "[]string");
-        let values = items.iter().filter_map(|item| self.value(item, "string"));
-        let texts = Vec::from_iter(values.map(|value| value.text.as_str().to_owned()));
         let path = section.path_of(key);
-        for text in &texts {
-            self.listing.add_text(&path, text);
-        }
-        texts
+        items
+            .iter()
+            .filter_map(|item| Some(self.setting_text(&path, item)?.to_string()))
+            .collect()
     }
 
     /// Reads a list of strings or a single comma-separated string.
@@ -337,11 +339,17 @@ impl<'a> Reader<'a> {
 
     fn text_of(&mut self, section: &mut Section, key: &'static str) -> Zeroizing<String> {
         let node = section.take(key);
-        let value = node.and_then(|node| self.value(&node, "string"));
-        if let Some(value) = &value {
-            self.listing.add_text(&section.path_of(key), &value.text);
-        }
-        value.map_or_else(Zeroizing::default, |value| value.text)
+        node.and_then(|node| self.setting_text(&section.path_of(key), &node))
+            .unwrap_or_default()
+    }
+
+    /// Reads and records `node` as a text of the setting `path`. Returns `None` if it has no text.
+    fn setting_text(&mut self, path: &str, node: &Rc<Node>) -> Option<Zeroizing<String>> {
+        let mut text = self.value(node, "string")?.text;
+        hide_secret_given_as_path(path, &mut text);
+        self.listing.add_text(path, &text);
+        self.given.add(path, node.at, &text);
+        Some(text)
     }
 
     /// Reads `node` as a string. Null yields an empty string.
@@ -368,6 +376,7 @@ impl<'a> Reader<'a> {
             Tag::Str => GoDuration::parse(&value.text),
             _ => None,
         };
+        self.given.add(&section.path_of(key), node.at, &value.text);
         match &parsed {
             Some(duration) => self.listing.add_public(&section.path_of(key), duration),
             None => self.scalar_mismatch(node.at, value.tag, &value.text, KIND),
@@ -395,6 +404,7 @@ impl<'a> Reader<'a> {
                 false
             }
         };
+        self.given.add(&section.path_of(key), node.at, &value.text);
         self.listing.add_public(&section.path_of(key), &is_on);
         is_on
     }
@@ -413,6 +423,9 @@ impl<'a> Reader<'a> {
             return None;
         }
         let Some(name) = reference(text) else {
+            if let Some(problem) = misread_text(text) {
+                self.warn(node.at, format!("the value {problem}"));
+            }
             return Some(Value {
                 text: text.clone(),
                 tag: *tag,

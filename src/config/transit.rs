@@ -1,6 +1,6 @@
 //! The `transit` section, which enables the Vault transit API alongside the KES API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use keswick_login::MountSettings;
@@ -20,8 +20,8 @@ const RESERVED_SEGMENTS: [&str; 12] = [
 
 /// Settings of an enabled transit API.
 pub(crate) struct TransitConfig {
-    /// Mount path below `/v1/`, without leading or trailing slashes.
-    pub mount: String,
+    /// Mount paths below `/v1/`, without leading or trailing slashes. All have the same keys, and none is below another.
+    pub mounts: Vec<String>,
     /// Separate listen address, or `None` to share the address of the KES API.
     pub address: Option<String>,
     /// Whether clients need a certificate even if they have a token.
@@ -37,7 +37,7 @@ pub(crate) struct TransitConfig {
 pub(super) struct RawTransitConfig {
     enabled: bool,
     address: String,
-    mount: String,
+    mounts: Vec<String>,
     require_certificate: bool,
     login: BTreeMap<String, MountSettings>,
     token_secrets: Vec<String>,
@@ -50,7 +50,7 @@ impl RawTransitConfig {
         if let Some(mut transit) = reader.subsection(root, "transit") {
             file.enabled = reader.boolean(&mut transit, "enabled");
             file.address = reader.string(&mut transit, "address");
-            file.mount = reader.string(&mut transit, "mount");
+            file.mounts = reader.comma_separated(&mut transit, "mount");
             file.require_certificate = reader.boolean(&mut transit, "require_certificate");
             file.token_secrets = reader.strings(&mut transit, "token_secrets");
             file.login = login::read(reader, &mut transit);
@@ -73,31 +73,51 @@ impl RawTransitConfig {
 
     /// Validates the section. Returns `None` if the transit API is disabled.
     pub(super) fn resolve(self) -> Result<Option<TransitConfig>, ConfigError> {
-        let mount = match self.mount.trim_matches('/') {
-            "" => MOUNT_DEFAULT,
-            mount => mount,
-        };
-        let mut segments = mount.split('/');
-        let is_taken = segments
-            .next()
-            .is_some_and(|first| RESERVED_SEGMENTS.contains(&first));
-        let is_path = mount.split('/').all(|segment| {
-            !matches!(segment, "" | "." | "..")
-                && segment
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
-        });
-        match is_path && !is_taken {
-            true => Ok(self.enabled.then(|| TransitConfig {
-                mount: mount.to_owned(),
-                address: (!self.address.is_empty()).then_some(self.address),
-                requires_certificate: self.require_certificate,
-                login: self.login,
-                token_secrets: self.token_secrets.into_iter().map(PathBuf::from).collect(),
-            })),
-            false => Err(ConfigError::TransitMount(self.mount)),
+        let mut mounts = self
+            .mounts
+            .iter()
+            .map(|text| resolve_mount(text))
+            .collect::<Result<BTreeSet<_>, _>>()?;
+        if mounts.is_empty() {
+            mounts.insert(MOUNT_DEFAULT);
         }
+        let is_nested = |mount: &&&str| {
+            mount
+                .match_indices('/')
+                .any(|(end, _)| mounts.contains(&mount[..end]))
+        };
+        if let Some(nested) = mounts.iter().find(is_nested) {
+            return Err(ConfigError::NestedTransitMount((*nested).to_owned()));
+        }
+        Ok(self.enabled.then(|| TransitConfig {
+            mounts: mounts.into_iter().map(str::to_owned).collect(),
+            address: (!self.address.is_empty()).then_some(self.address),
+            requires_certificate: self.require_certificate,
+            login: self.login,
+            token_secrets: self.token_secrets.into_iter().map(PathBuf::from).collect(),
+        }))
     }
+}
+
+/// Validates a mount, and returns it without leading or trailing slashes.
+fn resolve_mount(text: &str) -> Result<&str, ConfigError> {
+    let mount = match text.trim_matches('/') {
+        "" => MOUNT_DEFAULT,
+        mount => mount,
+    };
+    let is_taken = mount
+        .split('/')
+        .next()
+        .is_some_and(|first| RESERVED_SEGMENTS.contains(&first));
+    let is_path = mount.split('/').all(|segment| {
+        !matches!(segment, "" | "." | "..")
+            && segment
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
+    });
+    (is_path && !is_taken)
+        .then_some(mount)
+        .ok_or_else(|| ConfigError::TransitMount(text.to_owned()))
 }
 
 #[cfg(test)]
@@ -107,11 +127,11 @@ mod tests {
     fn mount(mount: &str) -> Result<String, String> {
         let file = RawTransitConfig {
             enabled: true,
-            mount: mount.to_owned(),
+            mounts: vec![mount.to_owned()],
             ..RawTransitConfig::default()
         };
         let resolved = file.resolve().map_err(|error| error.to_string())?;
-        Ok(resolved.expect("enabled").mount)
+        Ok(resolved.expect("enabled").mounts.concat())
     }
 
     #[test]

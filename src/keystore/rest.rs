@@ -14,7 +14,12 @@ use crate::remote::{
 };
 
 /// Parts of the error messages of rustls that indicate wrong TLS settings. The HTTP client reports these errors only as text.
-const TLS_MISMATCHES: [&str; 3] = ["certificate", "corrupt message", "unknownca"];
+const TLS_MISMATCHES: [&str; 4] = [
+    "certificate",
+    "does not speak TLS",
+    "corrupt message",
+    "unknownca",
+];
 
 /// Error from opening a remote keystore. Names the setting to check.
 #[derive(Debug, thiserror::Error)]

@@ -10,7 +10,9 @@ use keswick_base::os::os_error;
 use keswick_base::os::watched_files::Reloaded;
 use keswick_base::secret::SecretString;
 use keswick_base::text::decoding;
-use keswick_keystore::remote::{ClientSettings, HttpClient, RemoteError, Request, Roots};
+use keswick_keystore::remote::{
+    ClientSettings, HttpClient, Redirects, RemoteError, Request, Roots,
+};
 use reqwest::Url;
 use reqwest::header::AUTHORIZATION;
 use serde::de::DeserializeOwned;
@@ -70,6 +72,7 @@ impl IssuerClient {
     pub(crate) fn new(address: &Url, access: &IssuerAccess) -> Result<Self, String> {
         let mut settings = ClientSettings {
             requests_max: REQUESTS_MAX,
+            redirects: Redirects::SameOrigin,
             attempt_timeout: TIMEOUT,
             request_timeout: TIMEOUT,
             ..ClientSettings::new("issuer", vec![address.clone()])
@@ -128,6 +131,7 @@ impl IssuerClient {
         let advice = match response.status {
             200 | 201 => return response.json(),
             401 | 403 => if_denied,
+            300..=399 => "only one redirect is followed, and only to the same host and port",
             _ => "unexpected status",
         };
         let what = format!(

@@ -68,6 +68,38 @@ impl Logins {
         }
     }
 
+    /// Returns a warning for each role or secret of the `previous` configuration whose tokens this one rejects.
+    pub fn ended_tokens(&self, previous: &Self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if !self.mounts.is_empty()
+            && previous
+                .secret_ids
+                .first()
+                .is_some_and(|id| !self.secret_ids.contains(id))
+        {
+            warnings.push("'transit.token_secrets' lacks the secret that has signed so far, so its tokens end now".to_owned());
+        }
+        for mount in &previous.mounts {
+            for (name, (_, digest)) in &mount.roles {
+                let change = match self
+                    .mount(mount.name())
+                    .and_then(|mount| mount.roles.get(name))
+                {
+                    Some((_, current)) if current == digest => continue,
+                    Some(_) => {
+                        "was changed, so its tokens end now; restart the agents and applications that keep such a token"
+                    }
+                    None => "was removed, so its tokens end now",
+                };
+                warnings.push(format!(
+                    "'transit.login.{}.roles.{name}' {change}",
+                    mount.name()
+                ));
+            }
+        }
+        warnings
+    }
+
     /// Returns all mounts, sorted by name.
     pub fn mounts(&self) -> &[Mount] {
         &self.mounts

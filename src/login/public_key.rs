@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use jsonwebtoken::jwk::Jwk;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::jwk::{AlgorithmParameters, Jwk};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header};
 use keswick_base::os::os_error;
 use keswick_crypto::tls::pem::{self, PemBlock};
@@ -42,12 +44,19 @@ impl PublicKey {
         if let Some(only) = jwk["alg"].as_str() {
             algorithms.retain(|algorithm| only.parse().ok() == Some(*algorithm));
         }
-        let is_for_signatures = jwk.get("use").is_none_or(|purpose| purpose == "sig");
+        let is_for_signatures = jwk
+            .get("use")
+            .is_none_or(|purpose| purpose == "sig" || purpose == "jwt-svid");
         let jwk = Jwk::deserialize(jwk)
             .ok()
             .filter(|_| is_for_signatures && !algorithms.is_empty())?;
         Some(Self {
-            key: DecodingKey::from_jwk(&jwk).ok()?,
+            key: match &jwk.algorithm {
+                AlgorithmParameters::RSA(rsa) => {
+                    DecodingKey::from_rsa_raw_components(&rsa_number(&rsa.n)?, &rsa_number(&rsa.e)?)
+                }
+                _ => DecodingKey::from_jwk(&jwk).ok()?,
+            },
             id: jwk.common.key_id,
             algorithms,
         })
@@ -99,6 +108,12 @@ impl PublicKey {
             algorithms: AlgorithmFamily::Rsa.algorithms().to_vec(),
         })
     }
+}
+
+/// Decodes a number of an RSA key. Some issuers add padding, or a zero byte for the sign.
+fn rsa_number(text: &str) -> Option<Vec<u8>> {
+    let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()?;
+    Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
 }
 
 /// Reads all keys of the PEM files at `paths`. Fails if a file has no key, or anything but supported keys.

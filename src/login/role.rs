@@ -1,8 +1,9 @@
 //! Roles, which bind service accounts or claims to a policy.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
-use keswick_base::text::printable::is_deceptive;
+use keswick_base::text::printable::{is_deceptive, truncate};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -11,6 +12,9 @@ use crate::settings::Method;
 
 /// Maximum length of a subject, which becomes part of an identity. Kubernetes needs up to 339 bytes.
 const SUBJECT_BYTES_MAX: usize = 512;
+
+/// Maximum length of a claim, and of its accepted values, in the log.
+const LOGGED_BYTES_MAX: usize = 120;
 
 /// Digest of the settings of a role that decide which client gets which rights.
 pub(crate) type RoleDigest = [u8; 16];
@@ -71,6 +75,12 @@ impl Patterns {
     }
 }
 
+impl fmt::Display for Patterns {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(truncate(&json!(self.0).to_string(), LOGGED_BYTES_MAX))
+    }
+}
+
 impl Role {
     /// Checks that the role admits a JWT with `claims`, and returns the subject of the JWT.
     pub(crate) fn admit<'a>(&self, claims: &'a Value) -> Result<&'a str, LoginError> {
@@ -85,10 +95,10 @@ impl Role {
             Binding::ServiceAccounts { namespaces, names } => match service_account(subject) {
                 None => Some("it is not a service account".to_owned()),
                 Some((namespace, _)) if !namespaces.matches(namespace) => {
-                    Some("its namespace is not in 'namespaces'".to_owned())
+                    Some(format!("its namespace is not in 'namespaces' {namespaces}"))
                 }
                 Some((_, name)) => (!names.matches(name))
-                    .then(|| "its name is not in 'service_accounts'".to_owned()),
+                    .then(|| format!("its name is not in 'service_accounts' {names}")),
             },
             Binding::Claims(bound) => bound.iter().find_map(|(name, patterns)| {
                 let claim = match name.starts_with('/') {
@@ -96,7 +106,13 @@ impl Role {
                     false => claims.get(name),
                 };
                 let matches = claim.is_some_and(|claim| patterns.matches_claim(claim));
-                (!matches).then(|| format!("its claim '{name}' is missing or has another value"))
+                (!matches).then(|| {
+                    let value = claim.map_or_else(|| "missing".to_owned(), Value::to_string);
+                    format!(
+                        "its claim '{name}' is {}, and the role requires one of {patterns}",
+                        truncate(&value, LOGGED_BYTES_MAX)
+                    )
+                })
             }),
         };
         match mismatch {

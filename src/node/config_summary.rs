@@ -70,7 +70,7 @@ fn access_settings(config: &Config) -> Settings {
         ("audit", switch(config.audit.is_some())),
         (
             "transit.mount",
-            transit.map_or_else(|| switch(false), |transit| transit.mount.clone()),
+            transit.map_or_else(|| switch(false), |transit| transit.mounts.join(",")),
         ),
         ("aws_kms", switch(config.aws_kms.is_enabled)),
         ("aws_kms.clients_key", config.aws_kms.clients_key.clone()),

@@ -14,7 +14,7 @@ pub(super) fn table(config: &Config) -> RouteSettingsTable {
         timeout: api.timeout,
     });
     let transit = config.transit.as_ref().map(|transit| TransitSettings {
-        mount: transit.mount.clone(),
+        mounts: transit.mounts.clone(),
         requires_certificate: transit.requires_certificate,
     });
     let aws = AwsSettings {
@@ -42,9 +42,18 @@ fn addresses(config: &Config) -> impl Iterator<Item = Option<&String>> {
 ///
 /// # Errors
 ///
-/// [`NodeError::Address`] if an address is invalid, or equals that of the KES API.
+/// [`NodeError::Address`] if an address is invalid, or equals that of the KES API or the cluster.
 pub(super) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis)>, NodeError> {
     let others = other_addresses(config);
+    if let Some(cluster) = &config.cluster
+        && others.contains(&cluster.address)
+        && !cluster.address.ends_with(":0")
+    {
+        return Err(NodeError::Address(format!(
+            "'{}' is 'cluster.address'; give 'transit.address' or 'aws_kms.address' another port",
+            cluster.address
+        )));
+    }
     for other in &others {
         listen_address(other)?;
         if config.address.as_ref() == Some(other) {
@@ -77,6 +86,24 @@ pub(super) fn other_addresses(config: &Config) -> Vec<String> {
 /// Returns whether the main KES API port serves any route to clients without a certificate.
 pub(super) fn main_port_allows_anonymous(config: &Config) -> bool {
     table(config).is_any_open() || addresses(config).any(|address| address.is_none())
+}
+
+/// Returns a warning for each transit mount and each kind of token that works with the `previous` routes only.
+pub(super) fn lost_access_warnings(
+    previous: &RouteSettingsTable,
+    next: &RouteSettingsTable,
+) -> Vec<String> {
+    let mut warnings = next.logins.ended_tokens(&previous.logins);
+    if let (Some(previous), Some(next)) = (previous.transit(), next.transit()) {
+        let removed = previous
+            .mounts
+            .iter()
+            .filter(|mount| !next.mounts.contains(mount));
+        warnings.extend(removed.map(|mount| {
+            format!("'transit.mount' no longer has '{mount}', whose clients get 404 now")
+        }));
+    }
+    warnings
 }
 
 /// Returns a warning for each path in the `api` section that matches no route. The usual cause is a missing or extra

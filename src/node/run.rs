@@ -208,8 +208,13 @@ impl Node {
             policies,
             tls,
             mut routes,
+            mut warnings,
             ..
         } = prepared;
+        warnings.extend(crate::node::routes::lost_access_warnings(
+            &self.routes.load(),
+            &routes,
+        ));
         // Publish the login roles before the policies, so that the token of a changed role never gets its new policy.
         routes.logins.inherit(&self.routes.load().logins);
         self.routes.publish(routes);
@@ -235,7 +240,7 @@ impl Node {
             .configure(prepared.error_levels, prepared.format);
         self.audit_settings
             .configure(prepared.audit_severity, prepared.format);
-        for warning in &prepared.warnings {
+        for warning in &warnings {
             tracing::warn!("{warning}");
         }
         for change in &needs_restart {
@@ -247,7 +252,7 @@ impl Node {
         Ok(AppliedReload {
             keystore_error,
             needs_restart,
-            warnings: prepared.warnings,
+            warnings,
         })
     }
 

@@ -14,6 +14,7 @@ use std::fmt::{Display, Write as _};
 use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::base64;
+use keswick_base::text::redaction::LOGIN_TOKEN_PREFIX;
 use serde::Deserialize;
 use serde::de::MapAccess;
 use serde_json::Value;
@@ -22,7 +23,7 @@ pub use self::batch::{BatchItem, BatchResult, batch_response};
 pub use self::digest::{DigestRequest, parse_digest_request, secret_text_response};
 pub use self::import::{
     BackupRequest, COMPARE_BACKUP_QUERY, HMAC_VERSION_HEADER, IMPORT_BACKUP_QUERY, TransitQuery,
-    VaultOrigin,
+    VaultOrigin, parse_mounts,
 };
 pub use self::settings::{RandomSettings, TokenSettings, TransitKeySettings, parse_settings};
 use crate::object::{self, Members, is_field};
@@ -306,6 +307,12 @@ pub fn token_lookup_response(request: &impl Display, token: &str, others: &Value
     })
 }
 
+/// Returns whether `token` is reported as renewable. No renewal extends a token, but Spring Vault replaces an expiring token
+/// only if it is renewable, and only a login can give the client a new one.
+pub fn is_renewable(token: &str) -> bool {
+    token.starts_with(LOGIN_TOKEN_PREFIX)
+}
+
 /// Encodes a login response. `metadata` is an object of strings that describe the client, and `seconds` is the token's lifetime.
 pub fn login_response(
     request: &impl Display,
@@ -322,7 +329,11 @@ pub fn login_response(
     let _ = write!(text, r#""{token}","accessor":"","policies":["default"],"#);
     text.push_str(r#""token_policies":["default"],"#);
     let _ = write!(text, r#""metadata":{metadata},"#);
-    let _ = write!(text, r#""lease_duration":{seconds},"renewable":false,"#);
+    let renewable = is_renewable(token);
+    let _ = write!(
+        text,
+        r#""lease_duration":{seconds},"renewable":{renewable},"#
+    );
     text.push_str(r#""entity_id":"","token_type":"batch","orphan":true,"#);
     text.push_str(r#""mfa_requirement":null,"num_uses":0}}"#);
     text.push('\n');

@@ -42,6 +42,11 @@ impl IssuerKey {
         json!({"kty": "EC", "crv": "P-256", "kid": self.id, "x": base64url(x), "y": base64url(y)})
     }
 
+    /// Returns the public part of an `RS256` key as a JSON Web Key, with the zero byte that DER has before the modulus.
+    pub(crate) fn rsa_jwk_with_sign_byte(&self) -> Value {
+        json!({"kty": "RSA", "kid": self.id, "n": base64url(&self.key.public_key_raw()[8..8 + 257]), "e": "AQAB"})
+    }
+
     pub(crate) fn sign(&self, claims: &Value) -> String {
         self.sign_with_header(&json!({"alg": self.algorithm, "kid": self.id}), claims)
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::name::is_valid_name;
+use keswick_base::text::misplaced_secret::shorten_secret;
 
 use super::replicated::{Assignment, ReplicatedPolicies};
 use crate::authz::policy::Policy;
@@ -21,7 +22,7 @@ pub enum PolicySetError {
     #[error("kes: policy '{0}' is defined multiple times")]
     DuplicatePolicy(String),
     /// A policy lists an invalid identity.
-    #[error("kes: identity '{0}' is empty, too long or contains invalid characters")]
+    #[error("kes: identity '{}' is empty, too long or contains invalid characters", shorten_secret(.0.as_str()))]
     InvalidIdentity(Identity),
     /// An identity is listed in two policies, or twice in one policy.
     #[error("kes: cannot assign policy '{policy}' to '{identity}': identity already has a policy")]

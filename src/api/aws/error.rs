@@ -28,7 +28,7 @@ pub(super) fn error_reply(error: &ApiError) -> Reply {
                 .into()
         }
         ApiError::Refused(Refusal::NotAuthenticated(_)) => {
-            "the signature does not match the request, or its time is more than 5 minutes off"
+            "the signature does not match the request, or its time is more than 5 minutes off; a proxy must not change the Host header"
                 .into()
         }
         error => status_and_message(error).1,

@@ -51,13 +51,7 @@ pub(crate) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     if let Some(sealed) = api.seal_status() {
         return Err(ApiError::Sealed(sealed));
     }
-    let is_enough = |phase| {
-        request.head.has_flag(DECRYPT_ONLY)
-            && matches!(
-                phase,
-                Phase::NoQuorum | Phase::DecryptOnly | Phase::DiskFull
-            )
-    };
+    let is_enough = |phase| request.head.has_flag(DECRYPT_ONLY) && phase::still_decrypts(phase);
     // Don't wait for a quorum that is known to be lost: the probe could time out.
     if is_enough(phase::last_known(api)) {
         return Ok(Reply::empty());

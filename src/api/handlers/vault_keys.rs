@@ -60,6 +60,7 @@ pub(crate) async fn compare(
     ) {
         cluster
             .require_level(IMPORTED_KEYS_LEVEL)
+            .await
             .map_err(|error| KeyError::store(StoreCall::Create, error))?;
     }
     Ok(compared.map(|()| Reply::empty())?)

@@ -334,7 +334,8 @@ fn handshake_error(error: &io::Error) -> String {
                 .to_owned()
         }
         Some(rustls::Error::AlertReceived(alert)) => format!("{TLS_ALERT_PREFIX}{alert:?}"),
-        Some(rustls::Error::General(reason)) if reason == plain_http::REASON => reason.clone(),
+        Some(rustls::Error::General(reason)) if [plain_http::REASON, plain_http::PROXY_REASON].contains(&&**reason) => reason.clone(),
+Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => "tls: first record does not look like a TLS handshake".to_owned(),
         Some(error) => format!("tls: {}", keswick_base::os::os_error::cause_text(error)),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
         None => keswick_base::os::os_error::reason(error),

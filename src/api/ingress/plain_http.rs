@@ -9,6 +9,9 @@ use tokio::net::TcpStream;
 /// Error message that is logged for a plain HTTP client.
 pub(super) const REASON: &str = "client sent an HTTP request to an HTTPS server";
 
+/// Error message that is logged for a load balancer that uses the PROXY protocol.
+pub(super) const PROXY_REASON: &str = "the connection begins with the PROXY protocol, which is not supported; turn it off in the load balancer";
+
 const PLAIN_HTTP_RESPONSE: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
@@ -16,12 +19,18 @@ const PLAIN_HTTP_RESPONSE: &[u8] =
 const REQUEST_PREFIXES: [&[u8; 5]; 6] =
     [b"GET /", b"HEAD ", b"POST ", b"PUT /", b"DELET", b"OPTIO"];
 
-/// Rejects a connection whose `first` bytes are those of a plain HTTP request. Any other connection is returned unread.
+/// Rejects a connection whose `first` bytes are those of a plain HTTP request or of the PROXY protocol.
+/// Any other connection is returned unread.
 ///
 /// # Errors
 ///
 /// For plain HTTP, responds to the client and returns a TLS error with [`REASON`]. Also returns I/O errors.
 pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<TcpStream> {
+    if matches!(&first, b"PROXY" | b"\r\n\r\n\0") {
+        return Err(io::Error::other(rustls::Error::General(
+            PROXY_REASON.to_owned(),
+        )));
+    }
     if !REQUEST_PREFIXES.contains(&&first) {
         return Ok(stream);
     }

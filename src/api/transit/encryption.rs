@@ -6,10 +6,12 @@
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::version_of;
+use keswick_keys::gateway::StoreCall;
 use keswick_keys::{
-    Decrypt, Encrypt, Generate, KeyRequest, Permission, Rewrap, Transit, UseRequest,
+    Decrypt, Encrypt, Generate, KeyError, KeyRequest, Permission, Rewrap, Transit, UseRequest,
     combine_context, offload_if_large,
 };
+use keswick_keystore::StoreError;
 use keswick_wire::transit::{
     BatchResult, TransitQuery, TransitRequest, ciphertext_response, parse_crypto_request,
     plaintext_response,
@@ -42,7 +44,9 @@ pub(super) async fn encrypt(
         )
         .await;
     }
+    let version = requested_version(&body)?;
     let output = api.keys().use_key(permission, encrypt_input(body)?).await?;
+    check_version(api, request, version, &output.ciphertext)?;
     ciphertext_reply(request, output.ciphertext).await
 }
 
@@ -89,7 +93,9 @@ pub(super) async fn rewrap(
         )
         .await;
     }
+    let version = requested_version(&body)?;
     let output = api.keys().use_key(permission, rewrap_input(body)?).await?;
+    check_version(api, request, version, &output.ciphertext)?;
     ciphertext_reply(request, output.ciphertext).await
 }
 
@@ -106,7 +112,7 @@ pub(super) async fn data_key(
             "batch_input is not supported for data keys; send one request for each",
         ));
     }
-    check_key_version(&body)?;
+    let requested = requested_version(&body)?;
     let bits = body.bits.map(|bits| bits.0);
     let (context, query) = context_of(body, 0);
     let (plaintext, ciphertext) = match bits {
@@ -133,6 +139,7 @@ pub(super) async fn data_key(
         }
         Some(_) => return Err(invalid_request("invalid bit length")),
     };
+    check_version(api, request, requested, &ciphertext)?;
     let id = request.common.info.trace.request;
     let version = version_of(&ciphertext);
     let plaintext = with_plaintext.then(|| plaintext.expose());
@@ -145,7 +152,6 @@ pub(super) async fn data_key(
 }
 
 fn encrypt_input(mut body: TransitRequest) -> Result<Transit<Encrypt>, ApiError> {
-    check_key_version(&body)?;
     let plaintext = body
         .plaintext
         .take()
@@ -167,7 +173,6 @@ fn decrypt_input(mut body: TransitRequest) -> Result<Transit<Decrypt>, ApiError>
 }
 
 fn rewrap_input(body: TransitRequest) -> Result<Transit<Rewrap>, ApiError> {
-    check_key_version(&body)?;
     let Transit(
         Decrypt {
             ciphertext,
@@ -196,13 +201,26 @@ async fn respond_to_batch<'r, R>(
 where
     R: UseRequest + KeyRequest<Target<'r> = KeyName<'r>>,
 {
-    if call != TransitOperation::Decrypt {
-        check_key_version(&body)?;
-    }
-    let run = async |item| {
+    // A request to decrypt may name any version, because the ciphertext decides.
+    let encrypts = call != TransitOperation::Decrypt;
+    let default_version = if encrypts {
+        requested_version(&body)?
+    } else {
+        None
+    };
+    let run = async |item: TransitRequest| {
+        let version = if encrypts {
+            requested_version(&item)?.or(default_version)
+        } else {
+            None
+        };
         let input = input(validate_request(item)?)?;
         let permission = Permission::<R>::of(&request.common)?;
-        Ok(result(api.keys().use_key(permission, input).await?))
+        let result = result(api.keys().use_key(permission, input).await?);
+        if let BatchResult::Ciphertext(_, ciphertext) = &result {
+            check_version(api, request, version, ciphertext)?;
+        }
+        Ok(result)
     };
     // Box the future, so that it doesn't enlarge the future of requests for a single item.
     Box::pin(batch::respond(api, request, call, body, run)).await
@@ -235,15 +253,49 @@ pub(super) fn validate_request(request: TransitRequest) -> Result<TransitRequest
     }
 }
 
-/// Rejects a request to encrypt with a particular key version. A request to decrypt may name any version, because the
-/// ciphertext decides.
-fn check_key_version(request: &TransitRequest) -> Result<(), ApiError> {
-    match request.key_version.map(|version| version.0) {
-        None | Some(Some(0)) => Ok(()),
-        Some(_) => Err(invalid_request(
-            "key_version is not supported; the latest version is always used",
-        )),
+/// Returns the key version with which `request` wants to encrypt, or `None` if it names none.
+fn requested_version(request: &TransitRequest) -> Result<Option<u32>, ApiError> {
+    match request
+        .key_version
+        .map(|version| version.0.map(u32::try_from))
+    {
+        None | Some(Some(Ok(0))) => Ok(None),
+        Some(Some(Ok(version))) => Ok(Some(version)),
+        Some(_) => Err(invalid_request("key_version is not a valid version number")),
     }
+}
+
+/// Checks that a new `ciphertext` has the `requested` key version, if any. Only the latest version encrypts.
+fn check_version(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    requested: Option<u32>,
+    ciphertext: &[u8],
+) -> Result<(), ApiError> {
+    let Some(requested) = requested.filter(|version| *version != version_of(ciphertext)) else {
+        return Ok(());
+    };
+    let latest = version_of(ciphertext);
+    // During a rotation, all nodes have the new version before any of them reports it to a client.
+    let stage = api
+        .cluster
+        .as_ref()
+        .and_then(|cluster| cluster.version_stage(request.resource(), requested));
+    if requested > latest && stage.is_some() {
+        let source = "this node does not encrypt with the new key version yet".into();
+        return Err(KeyError::store(
+            StoreCall::Get,
+            StoreError::Unavailable {
+                store: "cluster",
+                source,
+            },
+        )
+        .into());
+    }
+    Err(ApiError::Unusable(
+        format!("key_version must be the latest version, {latest}; no other version encrypts")
+            .into(),
+    ))
 }
 
 /// Takes the ciphertext out of `request`, with the version in its `vault:vN:` prefix.

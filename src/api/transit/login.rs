@@ -8,7 +8,9 @@ use keswick_base::identity::Identity;
 use keswick_base::text::redaction::LOGIN_TOKEN_PREFIX;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::child_token::ChildToken;
-use keswick_wire::transit::{AppRoleLogin, TokenSettings, login_response, token_lookup_response};
+use keswick_wire::transit::{
+    AppRoleLogin, TokenSettings, is_renewable, login_response, token_lookup_response,
+};
 
 use super::{invalid_request, secret_reply, settings};
 use crate::context::Api;
@@ -197,7 +199,7 @@ pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Resul
         "orphan": true,
         "path": "auth/token/create",
         "policies": ["default"],
-        "renewable": false,
+        "renewable": is_renewable(token),
         "ttl": expiry.map_or(0, seconds_until),
         "type": "batch",
     });

@@ -183,7 +183,7 @@ impl FrontEndOperation for TransitOperation {
             Self::RotateKey => keys::rotate(api, request).await,
             Self::ConfigureKey => keys::configure(api, request, body).await,
             Self::ListKeys => keys::list(api, request).await,
-            Self::Health => Ok(system::health(api)),
+            Self::Health => Ok(system::health(api, request.head.query)),
             Self::SealStatus => Ok(system::seal_status(api)),
             Self::InitStatus => Ok(system::init_status()),
             Self::Leader => Ok(system::leader()),

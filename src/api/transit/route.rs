@@ -243,10 +243,12 @@ impl TransitSettings {
         })
     }
 
-    /// Strips the mount prefix from `path`, which must not include `/v1/`. Returns `None` if the path is outside the
-    /// mount.
+    /// Strips the mount prefix from `path`, which must not include `/v1/`. Returns `None` if the path is outside all
+    /// mounts.
     fn strip_mount<'a>(&self, path: &'a str) -> Option<&'a str> {
-        path.strip_prefix(&*self.mount)?.strip_prefix('/')
+        self.mounts
+            .iter()
+            .find_map(|mount| path.strip_prefix(mount)?.strip_prefix('/'))
     }
 
     /// Translates a Vault request to the KES API. Returns `None` if no handler serves the request path.
@@ -371,7 +373,7 @@ mod tests {
             None => (target, None),
         };
         let settings = TransitSettings {
-            mount: "kms/transit".to_owned(),
+            mounts: vec!["kms/transit".to_owned()],
             requires_certificate: false,
         };
         let head = RequestHead {
@@ -464,7 +466,7 @@ mod tests {
     #[test]
     fn other_paths_are_not_matched() {
         let settings = TransitSettings {
-            mount: "transit".to_owned(),
+            mounts: vec!["transit".to_owned()],
             requires_certificate: false,
         };
         for path in [

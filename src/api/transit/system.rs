@@ -3,10 +3,12 @@
 use keswick_base::clock::Timestamp;
 use keswick_base::phase::Phase;
 use keswick_base::version::VERSION;
+use keswick_wire::transit::weak;
 use serde_json::{Value, json};
 
 use super::data_reply;
 use super::login::require_known_identity;
+use super::route::parameter;
 use crate::context::Api;
 use crate::message::error::ApiError;
 use crate::message::reply::Reply;
@@ -14,9 +16,10 @@ use crate::phase;
 use crate::request::routed_request::RoutedRequest;
 
 /// Handles `sys/health`, which tells load balancers whether this node can serve clients.
-pub(super) fn health(api: &Api) -> Reply {
+pub(super) fn health(api: &Api, query: Option<&str>) -> Reply {
     // Use the last known phase: this route is public, so it must not trigger requests to the keystore or other nodes.
-    let is_ready = phase::last_known(api) == Phase::Ready;
+    let phase = phase::last_known(api);
+    let is_ready = phase == Phase::Ready;
     let is_sealed = api.seal_status().is_some();
     let health = json!({
         "initialized": true,
@@ -27,9 +30,32 @@ pub(super) fn health(api: &Api) -> Reply {
         "server_time_utc": Timestamp::now().seconds,
         "version": VERSION,
     });
-    Reply {
-        status: if is_ready { 200 } else { 503 },
-        ..plain_reply(&health)
+    match health_status(phase, query) {
+        status @ (204 | 205 | 304) => Reply {
+            status,
+            ..Reply::empty()
+        },
+        status => Reply {
+            status,
+            ..plain_reply(&health)
+        },
+    }
+}
+
+/// Returns the status for a node in `phase`. Only a node that still decrypts counts as a standby. Invalid parameters are ignored.
+fn health_status(phase: Phase, query: Option<&str>) -> u16 {
+    let code = |name| {
+        parameter(query, name)?
+            .parse()
+            .ok()
+            .filter(|code| (200..600).contains(code))
+    };
+    let is_standby_ok = weak::boolean(&parameter(query, "standbyok").into()) == Some(true)
+        || query.is_some_and(|query| query.split('&').any(|pair| pair == "standbyok"));
+    match (phase, phase::still_decrypts(phase), is_standby_ok) {
+        (Phase::Ready, ..) | (_, true, true) => code("activecode").unwrap_or(200),
+        (_, true, false) => code("standbycode").unwrap_or(503),
+        _ => 503,
     }
 }
 
@@ -66,7 +92,7 @@ pub(super) fn leader() -> Reply {
     }))
 }
 
-/// Handles `sys/mounts`, which lists the transit engine as the only one.
+/// Handles `sys/mounts`, which lists each mount of the transit API.
 pub(super) async fn mounts(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     require_known_identity(api, request).await?;
     let engine = json!({
@@ -82,11 +108,45 @@ pub(super) async fn mounts(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     let routes = api.routes.load();
     let mounts = routes
         .transit()
-        .map(|settings| (format!("{}/", settings.mount), engine));
+        .into_iter()
+        .flat_map(|settings| &settings.mounts);
+    let mounts = mounts.map(|mount| (format!("{mount}/"), engine.clone()));
     Ok(data_reply(request, &Value::from_iter(mounts)))
 }
 
 /// Returns `body` without the envelope of other Vault responses.
 fn plain_reply(body: &Value) -> Reply {
     Reply::json(body.to_string().into_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_that_decrypts_is_a_standby() {
+        for (query, ready, standby) in [
+            ("", 200, 503),
+            ("standbyok=false&standbycode=x", 200, 503),
+            ("standbyok", 200, 200),
+            ("standbycode=429", 200, 429),
+            (
+                "sealedcode=204&standbyok=true&standbycode=429&activecode=202",
+                202,
+                202,
+            ),
+        ] {
+            let status = |phase| health_status(phase, Some(query));
+            assert_eq!(
+                [Phase::Ready, Phase::NoQuorum, Phase::DecryptOnly].map(status),
+                [ready, standby, standby],
+                "{query}"
+            );
+            assert_eq!(
+                [Phase::Removed, Phase::Stale, Phase::Draining, Phase::Sealed].map(status),
+                [503; 4],
+                "{query}"
+            );
+        }
+    }
 }

@@ -64,6 +64,9 @@ pub fn cause_text(error: &(dyn Error + 'static)) -> String {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(cause))) => {
             return format!("invalid peer certificate: {cause}");
         }
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            return "the server does not speak TLS; check the port, or begin the address of a plain HTTP service with http://".to_owned();
+        }
         _ => return error.to_string(),
     };
     let now = date(time);
@@ -75,6 +78,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn a_server_without_tls_is_named() {
+        let error = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
+        assert!(cause_text(&io::Error::other(error)).contains("http://"));
+    }
 
     #[test]
     fn certificate_validity_errors_show_dates() {

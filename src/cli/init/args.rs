@@ -107,6 +107,9 @@ pub(in crate::cli) struct RenewArgs {
     /// Directory that 'kes init' has written
     #[arg(long, value_name = "DIR", default_value = super::DEFAULT_DIRECTORY)]
     pub(in crate::cli) directory: PathBuf,
+    /// Add a host name or IP address to the certificates, such as that of a load balancer; may be repeated
+    #[arg(long, value_name = "NAME", group = "step", value_parser = |name: &str| super::layout::check_host(name).map(|()| name.to_owned()))]
+    pub(in crate::cli) add_name: Vec<String>,
     /// Step 1 of replacing the authority: create a new one, and add it to servers.crt
     #[arg(long, group = "step", conflicts_with = "nodes")]
     pub(in crate::cli) new_authority: bool,

@@ -34,7 +34,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs `kes cert renew`.
 pub(in crate::cli) fn run(args: &RenewArgs) -> Result<(), Failure> {
-    let directory = Directory::read(&args.directory, &args.nodes)?;
+    let directory = Directory {
+        added_names: &args.add_name,
+        ..Directory::read(&args.directory, &args.nodes)?
+    };
     let has_next = files::exists(&directory.path.join(NEXT_AUTHORITY_FILE))?;
     let text = match &directory.authority {
         _ if args.new_authority => directory.introduce_authority()?,
@@ -52,7 +55,7 @@ pub(in crate::cli) fn run(args: &RenewArgs) -> Result<(), Failure> {
                 directory.shown(AUTHORITY_FILE)
             )));
         }
-        None if args.switch || args.drop_old => {
+        None if args.switch || args.drop_old || !args.add_name.is_empty() => {
             return Err(refused(
                 "there is no authority yet; run the command without this flag first",
             ));
@@ -90,6 +93,8 @@ struct Directory<'a> {
     authority: Option<Authority>,
     trusted: Vec<Certificate>,
     nodes: Vec<Node>,
+    /// Names that renewed certificates get besides their former ones.
+    added_names: &'a [String],
 }
 
 impl<'a> Directory<'a> {
@@ -116,6 +121,7 @@ impl<'a> Directory<'a> {
             authority: read_authority(&path.join(AUTHORITY_FILE))?,
             trusted: read_certificates(&path.join(SERVER_CERTIFICATES))?,
             nodes: Vec::new(),
+            added_names: &[],
         };
         for config in configs {
             let mut node = directory.read_node(config)?;
@@ -323,6 +329,10 @@ impl<'a> Directory<'a> {
     fn renew_node(&self, authority: &Authority, node: &Node) -> Result<String, Failure> {
         let name = &node.place.name;
         let names = ServerNames::of(&node.certificate).map_err(IdentityError::from)?;
+        let names = self
+            .added_names
+            .iter()
+            .fold(names, |names, name| names.with(name));
         let (key, chain) = new_key_pair(Some(authority), &names)?;
         let [key_file, certificate_file] =
             [KEY_FILE, CERTIFICATE_FILE].map(|file| node.config.directory.join(file));

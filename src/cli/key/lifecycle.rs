@@ -321,6 +321,17 @@ pub(in crate::cli) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure
                 true => format!("Key {restored} now also decrypts the data of the removed key"),
                 false => format!("Restored key {restored}"),
             });
+            if args.add
+                && client
+                    .describe_key_with_versions(name)
+                    .await
+                    .is_ok_and(|key| key.imported.is_some())
+            {
+                crate::cli::terminal::output::print_note(
+                    "the imported key alone decides whether 'context' is required or ignored, and only one of the two keys \
+                     verifies HMACs; see 'Conflicts' in deploy/from-vault.md",
+                );
+            }
             Ok(())
         }
     }

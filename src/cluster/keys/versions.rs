@@ -14,12 +14,11 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_keystore::StoreError;
 use keswick_keystore::command::PurgePrecondition;
-use keswick_keystore::versions as stored;
 use keswick_keystore::versions::{
     ScheduledRotation, StoredKey, StoredVersion, VersionState, too_many_versions, unsupported,
 };
+use keswick_keystore::{StoreError, versions as stored};
 use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_machine::{
     KeyRecord, KeySettings, LastUse, Level, MinimumRelease, Op, Outcome, Rejection, RequestId,
@@ -269,9 +268,19 @@ fn next(state: &State, name: &str) -> Option<NextVersion> {
     Some(NextVersion { key, number })
 }
 
+/// Waits for the first level of a new cluster, catches up with the leader, and checks that the level is at least `level`.
+pub(crate) async fn catch_up_to_level(
+    replica: &impl Replica,
+    level: Level,
+) -> Result<(), StoreError> {
+    replica.until_first_level().await.map_err(unavailable)?;
+    replica.read_barrier().await.map_err(unavailable)?;
+    replica.with_state(|state| require_level(state, level))
+}
+
 /// Checks that the cluster has at least the feature level `level`. Some members may be unable to read a change that
 /// needs a higher level than the cluster has.
-pub(crate) fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
+fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
     if state.level() >= level {
         return Ok(());
     }
@@ -289,8 +298,7 @@ impl<R: Replica> RaftKeyStore<R> {
     ///
     /// A change that is built from an older state would be rejected, and the client would take that as final.
     pub(crate) async fn catch_up_to_level(&self, level: Level) -> Result<(), StoreError> {
-        self.raft.read_barrier().await.map_err(unavailable)?;
-        self.raft.with_state(|state| require_level(state, level))
+        catch_up_to_level(&self.raft, level).await
     }
 
     /// Returns the ID of the current key with the given name. Changes refer to this ID, so that they can't affect a

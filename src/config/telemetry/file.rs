@@ -182,6 +182,7 @@ fn read_with<T>(
     if text.is_empty() {
         return None;
     }
+    reader.given.add(&format!("{path}.{key}"), node.at, &text);
     let parsed = parse(&text);
     parsed
         .inspect_err(|problem| reader.record_error(node.at, format!("'{path}.{key}' {problem}")))

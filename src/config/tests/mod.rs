@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::*;
 
 mod cluster;
+mod ineffective;
 mod keystores;
 mod reference;
 mod sample;
@@ -118,7 +119,9 @@ fn the_annotated_sample_parses_to_the_expected_values() {
     assert_eq!(config.api[1].timeout, None);
     assert_eq!(config.log.audit, LogLevel::OFF);
     assert_eq!(config.keys, ["tenant-default", "tenant-backup"]);
-    assert_eq!(config.warnings, Vec::<String>::new());
+    assert!(
+        matches!(&config.warnings[..], [tenant, ca] if tenant.contains("no client can have") && ca.contains("'tls.auth: on'"))
+    );
 }
 
 #[test]
@@ -464,7 +467,7 @@ fn yaml_in_all_its_forms_is_accepted() {
 
     let config = parsed(&valid_file_with(
         "x-rules: &rules\n  allow: &list [/v1/ready]\n  deny: [/v1/a]\npolicy:\n  p:\n    \
-         <<: *rules\n    deny: [/v1/b]\n  q:\n    allow: *list\n    identities: [&id amy]\n  r:\n    \
+         <<: *rules\n    deny: [/v1/b]\n  q:\n    allow: *list\n    identities: [&id _]\n  r:\n    \
          <<: [{deny: [/v1/c]}, *rules]\nkeys:\n  - name: *id\n",
     ));
     assert_eq!(config.policies[0].allow, ["/v1/ready"]);
@@ -472,7 +475,7 @@ fn yaml_in_all_its_forms_is_accepted() {
     assert_eq!(config.policies[1].allow, ["/v1/ready"]);
     assert_eq!(config.policies[2].deny, ["/v1/c"]);
     assert_eq!(config.policies[2].allow, ["/v1/ready"]);
-    assert_eq!(config.keys, ["amy"]);
+    assert_eq!(config.keys, ["_"]);
     assert_eq!(config.warnings, Vec::<String>::new());
 }
 
@@ -687,7 +690,7 @@ fn identities_are_read_in_any_form() {
         let config = read(&of_admin(&format!("identity: {text}")));
         assert!(config.warnings.is_empty(), "{:?}", config.warnings);
     }
-    let policy = format!("policy: {{p: {{identities: [amy, {}]}}}}\n", &IDENTITY[2..]);
+    let policy = format!("policy: {{p: {{identities: [_, {}]}}}}\n", &IDENTITY[2..]);
     assert_eq!(
         read(&valid_file_with(&policy)).warnings,
         [
@@ -759,7 +762,7 @@ fn text_indented_less_than_the_first_line_is_reported() {
     let told = error(&format!("{}{FS}", indent(HEAD)));
     assert!(told.ends_with(&expected), "{told}");
     assert!(
-        parsed(&valid_file_with("---\nfoo: bar\n"))
+        parsed(&valid_file_with("---\n# nothing\n"))
             .warnings
             .is_empty()
     );

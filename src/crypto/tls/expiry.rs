@@ -2,13 +2,11 @@
 //!
 //! A certificate is due in the last tenth of its lifetime. Programs that renew certificates act earlier than that.
 
-use std::fs;
 use std::path::Path;
 
 use keswick_base::text::printable::truncate;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
-use zeroize::Zeroizing;
 
 use super::certificate::parse;
 use super::pem;
@@ -125,18 +123,10 @@ fn first_due(expiries: impl IntoIterator<Item = Expiry>) -> Option<Expiry> {
         .min_by_key(|expiry| (expiry.due_from, expiry.at))
 }
 
-/// Returns the certificates in a file, or in the files of a directory. Skips pipes, and files that can't be read: the
-/// code that uses a file reports that. Blocks.
+/// Returns the certificates in a file, or in the files of a directory. Blocks.
 pub fn certificates_at(path: &Path) -> Vec<CertificateDer<'static>> {
-    let files = match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
-        Err(_) => vec![path.to_owned()],
-    };
-    let contents = files
-        .iter()
-        .filter(|file| file.is_file())
-        .filter_map(|file| fs::read(file).ok().map(Zeroizing::new));
-    let certificates = contents.flat_map(|content| pem::certificates(&content).unwrap_or_default());
+    let certificates = pem::files_at(path)
+        .flat_map(|(_, content)| pem::certificates(&content).unwrap_or_default());
     certificates.take(OWN_AUTHORITIES_MAX + 1).collect()
 }
 

@@ -3,8 +3,7 @@
 
 use http::StatusCode;
 use http::header::LOCATION;
-use keswick_base::os::http_proxy;
-use keswick_base::os::os_error;
+use keswick_base::os::{http_proxy, os_error};
 use keswick_base::secret;
 use keswick_base::trace::TRACEPARENT;
 use keswick_telemetry::traces::{child_span, context_of};
@@ -19,6 +18,7 @@ use super::client::HttpClient;
 use super::error::RemoteError;
 use super::request::Request;
 use super::response::RemoteResponse;
+use crate::remote::client::Redirects;
 
 /// Initial buffer size for a response without a `Content-Length`.
 const CAPACITY: usize = 4096;
@@ -107,12 +107,18 @@ impl HttpClient {
                 | StatusCode::TEMPORARY_REDIRECT
                 | StatusCode::PERMANENT_REDIRECT
         );
-        if !redirects || !self.settings.follows_redirect {
+        if !redirects {
             return None;
         }
         let location = response.headers().get(LOCATION)?.to_str().ok()?;
         let to = from.join(location).ok()?;
-        let is_safe = to.scheme() == "https" || (from.scheme() == "http" && to.scheme() == "http");
+        let is_safe = match self.settings.redirects {
+            Redirects::Never => false,
+            Redirects::SameOrigin => to.origin() == from.origin(),
+            Redirects::AnyHost => {
+                to.scheme() == "https" || (from.scheme() == "http" && to.scheme() == "http")
+            }
+        };
         is_safe.then_some(to)
     }
 }

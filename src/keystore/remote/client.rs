@@ -33,6 +33,17 @@ const REMOTE_REQUESTS_WAITING_MAX: usize = 4096;
 /// requests.
 const REMOTE_HEALTH_CHECKS_MAX: usize = 8;
 
+/// The redirects that a client follows. Their target receives the credentials.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Redirects {
+    /// No redirect is followed.
+    Never,
+    /// Only to the same scheme, host and port.
+    SameOrigin,
+    /// Also to another host, but not from HTTPS to HTTP.
+    AnyHost,
+}
+
 /// Settings of an `HttpClient`.
 #[derive(Clone, Debug)]
 pub struct ClientSettings {
@@ -43,9 +54,8 @@ pub struct ClientSettings {
     pub addresses: Vec<Url>,
     /// Trusted CAs and the client certificate.
     pub tls: TlsOptions,
-    /// Whether to follow one redirect by resending the whole request, even to another host. Enable this only for
-    /// services that need it, because the redirect target receives the credentials.
-    pub follows_redirect: bool,
+    /// Which redirect is followed, once, by resending the whole request.
+    pub redirects: Redirects,
     /// Whether to use the proxy from the environment variables. No proxy is used if all addresses are loopback
     /// addresses.
     pub uses_proxy: bool,
@@ -72,7 +82,7 @@ impl ClientSettings {
             store,
             addresses,
             tls: TlsOptions::default(),
-            follows_redirect: false,
+            redirects: Redirects::Never,
             uses_proxy: true,
             status_of: |answer| answer.status,
             failure_of: FailureScope::of_status,

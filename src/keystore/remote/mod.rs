@@ -38,7 +38,7 @@ mod tls;
 
 pub use circuit::CircuitPhase;
 pub use circuit::CircuitView;
-pub use client::{ClientSettings, HttpClient};
+pub use client::{ClientSettings, HttpClient, Redirects};
 pub use create::{NameLocks, resolve_uncertain_create};
 pub use deleted_names::{RecentlyDeletedNames, WasDeleted};
 pub use error::RemoteError;

@@ -1,6 +1,7 @@
 //! Validates a configuration and loads its resources before anything is changed, so that a mistake in it has no
 //! effect on a running node. A node also starts from such a prepared configuration.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use keswick_access::audit::{AuditLogSettings, OwnChangeRecorder};
@@ -10,6 +11,7 @@ use keswick_api::{AwsSettings, ConfigSummary, PortApis, RouteSettingsTable};
 use keswick_base::clock::Timestamp;
 use keswick_base::name::is_valid_name;
 use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
+use keswick_crypto::tls::pem;
 use keswick_keys::cache::ExpirySettings;
 use keswick_keys::gateway::KeyCreationSettings;
 use keswick_keystore::StoreDescription;
@@ -114,6 +116,7 @@ impl NonKeystoreConfig {
         let mut warnings = config.warnings.clone();
         warnings.extend_from_slice(&config.telemetry.warnings);
         warnings.extend(policies::unmatched_rule_warnings(&policies));
+        warnings.extend(skipped_pem_warnings(config));
         warnings.extend(routes::unmatched_path_warnings(config));
         if let Some(cluster) = &config.cluster {
             if cluster.migrate {
@@ -327,6 +330,29 @@ impl PreparedConfig {
     pub(crate) fn store_description(&self) -> StoreDescription {
         self.keystore.store.describe()
     }
+}
+
+/// Returns a warning for each PEM file of `config` that is used only in part.
+fn skipped_pem_warnings(config: &Config) -> Vec<String> {
+    let certificates = config
+        .certificate_files
+        .iter()
+        .map(|(_, path)| path.clone());
+    let paths = BTreeSet::from_iter(
+        certificates
+            .chain(logins::files(config))
+            .chain([config.tls.key.clone()]),
+    );
+    let files = paths.iter().flat_map(|path| pem::files_at(path));
+    files
+        .filter_map(|(file, content)| {
+            Some(format!(
+                "{}: {}",
+                file.display(),
+                pem::skipped_parts(&content)?
+            ))
+        })
+        .collect()
 }
 
 /// Returns the creator to record for predefined keys.

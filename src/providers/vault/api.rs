@@ -99,7 +99,8 @@ pub(super) fn refusal(answer: &RemoteResponse, what: &str) -> RemoteError {
     let asked = &answer.asked;
     match answer.status {
         403 => {
-            let what = format!("{what} ({asked}, which the token's policies must allow)");
+            let what =
+                format!("{what} ({asked}, which needs a valid token whose policies allow it)");
             answer.refused(&what, extract_error_message)
         }
         _ => answer.refused(what, extract_error_message),

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use keswick_keystore::remote::{
-    ClientSettings, HttpClient, NameLocks, RecentlyDeletedNames, Roots, Session, TlsOptions,
+    ClientSettings, HttpClient, NameLocks, RecentlyDeletedNames, Redirects, Roots, Session,
+    TlsOptions,
 };
 use keswick_keystore::rest::RestOpenError;
 use reqwest::Url;
@@ -134,7 +135,7 @@ fn client(config: &VaultConfig) -> Result<HttpClient, RestOpenError> {
             client_certificate: client_certificate.map(|(key, chain)| (chain, key)),
         },
         // A standby may redirect to the active node.
-        follows_redirect: true,
+        redirects: Redirects::AnyHost,
         status_of,
         ..ClientSettings::new(STORE, addresses)
     };

@@ -66,7 +66,7 @@ impl VaultStore {
 }
 
 /// Returns the capabilities in `needed` that are not `granted`.
-fn missing<'a>(needed: &[&'a str], granted: &[String]) -> Vec<&'a str> {
+pub(super) fn missing<'a>(needed: &[&'a str], granted: &[String]) -> Vec<&'a str> {
     let has = |right: &str| granted.iter().any(|granted| granted == right);
     match has("root") {
         true => Vec::new(),

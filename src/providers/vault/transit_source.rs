@@ -1,11 +1,15 @@
 //! Reads the keys of a transit engine, for `kes key import-vault`.
 
+use std::collections::BTreeMap;
+
 use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
+use keswick_keystore::quota::QuotaWaiter;
 use keswick_keystore::remote::{
-    ClientSettings, HttpClient, RemoteError, RemoteResponse, Request, SecretText, TlsOptions,
+    ClientSettings, HttpClient, Redirects, RemoteError, RemoteResponse, Request, SecretText,
+    TlsOptions,
 };
 use reqwest::Url;
 use serde::Deserialize;
@@ -15,6 +19,7 @@ use serde_json::{Value, json};
 use super::api::{STORE, in_namespace, refusal, with_token};
 use super::path::engine_path;
 use super::wire::{DecryptResponse, EncryptResponse, Names, Reply};
+use crate::vault::rights::missing;
 
 /// A transit engine from which keys are copied.
 pub struct TransitSource {
@@ -23,6 +28,9 @@ pub struct TransitSource {
     namespace: String,
     /// Path of the engine, starting with `/v1/`.
     engine: String,
+    quota: QuotaWaiter,
+    /// Called each time that a request waits for a rate limit.
+    pub on_wait: fn(),
 }
 
 /// The settings of a transit key, which can be read without its backup.
@@ -83,12 +91,14 @@ impl TransitSource {
             address.ok_or("the address must be a URL such as https://vault.example.org:8200")?;
         let settings = ClientSettings {
             tls,
-            follows_redirect: true,
+            redirects: Redirects::AnyHost,
             ..ClientSettings::new(STORE, vec![address])
         };
         Ok(Self {
             client: HttpClient::new(settings).map_err(|error| error.to_string())?,
             token,
+            quota: QuotaWaiter::default(),
+            on_wait: || {},
             namespace: namespace.to_owned(),
             engine: engine_path(&[], mount, &[]).ok_or("the mount must not contain '..'")?,
         })
@@ -107,6 +117,62 @@ impl TransitSource {
                 .send(self.request(Method::GET, &["keys", name]), "read the key")
                 .await?,
         )
+    }
+
+    /// Checks that the token may make the key `name` exportable, read its backup, and prove the copy. Changes nothing.
+    pub async fn check_rights(&self, name: &str, info: &TransitKeyInfo) -> Result<(), RemoteError> {
+        let mount = self.engine.trim_start_matches("/v1/");
+        let mut needed = BTreeMap::from([
+            (format!("{mount}/backup/{name}"), "read"),
+            (format!("{mount}/encrypt/{name}"), "update"),
+            (format!("{mount}/keys/{name}/config"), "update"),
+        ]);
+        let needs_decrypt = info.min_encryption_version > info.min_decryption_version;
+        if needs_decrypt {
+            needed.insert(format!("{mount}/decrypt/{name}"), "update");
+        }
+        let request = Request::new(Method::POST, "/v1/sys/capabilities-self")
+            .json(&json!({"paths": Vec::from_iter(needed.keys())}))?;
+        let granted: BTreeMap<String, Vec<String>> =
+            match self.send(request, "look up the token's capabilities").await {
+                // The token lacks the default policy.
+                Err(RemoteError::Refused { status: 403, .. }) => {
+                    return self.try_rights(name, needs_decrypt).await;
+                }
+                response => data(&response?)?,
+            };
+        let lacking = needed.iter().find(|(path, right)| {
+            granted
+                .get(*path)
+                .is_none_or(|granted| !missing(&[right], granted).is_empty())
+        });
+        lacking.map_or(Ok(()), |(path, right)| {
+            Err(RemoteError::Unusable(format!(
+                "the token's policies lack '{right}' on '{path}'"
+            )))
+        })
+    }
+
+    /// Sends the requests of a copy in a form that the source rejects as invalid only if the token has the right.
+    async fn try_rights(&self, name: &str, needs_decrypt: bool) -> Result<(), RemoteError> {
+        let is_allowed = |result| match result {
+            Err(RemoteError::Refused {
+                status: 400 | 500, ..
+            }) => Ok(()),
+            result => result,
+        };
+        is_allowed(self.backup(name).await.map(drop))?;
+        for operation in ["encrypt"]
+            .into_iter()
+            .chain(needs_decrypt.then_some("decrypt"))
+        {
+            is_allowed(
+                self.put(&[operation, name], &json!({}), operation)
+                    .await
+                    .map(drop),
+            )?;
+        }
+        Ok(())
     }
 
     /// Allows backups and exports of a key. This can't be undone.
@@ -191,14 +257,27 @@ impl TransitSource {
             request.response_bytes_max(REMOTE_LISTING_BYTES_MAX),
             &self.namespace,
         )?;
-        let response = self
-            .client
-            .send(&with_token(request, self.token.expose())?)
-            .await?;
-        match response.status {
-            200..300 => Ok(response),
-            _ => Err(refusal(&response, &format!("failed to {what}"))),
-        }
+        let request = with_token(request, self.token.expose())?;
+        let what = format!("failed to {what}");
+        // The outer error stands for a rate limit.
+        let attempt = || async {
+            match self.client.send(&request).await {
+                Ok(response) if response.status == 429 => {
+                    (self.on_wait)();
+                    Err(refusal(&response, &what).into_store(STORE))
+                }
+                Ok(response) if !(200..300).contains(&response.status) => {
+                    Ok(Err(refusal(&response, &what)))
+                }
+                result => Ok(result),
+            }
+        };
+        let result = self.quota.run(attempt).await;
+        result.map_err(|_| RemoteError::Refused {
+            what,
+            status: 429,
+            message: "the rate limit does not end".to_owned(),
+        })?
     }
 }
 

@@ -10,6 +10,24 @@ use super::weak;
 use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 
+/// Returns the mounts in a response of `sys/mounts`, without their final slashes.
+///
+/// # Errors
+///
+/// [`serde_json::Error`] if the response has another form.
+pub fn parse_mounts(body: &[u8]) -> Result<Vec<String>, serde_json::Error> {
+    #[derive(Deserialize)]
+    struct Mounts {
+        data: std::collections::BTreeMap<String, serde::de::IgnoredAny>,
+    }
+    let mounts: Mounts = serde_json::from_slice(body)?;
+    Ok(mounts
+        .data
+        .keys()
+        .map(|mount| mount.trim_end_matches('/').to_owned())
+        .collect())
+}
+
 /// Query of `/v1/key/import/` for a [`BackupRequest`] that imports the key.
 pub const IMPORT_BACKUP_QUERY: &str = "vault=import";
 

@@ -12,9 +12,9 @@ pub(in crate::cli) struct ImportVaultArgs {
     /// Address of Vault or OpenBao
     #[arg(long, value_name = "URL")]
     pub(super) from: Option<String>,
-    /// Path of the transit engine
+    /// Path of the transit engine; may be repeated
     #[arg(long, value_name = "PATH", default_value = "transit")]
-    pub(super) mount: String,
+    pub(super) mount: Vec<String>,
     /// File with the token for the source; overrides VAULT_TOKEN
     #[arg(long, value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,

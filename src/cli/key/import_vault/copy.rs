@@ -53,7 +53,7 @@ impl From<ClientError> for CopyError {
 /// The two sides of a copy, and its options.
 pub(super) struct Copier<'a> {
     pub(super) source: TransitSource,
-    pub(super) cluster: Client,
+    pub(super) cluster: &'a Client,
     pub(super) args: &'a ImportVaultArgs,
 }
 
@@ -78,7 +78,9 @@ impl Copier<'_> {
                     "the key allows no backup; --make-exportable changes that permanently"
                         .to_owned(),
                 ));
-            } else if self.args.dry_run {
+            }
+            self.source.check_rights(name, &info).await?;
+            if self.args.dry_run {
                 return Ok("would be made exportable and copied");
             }
             self.source.allow_backup(name).await?;

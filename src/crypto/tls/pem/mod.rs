@@ -4,7 +4,11 @@ mod block;
 mod encryption;
 mod pkcs8;
 
+use std::fs;
+use std::path::{Path, PathBuf};
+
 use keswick_base::secret::SecretString;
+use keswick_base::text::decoding;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
@@ -88,6 +92,45 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
         (false, _) => Ok(certificates),
         (true, false) => Err(PemError::NoCertificate(others)),
         (true, true) => Err(PemError::NoPem),
+    }
+}
+
+/// Reads the file `path`, or the files of that directory, for a check. Skips pipes, and files that can't be read: the code that
+/// uses a file reports that. Blocks.
+pub fn files_at(path: &Path) -> impl Iterator<Item = (PathBuf, Zeroizing<Vec<u8>>)> + use<> {
+    let files = match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
+        Err(_) => vec![path.to_owned()],
+    };
+    files
+        .into_iter()
+        .filter(|file| file.is_file())
+        .filter_map(|file| {
+            fs::read(&file)
+                .ok()
+                .map(|content| (file, Zeroizing::new(content)))
+        })
+}
+
+/// Returns which parts of a file are skipped without an error, or `None` if all its blocks can be used.
+pub fn skipped_parts(pem: &[u8]) -> Option<String> {
+    let (blocks, text) = (blocks(pem), decoding::utf8(pem));
+    let count = |marker: &[u8]| {
+        text.windows(marker.len())
+            .filter(|window| *window == marker)
+            .count()
+    };
+    let written = count(b"-BEGIN ").max(count(b"-END "));
+    let is_usable = |block: &&PemBlock| {
+        !block.label.ends_with(CERTIFICATE)
+            || block.label == CERTIFICATE && certificate::spki_of(&block.der).is_ok()
+    };
+    match written.saturating_sub(blocks.iter().filter(is_usable).count()) {
+        0 => (blocks.iter().filter(|block| block.is_private_key()).count() > 1)
+            .then(|| "only the first private key is used".to_owned()),
+        skipped => Some(format!(
+            "{skipped} of {written} PEM blocks are ignored, because they are damaged or have an unsupported form"
+        )),
     }
 }
 

@@ -258,7 +258,7 @@ async fn redirects_are_followed_once_and_only_if_enabled() {
     let strict = client(&[&source]);
     assert_eq!(strict.send(&get("/")).await.expect("an answer").status, 307);
     let mut following = settings(&[&source]);
-    following.follows_redirect = true;
+    following.redirects = crate::remote::Redirects::AnyHost;
     let following = HttpClient::new(following).expect("a client");
     let put = Request::new(Method::PUT, "/").json(&"body").expect("JSON");
     assert_eq!(following.send(&put).await.expect("an answer").status, 200);

@@ -1,0 +1,53 @@
+//! Keeps a secret out of messages if it was written where a path or a name belongs.
+
+use crate::text::redaction::has_key_prefix;
+
+/// Text that an error about a missing file shows instead of its path.
+pub const HIDDEN_PATH: &str = "(hidden, because it looks like a secret; give the path of a file)";
+
+/// Returns whether `text`, which names no file, is more likely a token or a key than a path.
+pub fn looks_like_secret(text: &str) -> bool {
+    let has_extension = text.rsplit_once('.').is_some_and(|(_, end)| end.len() <= 6);
+    let is_path = text.starts_with(['/', '.']) || has_extension;
+    let unusual = text
+        .chars()
+        .filter(|char| char.is_ascii_digit() || char.is_ascii_uppercase())
+        .count();
+    has_key_prefix(text)
+        || text.contains("-----BEGIN")
+        || text.ends_with('=')
+        || !is_path && text.len() >= 16 && unusual >= 4
+}
+
+/// Returns `text`, or only its first characters if it looks like a secret that `redact_keys` doesn't recognize.
+pub fn shorten_secret(text: &str) -> String {
+    match looks_like_secret(text) && !has_key_prefix(text) {
+        true => text.chars().take(6).chain(['…']).collect(),
+        false => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_and_keys_differ_from_paths() {
+        for secret in [
+            "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhIn0.c2lnbmF0dXJl",
+            "3f2504e0-4f89-11d3-9a0c-0305e82c3301",
+            "/k3v+a==",
+            "-----BEGIN X",
+        ] {
+            assert!(!shorten_secret(secret).contains(secret), "{secret}");
+        }
+        for path in [
+            "token",
+            "secrets/kubernetes/token",
+            "reviewer-20261231.token",
+            "/run/3f2504e0-4f89/token",
+        ] {
+            assert!(!looks_like_secret(path), "{path}");
+        }
+    }
+}
