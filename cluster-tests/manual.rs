@@ -16,57 +16,57 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
     (
         "deploy/auto-unseal.md",
         "sudo install -d",
-        "needs systemd: scripts/packages/check-start-order.sh",
+        "needs systemd: cluster-tests/rigs/packages/check-start-order.sh",
     ),
     (
         "deploy/auto-unseal.md",
         "as_kes ",
-        "needs systemd: scripts/packages/check-start-order.sh",
+        "needs systemd: cluster-tests/rigs/packages/check-start-order.sh",
     ),
     (
         "start/installation.md",
         "",
-        "installs programs and services: scripts/packages/check.sh",
+        "installs programs and services: cluster-tests/rigs/packages/check.sh",
     ),
     (
         "deploy/kubernetes.md",
         "",
-        "needs Kubernetes: scripts/containers/kubernetes.sh",
+        "needs Kubernetes: cluster-tests/rigs/containers/kubernetes.sh",
     ),
     (
         "connect/object-stores.md",
         "",
-        "needs MinIO: scripts/object-store/manual.sh",
+        "needs MinIO: cluster-tests/rigs/object-store/manual.sh",
     ),
     (
         "operate/backup.md",
         "kes cluster snapshot ls --config",
-        "needs MinIO: scripts/object-store/snapshots.sh",
+        "needs MinIO: cluster-tests/rigs/object-store/snapshots.sh",
     ),
     (
         "deploy/cluster.md",
         "kes cluster essential-key",
-        "needs MinIO: scripts/object-store/one-node.sh",
+        "needs MinIO: cluster-tests/rigs/object-store/one-node.sh",
     ),
     (
         "deploy/two-sites.md",
         "kes cluster join",
-        "needs MinIO and a slow link: scripts/object-store/two-sites.sh",
+        "needs MinIO and a slow link: cluster-tests/rigs/object-store/two-sites.sh",
     ),
     (
         "deploy/from-static-key.md",
         "",
-        "needs MinIO: scripts/object-store/manual.sh",
+        "needs MinIO: cluster-tests/rigs/object-store/manual.sh",
     ),
     (
         "deploy/from-vault.md",
         "",
-        "needs SeaweedFS: scripts/front-ends/from-vault.sh",
+        "needs SeaweedFS: cluster-tests/rigs/clients/from-vault.sh",
     ),
     (
         "deploy/containers.md",
         "",
-        "needs Docker: scripts/containers/compose.sh",
+        "needs Docker: cluster-tests/rigs/containers/compose.sh",
     ),
     (
         "design/security.md",

@@ -40,7 +40,7 @@ async fn responses_match_those_of_moto() {
 
     let moto_program = std::env::var("KES_TEST_MOTO").expect("moto has started");
     let python = Path::new(&moto_program).with_file_name("python");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/front-ends/aws.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster-tests/rigs/clients/aws.py");
     let mut compare = Command::new(python);
     compare
         .arg(script)

@@ -1,5 +1,5 @@
 //! Tests servers with external keystores. Tests against real services are skipped unless the environment names their
-//! programs; `scripts/suites/stores.sh` installs and runs all of them. Services that can't run locally are faked
+//! programs; `cluster-tests/rigs/keystores/run.sh` installs and runs all of them. Services that can't run locally are faked
 //! ([`keswick_test_services`]).
 
 mod aws_credentials;

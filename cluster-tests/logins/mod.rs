@@ -1,4 +1,4 @@
-//! Tests logins with a JWT. `scripts/front-ends/login.sh` tests them with a real Kubernetes API server and real clients.
+//! Tests logins with a JWT. `cluster-tests/rigs/clients/login.sh` tests them with a real Kubernetes API server and real clients.
 
 mod issuers;
 mod jwt_checks;

@@ -1,4 +1,4 @@
-//! Tests `kes diagnose`, and the log lines and status that must agree with it. `scripts/incidents/run.sh` has more incidents.
+//! Tests `kes diagnose`, and the log lines and status that must agree with it. `cluster-tests/rigs/incidents/run.sh` has more incidents.
 
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;

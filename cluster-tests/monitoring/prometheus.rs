@@ -1,7 +1,7 @@
 //! Tests the dashboard and the alert rules with a real Prometheus. As in the example configuration, it scrapes over
 //! mTLS: a cluster, and an edge server that uses one of the nodes.
 //!
-//! Skipped unless `KES_TEST_PROMETHEUS` is set. `scripts/prometheus/check.sh` downloads Prometheus and runs the test.
+//! Skipped unless `KES_TEST_PROMETHEUS` is set. `cluster-tests/rigs/prometheus/check.sh` downloads Prometheus and runs the test.
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;
@@ -297,7 +297,7 @@ fn render_dashboard_picture(prometheus: &Prometheus, since: Instant) {
     }
     let root = env!("CARGO_MANIFEST_DIR");
     let drawn = Command::new("python3")
-        .arg(format!("{root}/scripts/prometheus/picture.py"))
+        .arg(format!("{root}/cluster-tests/rigs/prometheus/picture.py"))
         .arg(prometheus.address())
         .arg(format!("{root}/scripts/grafana/keswick.json"))
         .arg(since.elapsed().as_secs().to_string())
@@ -685,7 +685,7 @@ async fn overload(stage: &mut MonitoredSetup) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "needs Prometheus and a small disk (scripts/prometheus/check.sh)"]
+#[ignore = "needs Prometheus and a small disk (cluster-tests/rigs/prometheus/check.sh)"]
 async fn every_query_has_data_and_every_alert_fires() {
     let began = Instant::now();
     let mut stage = MonitoredSetup::set_up().await;

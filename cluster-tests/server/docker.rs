@@ -215,7 +215,7 @@ fn the_files_of_docker_compose_agree() {
     assert!(commands > 0, "the manual has no walk-through");
 }
 
-/// `scripts/helm/check.sh` checks that Helm itself renders the same manifests.
+/// `cluster-tests/rigs/helm/check.sh` checks that Helm itself renders the same manifests.
 #[test]
 fn the_helm_chart_version_and_manifests_are_current() {
     let scripts = repository().join("scripts/helm");

@@ -40,7 +40,10 @@ impl Run {
 
     /// Returns the command with which a person repeats this run.
     pub(crate) fn command_line(&self) -> String {
-        format!("scripts/simulation/run.sh {}", self.arguments().join(" "))
+        format!(
+            "cluster-tests/rigs/simulation/run.sh {}",
+            self.arguments().join(" ")
+        )
     }
 
     /// Plays the run in a new process, and returns its report.

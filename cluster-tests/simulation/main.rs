@@ -1,7 +1,7 @@
 //! A deterministic simulation of the cluster: one seed determines the faults, the requests and the order of everything
 //! that the nodes do. `src/docs/design/simulation.md` describes it.
 //!
-//! With the first argument `simulate`, this is the program behind `scripts/simulation/run.sh`. Otherwise it runs the tests.
+//! With the first argument `simulate`, this is the program behind `cluster-tests/rigs/simulation/run.sh`. Otherwise it runs the tests.
 
 #![expect(
     clippy::expect_used,
@@ -63,7 +63,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// Plays the run of one seed. If it fails, searches for a shorter run that fails in the same way.
 #[derive(Parser)]
 #[command(
-    bin_name = "scripts/simulation/run.sh",
+    bin_name = "cluster-tests/rigs/simulation/run.sh",
     args_conflicts_with_subcommands = true,
     arg_required_else_help = true
 )]

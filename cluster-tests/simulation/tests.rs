@@ -11,7 +11,7 @@ use crate::shrink::explain;
 const SEED: u64 = 2;
 
 /// Regression tests: each seed fails if a past fault is reintroduced. The comments name the faults in
-/// `scripts/simulation/planted.toml`, and `plant.py` prints their current seeds.
+/// `cluster-tests/rigs/simulation/planted.toml`, and `plant.py` prints their current seeds.
 const PAST_FAILURES: &[(&str, u64)] = &[
     // cleanup-spins-during-snapshot, follower-of-new-leader-is-up-to-date
     ("no_cleanup_spins_and_no_follower_trusts_a_new_leader", 0),

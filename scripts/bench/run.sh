@@ -18,7 +18,7 @@ cd "$(dirname "$0")/../.."
 
 target=${CARGO_TARGET_DIR:-target}
 if [ "${1-}" = openbao ]; then
-    . scripts/testing/store-servers.sh
+    . cluster-tests/rigs/keystores/servers.sh
 fi
 
 cargo build --release --locked --bin kes

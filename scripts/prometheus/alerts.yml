@@ -1,5 +1,5 @@
 # Alert rules for a cluster of kes. Each has its runbook in src/docs/repair/alerts.md, under its name.
-# scripts/prometheus/check.sh makes every one of them fire.
+# cluster-tests/rigs/prometheus/check.sh makes every one of them fire.
 groups:
   - name: kes
     rules:

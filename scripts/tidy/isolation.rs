@@ -24,7 +24,7 @@ fn scripts_remove_and_mount_files_only_in_a_namespace() {
     let mut files = Vec::from(
         ["lint", "run", "search", "setup", "suites"].map(|name| root.join(".ci").join(name)),
     );
-    super::files_with(&["sh"], &root.join("scripts"), &mut files);
+    files.extend(super::scripts(&["sh"]));
     files.retain(|file| !file.ends_with("scripts/testing/isolate.sh"));
     let mut violations = Vec::new();
     for file in files {

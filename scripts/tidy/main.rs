@@ -130,9 +130,13 @@ const THREAD_EXCEPTIONS: &[&str] = &[
     "cluster/migration/",
 ];
 
+/// Directory of the test programs that `cargo test` doesn't run.
+const RIGS: &str = "cluster-tests/rigs/";
+
 /// Directory of the black-box tests. Only the paths in `WHITE_BOX` may use the crate.
 const BLACK_BOX: &str = "cluster-tests/";
 const WHITE_BOX: &[&str] = &[
+    RIGS,
     "cluster-tests/simulation/",
     "cluster-tests/security/access_matrix.rs",
     "cluster-tests/references/openapi.rs",
@@ -168,7 +172,8 @@ impl Source {
         ) {
             module.pop();
         }
-        let test_file = path.starts_with("cluster-tests/") || path.ends_with("tests.rs");
+        let test_file =
+            path.starts_with(BLACK_BOX) && !path.starts_with(RIGS) || path.ends_with("tests.rs");
         Self {
             path: path.to_owned(),
             below_src,
@@ -517,6 +522,19 @@ fn files_with(extensions: &[&str], folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
+/// Returns the scripts for maintainers and those of the test rigs that have one of `extensions`.
+fn scripts(extensions: &[&str]) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for folder in ["scripts", RIGS] {
+        files_with(
+            extensions,
+            &Path::new(env!("CARGO_MANIFEST_DIR")).join(folder),
+            &mut files,
+        );
+    }
+    files
+}
+
 #[test]
 fn the_source_tree_keeps_its_rules() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -589,9 +607,7 @@ fn the_generated_code_matches_the_proto_files() {
 /// Scripts that are only sourced have no `#!` line and are not executable.
 #[test]
 fn only_scripts_with_a_shebang_are_executable() {
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
-    let mut files = Vec::new();
-    files_with(&["sh", "py"], &scripts, &mut files);
+    let mut files = scripts(&["sh", "py"]);
     assert!(files.len() > 10, "the scripts were not found");
     files.retain(|file| {
         let names_interpreter = std::fs::read(file).expect("script").starts_with(b"#!");

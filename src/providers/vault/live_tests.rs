@@ -1,5 +1,5 @@
 //! Tests of the keystore against a real OpenBao. `KES_TEST_OPENBAO` is the path of its executable.
-//! `scripts/suites/stores.sh` fetches OpenBao and runs them.
+//! `cluster-tests/rigs/keystores/run.sh` fetches OpenBao and runs them.
 
 mod bao;
 mod changed;

@@ -1,5 +1,5 @@
 //! Simulates a crash at every step by copying the data directory. Each copy must open with everything that was
-//! acknowledged until then. A simulated power loss also drops some unsynced data. `scripts/crash/power-cut.sh` tests a
+//! acknowledged until then. A simulated power loss also drops some unsynced data. `cluster-tests/rigs/crash/power-cut.sh` tests a
 //! power loss at every system call.
 
 use std::collections::BTreeMap;

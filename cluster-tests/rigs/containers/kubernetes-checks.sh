@@ -1,0 +1,330 @@
+# The scenarios of kubernetes.sh, which runs this file in the sandbox: bash kubernetes-checks.sh SCENARIO...
+#
+# Each scenario installs the chart into a new namespace with the Pod Security level `restricted`. The API server encrypts
+# Secrets through `kes kubernetes-kms`, with a second cluster of plain processes.
+set -euo pipefail
+: "${KES_ISOLATED:?}"
+. cluster-tests/rigs/containers/checks.sh
+. cluster-tests/rigs/containers/engine.sh
+. cluster-tests/rigs/containers/kubernetes-cluster.sh
+manual=$PWD/src/docs/deploy/kubernetes.md secrets_manual=$PWD/src/docs/connect/kubernetes-secrets.md
+login_manual=$PWD/src/docs/connect/login.md
+
+# Runs a block of commands of the manual.
+follow() { # TITLE NUMBER
+    local code
+    code=$(commands "$manual" "$1" sh "$2")
+    timeout 900 bash -euc "$code"
+}
+k() { kubectl -n kms "$@"; }
+# Writes the manual's kms.yaml, followed by more settings. Of two equal keys, Helm takes the last.
+configure() { { commands "$manual" Install yaml && printf '%s\n' "$@"; } >kms.yaml; }
+upgrade() { configure "$@" && follow 'Change settings and upgrade' 1 >/dev/null; }
+# Prints the name and ID of each voter. An ID belongs to the node's volume.
+voters() { kes cluster status --json | jq -r '.members[] | select(.voter) | "\(.name) \(.id)"' | sort; }
+has_voters() { is_healthy && [ "$(voters | wc -l)" = "$1" ]; }
+# Prints whether the quorum pod's container for a node is ready.
+has_quorum() { k get pod -l app.kubernetes.io/component=quorum -o json | jq ".items[].status.containerStatuses[]? | select(.name == \"$1\").ready"; }
+until_quorum() { retry 120 prints "$2" has_quorum "$1"; } # NODE true|false
+prints() { [ "$("${@:2}")" = "$1" ]; }                    # TEXT COMMAND...
+is_ready() { k wait --for=condition=Ready --timeout 0 "pod/$1"; }
+# Asks the API server whether the disruption budget allows evicting a pod.
+may_evict() {
+    jq -n --arg name "$1" '{apiVersion: "policy/v1", kind: "Eviction", metadata: {$name}}' |
+        kubectl create --raw "/api/v1/namespaces/kms/pods/$1/eviction?dryRun=All" -f - >/dev/null
+}
+volume_of() { echo "/data/volumes/$(k get pvc "$1" -o jsonpath='{.spec.volumeName}')"; }
+
+# Waits until the cluster is healthy with that many nodes, and still has the first key.
+check_cluster() { # NODES
+    k rollout status --timeout 10m statefulset/keswick >/dev/null
+    k rollout status --timeout 5m deployment/keswick-quorum >/dev/null
+    retry 180 has_voters "$1"
+    retry 30 has_first_key
+}
+
+# Keeps a node down: its new pod can't mount the volume.
+stop_node() {
+    local volume
+    volume=$(volume_of "data-$1")
+    mv "$volume" "$volume.away"
+    k delete pod "$1" >/dev/null
+    until_quorum "$1" false
+}
+start_node() {
+    local volume
+    volume=$(volume_of "data-$1")
+    mv "$volume.away" "$volume"
+    k delete pod "$1" >/dev/null
+}
+
+# Adds (-A) or deletes (-D) the rules that cut a node off from the other nodes, but not from clients and the kubelet.
+partition() { # -A|-D NODE
+    local pid port
+    for pid in $(pgrep -f '^/kes server'); do
+        grep -qzx "KES_NODE=$2" "/proc/$pid/environ" || continue
+        for port in --dport --sport; do nsenter --target "$pid" --net iptables "$1" INPUT -p tcp "$port" 7374 -j DROP; done
+    done
+}
+
+use_service() {
+    printf '127.0.0.1 localhost sandbox\n%s keswick.kms.svc\n' "$(k get service keswick -o jsonpath='{.spec.clusterIP}')" >/etc/hosts
+}
+
+# Removes the previous release, and creates the namespace and the Secrets in a new working directory.
+prepare_release() {
+    kubectl delete namespace kms --ignore-not-found >/dev/null
+    cd "$(mktemp -d)"
+    ln -s /data/project/scripts .
+    follow Install 1 >/dev/null
+    follow Install 2 >/dev/null
+    kubectl label namespace kms pod-security.kubernetes.io/{enforce,warn}=restricted >/dev/null
+    KES_API_KEY=$(cat admin.apikey)
+    export KES_SERVER=https://keswick.kms.svc:7373 KES_API_KEY KES_CA_FILE=$PWD/tls.crt
+}
+
+install_release() { # NODES [SETTING...]
+    configure "replicas: $1" "${@:2}"
+    follow Install 3 >/dev/null
+    use_service
+    retry 120 is_healthy
+    create_first_key
+    check_cluster "$1"
+}
+
+scenario_upgrades() {
+    prepare_release
+    install_release 3
+    local members client next='image: {repository: registry.example.org/keswick, tag: next}'
+    members=$(voters)
+
+    step "a new image, while a client uses the Service"
+    (while sleep 0.5; do has_first_key 2>&1 && echo ok || echo failed; done >/logs/client.log) &
+    client=$!
+    upgrade "$next"
+    check_cluster 3
+    kill "$client"
+    sort /logs/client.log | uniq -c
+    [ "$(sort -u /logs/client.log)" = ok ]
+
+    step "snapshots are enabled later"
+    configure "$next" 'snapshots: {enabled: true}'
+    follow 'Back up' 1 >/dev/null
+    check_cluster 3
+    for node in 0 1 2; do k get pod "keswick-$node" -o yaml | grep "claimName: snapshots-keswick-$node" >/dev/null; done
+    retry 120 sh -c 'ls /data/volumes/*/*.snapshot'
+
+    step "three restarts are no crash loop, and change no member"
+    k rollout restart statefulset/keswick >/dev/null
+    check_cluster 3
+    { kes diagnose --json || true; } | tee /logs/diagnose.json | jq -e '[.findings[].code] | index("restarted") and (index("crash_loop") | not)' >/dev/null
+    prints "$members" voters
+}
+
+scenario_quorum() {
+    prepare_release
+    install_release 3
+    local change='config: {log: {error: debug}}'
+    retry 60 may_evict keswick-1
+
+    step "a node is cut off: it stays ready, and no other node may be stopped"
+    partition -A keswick-0
+    until_quorum keswick-0 false
+    is_ready keswick-0 >/dev/null
+    retry 30 fails_with 'disruption budget' may_evict keswick-1
+    fails_with 'not ready: keswick-0\.' upgrade "$change"
+    partition -D keswick-0
+    check_cluster 3
+    retry 60 may_evict keswick-1
+
+    step "a node is down: no other node may be stopped"
+    stop_node keswick-0
+    retry 30 fails_with 'disruption budget' may_evict keswick-1
+    may_evict "$(k get pod -l app.kubernetes.io/component=quorum -o jsonpath='{.items[0].metadata.name}')"
+    fails_with 'not ready: keswick-0\.' upgrade "$change"
+    helm upgrade keswick scripts/helm/keswick -n kms -f kms.yaml --dry-run=server --set allowLossOfMajority=true >/dev/null
+
+    step "two nodes are down: the Service leads to the third for a minute"
+    stop_node keswick-1
+    until_quorum keswick-2 false
+    local end=$((SECONDS + 60))
+    while [ "$SECONDS" -lt "$end" ]; do has_first_key; sleep 1; done
+    fails_with quorum kes key create second
+    fails_with 'disruption budget' may_evict keswick-2
+    start_node keswick-0
+    start_node keswick-1
+    check_cluster 3
+
+    step "a wrong image: the next upgrade repairs it"
+    upgrade 'image: {repository: registry.example.org/keswick, tag: missing}'
+    retry 120 sh -c 'kubectl -n kms get pod keswick-2 | grep -i ImagePull'
+    upgrade
+    check_cluster 3
+
+    step "the quorum pod is missing: an upgrade can't check the majority"
+    k scale deployment/keswick-quorum --replicas=0 >/dev/null
+    k wait --for=delete --timeout 2m pod -l app.kubernetes.io/component=quorum >/dev/null
+    fails_with 'it is unknown whether' upgrade "$change"
+    k scale deployment/keswick-quorum --replicas=1 >/dev/null
+
+    step "all nodes are killed"
+    pkill -KILL -f '^/kes server'
+    check_cluster 3
+}
+
+scenario_scaling() {
+    prepare_release
+    install_release 3
+    local three five
+    three=$(voters)
+
+    step "3 nodes become 5"
+    upgrade 'replicas: 5'
+    check_cluster 5
+    five=$(voters)
+    [ "$(head -n 3 <<<"$five")" = "$three" ]
+
+    step "5 nodes become 3, but not if that loses the majority"
+    stop_node keswick-0
+    fails_with 'not ready: keswick-0\. The upgrade would also restart keswick-2' upgrade 'replicas: 3' 'config: {log: {error: debug}}'
+    stop_node keswick-1
+    fails_with 'pre-upgrade hooks failed' upgrade 'replicas: 3'
+    start_node keswick-0
+    start_node keswick-1
+    check_cluster 5
+    prints "$five" voters
+    upgrade 'replicas: 3'
+    k wait --for=delete --timeout 3m pod/keswick-{3,4} >/dev/null
+    check_cluster 3
+    prints "$three" voters
+
+    step "3 nodes become 5 with the old volumes"
+    upgrade 'replicas: 5'
+    check_cluster 5
+    [ "$(comm -12 <(voters) - <<<"$five")" = "$three" ]
+
+    step "5 nodes become 1, and 3 by a rollback to the installation"
+    upgrade 'replicas: 1'
+    k wait --for=delete --timeout 3m pod/keswick-{1..4} >/dev/null
+    check_cluster 1
+    helm rollback keswick 1 -n kms >/dev/null
+    check_cluster 3
+}
+
+scenario_recovery() {
+    prepare_release
+    step "certificates from the manual's init container"
+    openssl req -x509 -newkey ed25519 -nodes -subj /CN=my-ca -keyout ca.key -out ca.crt 2>/dev/null
+    k create secret tls my-ca --key ca.key --cert ca.crt >/dev/null
+    KES_CA_FILE=$PWD/ca.crt
+    install_release 3 "$(commands "$manual" Certificates yaml)"
+    local members
+
+    step "a volume is lost"
+    members=$(voters)
+    follow 'Replace a lost volume' 2 >/dev/null
+    retry 180 sh -c 'kubectl -n kms logs keswick-1 | grep "already belongs to a cluster"'
+    fails_with 'condition not met' is_ready keswick-1
+    follow 'Replace a lost volume' 1 >/dev/null
+    check_cluster 3
+    [ "$(comm -13 <(voters) - <<<"$members" | cut -d ' ' -f 1)" = keswick-1 ]
+
+    step "uninstall, and install again"
+    members=$(voters)
+    follow Uninstall 1 >/dev/null
+    k wait --for=delete --timeout 3m pod -l app.kubernetes.io/component=node >/dev/null
+    follow Install 3 >/dev/null
+    use_service
+    check_cluster 3
+    prints "$members" voters
+
+    step "most volumes are lost"
+    local title='When most volumes are lost'
+    follow "$title" 1 >/dev/null
+    k delete pvc data-keswick-{0,1} >/dev/null
+    commands "$manual" "$title" yaml >recover.yaml
+    follow "$title" 2 | tee /logs/recover.log | grep '"last_entry"' >/dev/null
+    sed -i '/args:/s/]$/, --alone]/' recover.yaml
+    follow "$title" 2 | tee -a /logs/recover.log | grep 'do not start keswick-0, keswick-1' >/dev/null
+    follow "$title" 3 >/dev/null
+    follow "$title" 4 >/dev/null
+    check_cluster 3
+}
+
+# Posts to a path of the Vault API at the Service.
+vault() { curl --silent --show-error --fail-with-body --cacert tls.crt "$KES_SERVER/v1/$1" -d "${@:2}"; } # PATH BODY [OPTION...]
+
+scenario_login() {
+    prepare_release
+    local settings jwt token secret
+    settings=$(commands "$login_manual" 'With the Helm chart' yaml)
+    install_release 3 "$settings"
+    kes key create ceph-data
+    kubectl create namespace rook-ceph >/dev/null
+    kubectl -n rook-ceph create serviceaccount rook-ceph-rgw >/dev/null
+    jwt=$(kubectl -n rook-ceph create token rook-ceph-rgw)
+    token=$(vault auth/kubernetes/login "{\"role\": \"rgw\", \"jwt\": \"$jwt\"}" | jq -r .auth.client_token)
+    for _ in {1..20}; do vault transit/datakey/plaintext/ceph-data '{}' -H "X-Vault-Token: $token" >/dev/null; done
+
+    step "an upgrade keeps the token secret"
+    secret=$(k get secret keswick-token -o 'jsonpath={.data}')
+    upgrade "$settings"
+    prints "$secret" k get secret keswick-token -o 'jsonpath={.data}'
+
+    step "the nodes start again after the roles are removed"
+    upgrade
+    check_cluster 3
+}
+
+# Runs a command as the admin of the cluster that encrypts the Secrets.
+# shellcheck source=/dev/null
+outer() { (cd /data/outer && . kes-cluster/admin.env && "$@"); }
+
+start_provider() {
+    local node identity
+    kes init --nodes 3 >/dev/null
+    for node in 1 2 3; do daemon kes server --config "kes-cluster/node$node/config.yml"; done
+    retry 120 outer is_healthy
+    identity=$(outer bash -euc "$(commands "$secrets_manual" 'Set it up')" | tail -n 1)
+    commands "$secrets_manual" 'Set it up' yaml 1 | grep -o '/v1/.*' | jq -Rn '{allow: [inputs]}' | outer kes policy create kubernetes -
+    outer kes policy assign kubernetes "$identity"
+    outer env KES_API_KEY="$(cat kubernetes.apikey)" kes kubernetes-kms --key kubernetes --socket /run/kes-kms/kms.sock >/logs/provider.log 2>&1 &
+    commands "$secrets_manual" 'Set it up' yaml 2 >"$conf/encryption.yaml"
+}
+
+scenario_secrets() {
+    prepare_release
+    etcdctl get --print-value-only /registry/secrets/kms/keswick-admin >stored
+    grep -aq '^k8s:enc:kms:v2:keswick:' stored
+    prints 0 grep -acF "$KES_API_KEY" stored
+
+    step "a new API server reads Secrets from before the rotation of their key"
+    outer kes key rotate kubernetes >/dev/null
+    restart_api_server
+    [ "$(k get secret keswick-admin -o jsonpath='{.data.api-key}' | base64 -d)" = "$KES_API_KEY" ]
+    kubectl get secrets --all-namespaces -o json | kubectl replace -f - >/dev/null
+
+    step "without any KES server, only the readiness check of the provider fails"
+    pkill -STOP -f '^kes server --config kes-cluster'
+    retry 120 fails_with 'kms-providers failed' kubectl get --raw /readyz
+    kubectl get --raw '/readyz?exclude=kms-providers' >/dev/null
+    kubectl get --raw /livez >/dev/null
+    pkill -CONT -f '^kes server --config kes-cluster'
+    retry 120 kubectl get --raw /readyz
+}
+
+for scenario in "$@"; do
+    declare -F "scenario_$scenario" >/dev/null || { echo "no such scenario: $scenario" >&2 && exit 2; }
+done
+step "images"
+build_images registry.example.org/keswick
+step "the KMS provider and Kubernetes"
+mkdir -p /data/outer /run/kes-kms "$conf"
+cd /data/outer
+start_provider
+start_kubernetes
+for scenario in "$@"; do
+    step "scenario: $scenario"
+    "scenario_$scenario"
+done
+step "passed with $(kubelet --version) and Helm $(helm version --template '{{.Version}}')"

@@ -1,0 +1,84 @@
+#!/usr/bin/env bash
+# Renders the Helm chart, and validates the result against the Kubernetes schemas: cluster-tests/rigs/helm/check.sh
+#
+# Needs Go and Python. cluster-tests/rigs/containers/kubernetes.sh runs the chart.
+set -euo pipefail
+here=$(realpath "$(dirname "$0")")
+cd "$here/../../../scripts/helm"
+
+step() { printf '\n== %s\n' "$*"; }
+work=$(mktemp -d)
+isolate=$(realpath ../testing/isolate.sh)
+trap '"$isolate" rm -rf "$work"' EXIT
+# Keep Helm from reading the user's configuration or contacting the user's Kubernetes clusters.
+export HELM_CONFIG_HOME=$work HELM_CACHE_HOME=$work HELM_DATA_HOME=$work KUBECONFIG=$work/none
+
+step "tools"
+HELM=${HELM:-$(./build.sh)}
+export HELM
+"$HELM" version
+folder=$(realpath -m "${CARGO_TARGET_DIR:-../../target}")/helm
+if ! python3 -c 'import jsonschema, yaml' 2>/dev/null; then
+    [ -x "$folder/python/bin/python3" ] || python3 -m venv "$folder/python"
+    PATH=$folder/python/bin:$PATH
+    python3 -c 'import jsonschema, yaml' 2>/dev/null || pip install --quiet jsonschema==4.26.0 PyYAML==6.0.3
+fi
+module() { go mod download -json "$1" | sed -n 's/.*"Dir": "\(.*\)",*$/\1/p'; }
+kubernetes=$(module k8s.io/kubernetes@v1.37.3)
+oldest=$(module k8s.io/kubernetes@v1.30.14) # oldest version that the chart's `kubeVersion` allows
+cert_manager=$(module github.com/cert-manager/cert-manager@v1.21.3)
+prometheus=$(module github.com/prometheus-operator/prometheus-operator@v0.91.0)
+crds=("$cert_manager"/deploy/crds/*certificates.yaml "$cert_manager"/deploy/crds/*_issuers.yaml
+    "$prometheus"/example/prometheus-operator-crd/monitoring.coreos.com_servicemonitors.yaml)
+
+step "manifests are valid"
+identity=$(printf '%064d' 0)
+cat >"$work/init.yaml" <<'YAML'
+tls:
+  source: init
+  initContainers: [{ name: certificate, image: openssl, volumeMounts: [{ name: tls, mountPath: /tls }] }]
+YAML
+count=0
+while read -r options; do
+    read -ra options <<<"$options"
+    count=$((count + 1))
+    echo "test$count: ${options[*]}"
+    "$HELM" lint --strict --quiet --kube-version 1.37 keswick "${options[@]}"
+    for upgrade in "" --is-upgrade; do
+        "$HELM" template "test$count" keswick --kube-version 1.37 "${options[@]}" $upgrade
+        echo ---
+    done >>"$work/manifests.yaml"
+done <<OPTIONS
+--set replicas=3
+--set replicas=1
+--set replicas=5
+--set replicas=7
+--set tls.source=cert-manager
+--set tls.source=cert-manager,tls.issuer.name=ca,tls.issuer.kind=ClusterIssuer,tls.dnsNames={kms.example.org}
+--set rootKey.secret=a,admin.secret=b,tls.secret=c,tls.ca=ca.crt,admin.manageMembers=false
+--set serviceMonitor.enabled=true,serviceMonitor.identity=$identity,serviceMonitor.labels.release=prometheus
+--set storage.className=fast,networkPolicy=false,pod.priorityClassName=high,pod.volumes[0].name=x,pod.volumes[0].emptyDir.medium=Memory
+--set snapshots.enabled=true,snapshots.className=slow
+--set snapshots.enabled=true,snapshots.claim=backups
+--set config.tls.auth=on,admin.manageMembers=false
+--set login.roles.a.namespaces={n},login.roles.a.service_accounts={s},login.roles.a.policy=p
+--set login.secret=own,config.transit.login.jwt.issuer=https://issuer.example.org
+--values $work/init.yaml
+OPTIONS
+for version in "$kubernetes" "$oldest"; do
+    "$here/schemas.py" "$version/api/openapi-spec/swagger.json" "${crds[@]}" <"$work/manifests.yaml"
+done
+
+step "values that cannot work are refused"
+for values in replicas=2 replicas=0 tls.source=init serviceMonitor.enabled=true root_key.secret=x login.roles.a.policy=p; do
+    if "$HELM" template test keswick --kube-version 1.37 --set "$values" >/dev/null 2>"$work/error"; then
+        echo "accepted: $values" >&2
+        exit 1
+    fi
+    grep -m 1 '^- at' "$work/error"
+done
+
+step "keswick.yaml is what the chart says"
+cp keswick.yaml "$work/"
+./render.sh
+diff "$work/keswick.yaml" keswick.yaml || { echo "keswick.yaml was outdated, and is written now" >&2; exit 1; }

@@ -1,0 +1,151 @@
+#!/usr/bin/env bash
+# Follows connect/object-stores.md and deploy/from-static-key.md word for word:
+#
+#     cluster-tests/rigs/object-store/manual.sh KES MINIO MC
+set -euo pipefail
+root=$(realpath "$(dirname "$0")/../../..")
+[ -n "${KES_ISOLATED:-}" ] || exec "$root/scripts/testing/isolate.sh" --loopback bash "$0" "$@"
+# shellcheck source=cluster-tests/rigs/common/manual-blocks.sh
+. "$root/cluster-tests/rigs/common/manual-blocks.sh"
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+mkdir "$work/bin"
+for program in kes minio mc; do
+    ln -s "$(realpath "$1")" "$work/bin/$program"
+    shift
+done
+export MC_CONFIG_DIR=$work/mc PATH=$work/bin:$PATH
+
+# Runs the commands of a section in this shell.
+follow() { # PAGE TITLE
+    local code
+    code=$(commands "$root/src/docs/$1" "$2")
+    eval "$code"
+}
+
+encrypt_a_bucket() {
+    for title in "Start three nodes" "Give the object store access" "Start the object store"; do
+        follow connect/object-stores.md "$title"
+    done
+    follow connect/object-stores.md "Store an encrypted object" | tee output
+    grep -q 'SSE-KMS (arn:aws:kms:minio-default)' output
+    kill %1
+    wait %1
+    [ "$(mc cat store/bucket/hello)" = hello ]
+}
+
+run_store() { MINIO_UPDATE=off MINIO_CALLHOME_ENABLE=off exec minio server objects --address 127.0.0.1:9000 >>minio.log 2>&1; }
+start_store() {
+    run_store &
+    store=$!
+    mc ready store >/dev/null
+}
+stop_store() { kill "$store" && wait "$store"; }
+as() { MC_HOST_store=http://$1@127.0.0.1:9000 mc "${@:2}"; } # USER:PASSWORD ARGUMENT...
+reads() { [ "$(as "$1" cat "store/bucket/$2")" = "$2" ]; }   # USER:PASSWORD OBJECT
+write() { echo "$1" | mc pipe --enc-s3 store/bucket "store/bucket/$1"; }
+use_static_key() {
+    unset "${!MINIO_KMS_KES_@}"
+    export MINIO_KMS_SECRET_KEY=$static_key
+}
+
+# Starts a cluster, and lets MinIO write an object and a user with a static key.
+prepare_static_key() { # NAME
+    follow connect/object-stores.md "Start three nodes"
+    # shellcheck source=/dev/null
+    . kes-cluster/admin.env
+    kes cluster status --wait
+    static_key=$1:$(head -c 32 /dev/urandom | base64)
+    export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password MC_HOST_store=http://admin:test-password@127.0.0.1:9000
+    use_static_key
+    start_store
+    mc mb store/bucket
+    write old
+    mc stat store/bucket/old | grep SSE-S3
+    mc admin user add store alice alice-secret
+    mc admin policy attach store consoleAdmin --user alice
+    stop_store
+}
+
+# Starts MinIO with a static key, without root credentials and without a key server. Creates the file `unsupported` if
+# MinIO reports that it can't derive the credentials from the key. Fails if MinIO exits for any other reason.
+probe_derived_credentials() {
+    unset "${!MINIO_@}"
+    MINIO_KMS_SECRET_KEY=probe:$(head -c 32 /dev/urandom | base64) MINIO_API_ROOT_ACCESS=off run_store &
+    store=$!
+    while kill -0 "$store" 2>/dev/null; do
+        # MinIO prints its address when its start is complete.
+        if grep -qs 'API: http://' minio.log; then return; fi
+        sleep 0.1
+    done
+    grep -q 'Unable to generate root access key using KMS: requested functionality is not supported' minio.log
+    touch unsupported
+}
+
+move_a_static_key() {
+    prepare_static_key my.key
+    follow deploy/from-static-key.md "Import the key"
+    follow deploy/from-static-key.md "Switch MinIO"
+    echo "-- MinIO refuses both kinds of settings"
+    if (MINIO_KMS_SECRET_KEY=$static_key run_store); then false; fi
+    grep 'FATAL.*KMS' minio.log
+    start_store
+    reads alice:alice-secret old
+    write new
+    stop_store
+    echo "-- the way back"
+    use_static_key
+    start_store
+    reads alice:alice-secret new
+    stop_store
+
+    if [ -e ../probe_derived_credentials/unsupported ]; then
+        echo "left out: the change of derived root credentials: this MinIO can't derive them from a static key"
+        return
+    fi
+    echo "-- users and service accounts survive the change of derived root credentials"
+    unset MINIO_ROOT_USER MINIO_ROOT_PASSWORD
+    export MINIO_API_ROOT_ACCESS=off
+    start_store
+    as alice:alice-secret admin user svcacct add store alice --access-key service --secret-key service-secret
+    stop_store
+    name=my.key
+    follow deploy/from-static-key.md "Switch MinIO"
+    start_store
+    reads alice:alice-secret old
+    reads service:service-secret old
+}
+
+start_before_the_import() {
+    name=static-key
+    prepare_static_key "$name"
+    follow deploy/from-static-key.md "Switch MinIO"
+    run_store &
+    store=$!
+    until kes key ls | grep -x "$name"; do sleep 0.2; done
+    if timeout 5 mc cat store/bucket/old; then false; fi
+    stop_store || true
+    follow deploy/from-static-key.md "If MinIO started first"
+    use_static_key
+    follow deploy/from-static-key.md "Import the key"
+    follow deploy/from-static-key.md "Switch MinIO"
+    start_store
+    reads alice:alice-secret old
+}
+
+stop_jobs() {
+    local pid
+    for pid in $(jobs -p); do kill "$pid" 2>/dev/null || true; done
+    wait
+}
+
+# Each scenario gets its own directory and shell, with a time limit.
+export root
+functions=$(declare -f)
+for scenario in probe_derived_credentials encrypt_a_bucket move_a_static_key start_before_the_import; do
+    echo "== $scenario"
+    mkdir "$work/$scenario"
+    cd "$work/$scenario"
+    timeout 300 bash -euo pipefail -c "$functions; trap stop_jobs EXIT; $scenario" || { tail ./*.log; exit 1; }
+done

@@ -1,0 +1,86 @@
+#!/usr/bin/env bash
+# Checks the .deb and .rpm packages and the systemd service, following the manual.
+# check.sh runs this script inside a minimal Debian system.
+set -euo pipefail
+cd /release
+
+step() { printf '\n-- %s\n' "$*"; }
+fail() { echo "$*" >&2; journalctl --no-pager -n 30 -u kes; exit 1; }
+
+# shellcheck source=cluster-tests/rigs/packages/follow-manual.sh
+. ./follow-manual.sh
+
+ready() {
+    for _ in $(seq 100); do
+        kes status --check ready && return
+        sleep 0.1
+    done
+    fail "the server is not ready"
+}
+
+# Installs the package with the function `install`, and checks the first start, the sandbox, restart and upgrade.
+check() {
+    step "install"
+    install
+    kes --version
+    systemctl is-active kes && fail "it started without a configuration"
+
+    step "the documented first start"
+    # Skip the manual's install command, because the package is already installed.
+    commands installation.md Packages | grep -v ' install \./' >first-start.sh
+    echo "127.0.1.1 $(hostname)" >>/etc/hosts
+    timeout 120 bash -euxo pipefail first-start.sh
+    # shellcheck source=/dev/null
+    . kes-cluster/admin.env
+    data_key=$(kes key dek my-app-key)
+    echo "$data_key"
+
+    step "a scheduled snapshot"
+    timeout 120 sh -c 'until ls /var/backups/kes/*.snapshot 2>/dev/null; do sleep 1; done' || fail "it writes no snapshot"
+    kes cluster snapshot show /var/backups/kes/*.snapshot
+
+    step "user, limits and sandbox"
+    pid=$(systemctl show -P MainPID kes)
+    grep -E '^(Uid|CapEff|NoNewPrivs|Seccomp|VmLck)' "/proc/$pid/status"
+    [ "$(stat -c %U "/proc/$pid")" = kes ] || fail "it does not run as kes"
+    grep -q '^CapEff:.0*$' "/proc/$pid/status" || fail "it has capabilities"
+    if (ulimit -l unlimited) 2>/dev/null; then
+        journalctl -u kes | grep -q 'MLock *enabled' || fail "its memory is not locked"
+    else
+        echo "not checked, as this machine lets nobody raise limits: locked memory"
+    fi
+    journalctl -u kes | grep -iE 'denied|not permitted|read-only' && fail "the sandbox is in its way"
+
+    step "reload, restart, upgrade"
+    systemctl reload kes
+    systemctl restart kes
+    ready
+    install
+    ready
+    [ "$(systemctl show -P MainPID kes)" != "$pid" ] || fail "it was not restarted"
+    decrypt
+}
+
+decrypt() {
+    value() { sed "s/.*\"$1\":\"\([^\"]*\)\".*/\1/"; }
+    [ "$(kes key decrypt my-app-key "$(value ciphertext <<<"$data_key")" | value plaintext)" \
+        = "$(value plaintext <<<"$data_key")" ] || fail "decrypted to something else"
+}
+
+step ".deb"
+install() { apt-get install -qq --reinstall --no-install-recommends ./*.deb; }
+check
+apt-get purge -qq keswick
+[ ! -e /usr/bin/kes ] || fail "the program is still there"
+ls -l /etc/kes /var/lib/kes/data
+[ -d /var/lib/kes/data/db ] || fail "the keys are gone"
+
+step ".rpm, with the keys of before"
+rpm -i --nodeps --dbpath /release/rpm ./*.rpm
+systemctl start kes
+ready
+decrypt
+rpm -e --nodeps --dbpath /release/rpm keswick
+[ ! -e /usr/bin/kes ] || fail "the program is still there"
+[ -d /var/lib/kes/data/db ] || fail "the keys are gone"
+step "all of it works"

@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# Tests the dashboard and the alert rules with Debian's Prometheus, which scrapes a cluster over mTLS.
+# Every dashboard query must return data, and every alert must fire.
+# Usage: cluster-tests/rigs/prometheus/check.sh [PICTURE]    PICTURE: output file for an SVG of the dashboard's panels
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+
+step() { printf '\n== %s\n' "$*"; }
+need() { command -v "$1" >/dev/null 2>&1; }
+
+if [ -z "${KES_ISOLATED:-}" ]; then
+    # Mask the service before installing Prometheus, or the package would start a server on a machine with systemd.
+    if ! need prometheus || ! need promtool; then
+        step "prometheus, from Debian"
+        apt-get update
+        systemctl mask prometheus.service >/dev/null 2>&1 || true
+        apt-get install -y --no-install-recommends prometheus
+    fi
+    need strace || { apt-get update && apt-get install -y --no-install-recommends strace; }
+    need faketime || { apt-get update && apt-get install -y --no-install-recommends faketime; }
+    need python3 || { apt-get update && apt-get install -y --no-install-recommends python3; }
+
+    step "rules and configuration"
+    promtool check rules scripts/prometheus/alerts.yml
+    promtool check config --syntax-only scripts/prometheus/prometheus.yml
+    before=$(cat scripts/grafana/keswick.json)
+    python3 scripts/grafana/dashboard.py
+    [ "$before" = "$(cat scripts/grafana/keswick.json)" ] || { echo "keswick.json is not what dashboard.py writes" >&2; exit 1; }
+    cargo fetch --locked
+    exec scripts/testing/isolate.sh --loopback --caches --write "$(dirname "${1:-/tmp/none}")" bash cluster-tests/rigs/prometheus/check.sh "$@"
+fi
+
+# Mount a small disk that the test can fill.
+disk=$(mktemp -d)
+mount -t tmpfs -o size=400m tmpfs "$disk" || { echo "a small disk for a node cannot be mounted: root is needed" >&2; exit 1; }
+trap 'umount "$disk" && rmdir "$disk"' EXIT
+ulimit -n 8192 2>/dev/null || true
+
+step "a cluster under a real Prometheus"
+KES_TEST_PROMETHEUS=$(command -v prometheus)
+export KES_TEST_PROMETHEUS KES_TEST_SMALL_DISK=$disk KES_TEST_PICTURE=${1:+$(realpath "$1")}
+cluster-tests/rigs/common/test-filter.sh cluster prometheus:: --nocapture --test-threads=1
