@@ -1,4 +1,4 @@
-//! The `kes` program.
+//! The `kes` program. `src/README.md` has the map of its crates.
 
 use std::process::ExitCode;
 
@@ -9,5 +9,5 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
-    keswick::run()
+    keswick_cli::run()
 }

@@ -21,10 +21,8 @@ use syn::visit::Visit;
 const LOWER_LAYERS: &[(&str, &[&str])] = &[
     ("access/audit/", &["audit"]),
     ("access/authz/", &["authz"]),
-    ("config/", &["config"]),
     ("keys/cache/", &["cache", "gateway"]),
     ("keys/gateway/", &["gateway"]),
-    ("node/", &["node", "config"]),
 ];
 
 /// Entries that are allowed in the repository root, in addition to dotfiles.
@@ -643,16 +641,20 @@ fn the_repository_root_has_only_allowed_entries() {
 fn violations_are_found() {
     let cases = [
         (
-            "src/config/a.rs",
-            "//! x\nuse crate::{config::env, node};",
+            "src/keys/gateway/a.rs",
+            "//! x\nuse crate::{gateway::actor, cache};",
             1,
         ),
         (
-            "src/node/a.rs",
-            "//! x\nfn f() { vec![crate::cli::run()]; }",
+            "src/keys/gateway/a.rs",
+            "//! x\nfn f() { vec![crate::cache::load()]; }",
             1,
         ),
-        ("src/node/a.rs", "//! x\nuse crate::config::env;", 0),
+        (
+            "src/keys/cache/a.rs",
+            "//! x\nuse crate::gateway::actor;",
+            0,
+        ),
         ("src/api/a.rs", "//! x\nuse actix::Actor;", 1),
         ("src/access/authz/actor.rs", "//! x\nuse actix::Actor;", 0),
         (

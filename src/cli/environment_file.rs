@@ -11,31 +11,31 @@ use super::files;
 use super::terminal::output::shell_word;
 
 /// Name of the file with the certificates that clients trust.
-pub(super) const SERVER_CERTIFICATES: &str = "servers.crt";
+pub(crate) const SERVER_CERTIFICATES: &str = "servers.crt";
 
 /// Start of the line that lists the servers for `kes`.
 const SERVER_LINE: &str = "export KES_SERVER=";
 
 /// Variable with the key that MinIO uses unless a bucket names another one.
-pub(super) const DEFAULT_KEY: &str = "MINIO_KMS_KES_KEY_NAME";
+pub(crate) const DEFAULT_KEY: &str = "MINIO_KMS_KES_KEY_NAME";
 
 /// Content of an environment file. In bash and zsh, it finds the credentials beside itself, so its directory can move.
-pub(super) struct EnvironmentFile<'a> {
+pub(crate) struct EnvironmentFile<'a> {
     /// Text of the comment in the first line.
-    pub(super) purpose: &'a str,
+    pub(crate) purpose: &'a str,
     /// Absolute path of the directory, for shells that don't name the file that they read.
-    pub(super) directory: &'a str,
+    pub(crate) directory: &'a str,
     /// URLs of the servers.
-    pub(super) servers: &'a [String],
+    pub(crate) servers: &'a [String],
     /// Name of the API key file in the directory.
-    pub(super) api_key_file: &'a str,
+    pub(crate) api_key_file: &'a str,
     /// Trusted certificates: a name in the directory, or an absolute path. With `None`, those of the system are trusted.
-    pub(super) ca_file: Option<&'a str>,
+    pub(crate) ca_file: Option<&'a str>,
 }
 
 impl EnvironmentFile<'_> {
     /// Returns the shell commands that set the variables of `kes`.
-    pub(super) fn for_kes(&self) -> String {
+    pub(crate) fn for_kes(&self) -> String {
         let overridden = format!(
             "MINIO_KES_SERVER MINIO_KES_API_KEY {}",
             [KEY_FILE, CERT_FILE].concat().join(" ")
@@ -44,7 +44,7 @@ impl EnvironmentFile<'_> {
     }
 
     /// Returns the shell commands that set the variables of MinIO, apart from its default key.
-    pub(super) fn for_object_store(&self) -> String {
+    pub(crate) fn for_object_store(&self) -> String {
         let variables = [
             "MINIO_KMS_KES_ENDPOINT",
             "MINIO_KMS_KES_CAPATH",
@@ -85,12 +85,12 @@ unset kes_directory
 }
 
 /// Returns the command that sets MinIO's default key, unless it is set already.
-pub(super) fn default_key_line(key: &str) -> String {
+pub(crate) fn default_key_line(key: &str) -> String {
     format!("export {DEFAULT_KEY}=\"${{{DEFAULT_KEY}:-{key}}}\"\n")
 }
 
 /// An existing environment file, which its user may have edited.
-pub(super) struct WrittenEnvironment(pub(super) SecretString);
+pub(crate) struct WrittenEnvironment(pub(crate) SecretString);
 
 impl WrittenEnvironment {
     /// Returns the last value that the file assigns to `variable`, without quotes.
@@ -104,11 +104,11 @@ impl WrittenEnvironment {
         Some(value.trim_end().trim_matches(['\'', '"']))
     }
 
-    pub(super) fn is_for_object_store(&self) -> bool {
+    pub(crate) fn is_for_object_store(&self) -> bool {
         self.value("MINIO_KMS_KES_ENDPOINT").is_some()
     }
 
-    pub(super) fn servers(&self) -> Vec<&str> {
+    pub(crate) fn servers(&self) -> Vec<&str> {
         let list = self
             .value("MINIO_KMS_KES_ENDPOINT")
             .or_else(|| self.value("KES_SERVER"));
@@ -116,13 +116,13 @@ impl WrittenEnvironment {
     }
 
     /// Returns the path of the trusted certificates as it is written, or `None` if those of the system are trusted.
-    pub(super) fn ca_file(&self) -> Option<&str> {
+    pub(crate) fn ca_file(&self) -> Option<&str> {
         self.value("MINIO_KMS_KES_CAPATH")
             .or_else(|| self.value("KES_CA_FILE"))
     }
 
     /// Returns MinIO's default key, or `None` if the file has no plain name for it.
-    pub(super) fn default_key(&self) -> Option<&str> {
+    pub(crate) fn default_key(&self) -> Option<&str> {
         let name = self
             .value(DEFAULT_KEY)?
             .rsplit(":-")
@@ -132,7 +132,7 @@ impl WrittenEnvironment {
     }
 
     /// Returns the lines after those of [`EnvironmentFile`]: the default key, and what the user has appended.
-    pub(super) fn last_lines(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn last_lines(&self) -> impl Iterator<Item = &str> {
         self.0
             .expose()
             .lines()
@@ -142,7 +142,7 @@ impl WrittenEnvironment {
 }
 
 /// Returns the environment file `text` with `url` among its servers, or `None` if the file has no plain list of servers.
-pub(super) fn with_server(text: &str, url: &str) -> Option<String> {
+pub(crate) fn with_server(text: &str, url: &str) -> Option<String> {
     let line = text.lines().rfind(|line| line.starts_with(SERVER_LINE))?;
     let servers = line[SERVER_LINE.len()..]
         .trim_end()
@@ -164,7 +164,7 @@ pub(super) fn with_server(text: &str, url: &str) -> Option<String> {
 /// # Errors
 ///
 /// Fails if the path is not printable text.
-pub(super) fn absolute_directory(directory: &Path) -> Result<(PathBuf, String), Failure> {
+pub(crate) fn absolute_directory(directory: &Path) -> Result<(PathBuf, String), Failure> {
     let path = std::path::absolute(directory).map_err(files::failed("open", directory))?;
     let text = path
         .to_str()

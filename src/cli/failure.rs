@@ -21,7 +21,7 @@ const EXIT_KEYS_SKIPPED: u8 = 3;
 
 /// Reason why a command ends early.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// Print the help text of this command instead of running it.
     #[error("help for {0}")]
     Help(String),
@@ -84,7 +84,7 @@ pub(super) enum Failure {
 
 impl Failure {
     /// Creates a usage error for `command` that points to its help.
-    pub(super) fn usage(command: &str, message: impl Into<String>) -> Self {
+    pub(crate) fn usage(command: &str, message: impl Into<String>) -> Self {
         Self::Usage {
             message: message.into(),
             hint: usage::hint(command),
@@ -92,7 +92,7 @@ impl Failure {
     }
 
     /// Prints the failure to standard error and returns the exit code of the process.
-    pub(super) fn report(self) -> ExitCode {
+    pub(crate) fn report(self) -> ExitCode {
         match self {
             Self::Help(command) => {
                 print_stderr(&usage::help(&command));
@@ -117,7 +117,7 @@ impl Failure {
 }
 
 /// Converts client errors to failures, with a prefix that names the failed operation.
-pub(super) trait OrFailure<T> {
+pub(crate) trait OrFailure<T> {
     /// Converts an error to a failure whose message is `<context><error>`.
     ///
     /// # Errors

@@ -15,14 +15,14 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// A file could not be opened, read or written.
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} {}: {}", path.display(), io_error_text(source))]
-pub(super) struct FileError {
+pub(crate) struct FileError {
     operation: &'static str,
     path: PathBuf,
     source: io::Error,
 }
 
 /// Returns a function that adds the operation and the path to an error.
-pub(super) fn failed<'a>(
+pub(crate) fn failed<'a>(
     operation: &'static str,
     path: &'a Path,
 ) -> impl Fn(io::Error) -> FileError + 'a {
@@ -49,7 +49,7 @@ fn io_error_text(error: &io::Error) -> String {
 /// # Errors
 ///
 /// [`FileError`] if the file cannot be read or is larger than 1 MiB.
-pub(super) fn read(path: &Path) -> Result<SecretBytes, FileError> {
+pub(crate) fn read(path: &Path) -> Result<SecretBytes, FileError> {
     let is_secret = path.to_str().is_some_and(looks_like_secret) && !path.exists();
     let file = File::open(path).map_err(failed(
         "open",
@@ -67,7 +67,7 @@ pub(super) fn read(path: &Path) -> Result<SecretBytes, FileError> {
 /// # Errors
 ///
 /// [`FileError`] if the input cannot be read or is larger than 1 MiB.
-pub(super) fn read_input(path: &Path) -> Result<SecretBytes, FileError> {
+pub(crate) fn read_input(path: &Path) -> Result<SecretBytes, FileError> {
     match path == Path::new("-") {
         true => {
             read_bounded(io::stdin().lock()).map_err(failed("read", Path::new("standard input")))
@@ -81,7 +81,7 @@ pub(super) fn read_input(path: &Path) -> Result<SecretBytes, FileError> {
 /// # Errors
 ///
 /// [`FileError`] as for [`read`], and if the file is not UTF-8.
-pub(super) fn read_text(path: &Path) -> Result<SecretString, FileError> {
+pub(crate) fn read_text(path: &Path) -> Result<SecretString, FileError> {
     match std::str::from_utf8(read(path)?.expose()) {
         Ok(text) => Ok(SecretString::new(text.to_owned())),
         Err(_) => Err(failed("read", path)(io::Error::other(
@@ -95,7 +95,7 @@ pub(super) fn read_text(path: &Path) -> Result<SecretString, FileError> {
 /// # Errors
 ///
 /// [`FileError`] if that can't be determined.
-pub(super) fn exists(path: &Path) -> Result<bool, FileError> {
+pub(crate) fn exists(path: &Path) -> Result<bool, FileError> {
     output_file::exists(path).map_err(failed("open", path))
 }
 
@@ -104,7 +104,7 @@ pub(super) fn exists(path: &Path) -> Result<bool, FileError> {
 /// # Errors
 ///
 /// [`FileError`] if it can't be listed.
-pub(super) fn has_entries(directory: &Path) -> Result<bool, FileError> {
+pub(crate) fn has_entries(directory: &Path) -> Result<bool, FileError> {
     match fs::read_dir(directory) {
         Ok(mut entries) => Ok(entries.next().is_some()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -130,7 +130,7 @@ fn read_bounded(source: impl Read) -> io::Result<SecretBytes> {
 /// # Errors
 ///
 /// [`FileError`] if the file cannot be written durably, or if it exists and `replace` is false.
-pub(super) fn write_private(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
+pub(crate) fn write_private(path: &Path, content: &[u8], replace: bool) -> Result<(), FileError> {
     write_all_private(&[(path, content)], replace)
 }
 
@@ -139,7 +139,7 @@ pub(super) fn write_private(path: &Path, content: &[u8], replace: bool) -> Resul
 /// # Errors
 ///
 /// [`FileError`] as for [`write_private`]. Replaced files are put back, if the file system supports hard links.
-pub(super) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
+pub(crate) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Result<(), FileError> {
     let if_exists = match replace {
         true => IfExists::Replace,
         false => IfExists::Fail,
@@ -154,7 +154,7 @@ pub(super) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Resu
 /// # Errors
 ///
 /// [`FileError`] if one of them exists or cannot be written durably.
-pub(super) fn create_tree(
+pub(crate) fn create_tree(
     directories: &[PathBuf],
     contents: &[(PathBuf, SecretString)],
 ) -> Result<(), FileError> {
@@ -169,7 +169,7 @@ pub(super) fn create_tree(
 /// # Errors
 ///
 /// [`FileError`] as for [`create_tree`].
-pub(super) fn create_tree_of_bytes(
+pub(crate) fn create_tree_of_bytes(
     directories: &[PathBuf],
     contents: &[(&Path, &[u8])],
 ) -> Result<(), FileError> {
@@ -191,7 +191,7 @@ pub(super) fn create_tree_of_bytes(
 /// # Errors
 ///
 /// [`FileError`] if the file cannot be written durably. It is then unchanged.
-pub(super) fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
+pub(crate) fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
     rewrite_all(&[(path, content)])
 }
 
@@ -200,7 +200,7 @@ pub(super) fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
 /// # Errors
 ///
 /// [`FileError`] if a file cannot be written durably.
-pub(super) fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
+pub(crate) fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
     let mut files = Vec::new();
     for (path, content) in contents {
         let old = fs::metadata(path).map_err(failed("open", path))?;
@@ -218,7 +218,7 @@ pub(super) fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
 /// # Errors
 ///
 /// [`FileError`] if the file exists or cannot be written. No partial file is left behind.
-pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<(), FileError> {
+pub(crate) fn write_public(path: &Path, content: &[u8]) -> Result<(), FileError> {
     publish_all(std::iter::once(prepare(
         path,
         content,
@@ -272,12 +272,12 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
 /// # Errors
 ///
 /// [`FileError`] if the disk reports a failure.
-pub(super) fn sync_parent(path: &Path) -> Result<(), FileError> {
+pub(crate) fn sync_parent(path: &Path) -> Result<(), FileError> {
     output_file::sync_parent(path).map_err(failed("sync", path))
 }
 
 /// Returns whether two paths lead to the same directory entry, which need not exist yet.
-pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_same_file(one: &Path, other: &Path) -> bool {
     let entry = |path: &Path| {
         let path = std::path::absolute(output_file::replaceable_target(path).ok()?).ok()?;
         Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))

@@ -1,7 +1,7 @@
 //! Shell patterns for key names: `*`, `?`, `[abc]`, `[a-z]`, `[^a-z]`, and `\` as the escape character.
 
 /// A parsed pattern.
-pub(super) struct Glob(Vec<Token>);
+pub(crate) struct Glob(Vec<Token>);
 
 enum Token {
     /// Any number of characters.
@@ -20,7 +20,7 @@ enum Token {
 /// The pattern is incomplete or contains an empty character class.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("syntax error in pattern")]
-pub(super) struct BadPattern;
+pub(crate) struct BadPattern;
 
 impl Glob {
     /// Parses `pattern`.
@@ -28,7 +28,7 @@ impl Glob {
     /// # Errors
     ///
     /// [`BadPattern`] if a character class is empty or not closed, or if the pattern ends in `\`.
-    pub(super) fn parse(pattern: &str) -> Result<Self, BadPattern> {
+    pub(crate) fn parse(pattern: &str) -> Result<Self, BadPattern> {
         let mut tokens = Vec::new();
         let mut chars = pattern.chars().peekable();
         while let Some(c) = chars.next() {
@@ -54,12 +54,12 @@ impl Glob {
     }
 
     /// Returns whether the pattern matches every name.
-    pub(super) fn matches_everything(&self) -> bool {
+    pub(crate) fn matches_everything(&self) -> bool {
         !self.0.is_empty() && self.0.iter().all(|token| matches!(token, Token::Any))
     }
 
     /// Returns whether the pattern matches the whole of `name`.
-    pub(super) fn matches(&self, name: &str) -> bool {
+    pub(crate) fn matches(&self, name: &str) -> bool {
         let name: Vec<char> = name.chars().collect();
         let (mut token, mut at) = (0, 0);
         // Position to backtrack to if the last `*` has to consume one more character.
@@ -88,7 +88,7 @@ impl Glob {
     }
 
     /// Returns the literal prefix of all matching names, so that a keystore can list only names with this prefix.
-    pub(super) fn prefix(&self) -> String {
+    pub(crate) fn prefix(&self) -> String {
         let literal = self.0.iter().map_while(|token| match token {
             Token::Char(c) => Some(*c),
             Token::Any | Token::One | Token::Class { .. } => None,

@@ -5,7 +5,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::failure::Failure;
 
 /// Returns a future that completes when the process gets a signal to stop.
-pub(super) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
+pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
     let listen = |kind| {
         signal(kind).map_err(|source| Failure::System {
             what: "failed to listen for signals",

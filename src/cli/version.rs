@@ -7,7 +7,7 @@ use super::failure::Failure;
 use super::terminal::output::{Output, Style};
 
 /// Returns the operating system and architecture with Go's names, such as `linux/amd64`.
-pub(super) fn platform() -> String {
+pub(crate) fn platform() -> String {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -17,7 +17,7 @@ pub(super) fn platform() -> String {
 }
 
 /// Returns the rows of the version output. Each row has a label, a value and a remark.
-pub(super) fn rows() -> [[String; 3]; 4] {
+pub(crate) fn rows() -> [[String; 3]; 4] {
     let year = Timestamp::now()
         .to_rfc3339()
         .split('-')
@@ -39,7 +39,7 @@ pub(super) fn rows() -> [[String; 3]; 4] {
 }
 
 /// Prints the version block.
-pub(super) fn run(json: bool) -> Result<(), Failure> {
+pub(crate) fn run(json: bool) -> Result<(), Failure> {
     let output = Output::detect();
     if json {
         return output.print_fields(&[

@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use super::failure::{Failure, OrFailure};
 use super::terminal::progress::with_progress_details;
-use crate::cli::terminal::output::print_stderr;
-use crate::cli::terminal::progress::ERASE_LINE;
+use crate::terminal::output::print_stderr;
+use crate::terminal::progress::ERASE_LINE;
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Reason why a check did not succeed.
-pub(super) enum NotYet {
+pub(crate) enum NotYet {
     /// A later check may succeed. The text describes the current state.
     Pending(String),
     /// Waiting won't help, for example because the client has no permission.
@@ -46,7 +46,7 @@ impl From<ClientError> for NotYet {
 /// # Errors
 ///
 /// Fails with a final error of `check`, or with the last pending state when the time `limit` is reached.
-pub(super) async fn wait_until<T>(
+pub(crate) async fn wait_until<T>(
     activity: &str,
     limit: Duration,
     check: impl AsyncFn() -> Result<T, NotYet>,
@@ -99,7 +99,7 @@ async fn report_changes(activity: &str, state: &RefCell<String>) -> Infallible {
 
 /// Fails with the reason if the start of the server of `node` is blocked, for example until key shares are entered. Succeeds
 /// if the server doesn't report that.
-pub(super) async fn check_not_blocked(node: &Client) -> Result<(), NotYet> {
+pub(crate) async fn check_not_blocked(node: &Client) -> Result<(), NotYet> {
     let surveys = node.survey_all(false).await;
     let reports = surveys.into_iter().flatten().map(|survey| survey.server);
     let mut reasons = reports

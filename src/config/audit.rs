@@ -6,9 +6,9 @@ use std::time::Duration;
 use keswick_access::audit::{FileSettings, Mode, SyncPolicy, SyslogSettings, SyslogTarget};
 use keswick_base::text::duration::GoDuration;
 
-use crate::config::error::ConfigError;
-use crate::config::reader::Reader;
-use crate::config::section::Section;
+use crate::error::ConfigError;
+use crate::reader::Reader;
+use crate::section::Section;
 
 const ROTATE_BYTES_DEFAULT: u64 = 100 << 20;
 const ROTATE_BYTES_MIN: u64 = 4 << 10;
@@ -21,7 +21,7 @@ const SYNC_MAX: Duration = Duration::from_secs(60);
 
 /// Settings of the `audit` section.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct AuditConfig {
+pub struct AuditConfig {
     /// What the server does if an audit record cannot be written.
     pub mode: Mode,
     /// Path of the file with the signing key.
@@ -34,7 +34,7 @@ pub(crate) struct AuditConfig {
 
 /// Unvalidated values of the `audit` section.
 #[derive(Default)]
-pub(super) struct RawAuditConfig {
+pub(crate) struct RawAuditConfig {
     mode: String,
     key: String,
     path: String,
@@ -56,7 +56,7 @@ struct RawSyslogConfig {
 
 impl RawAuditConfig {
     /// Reads the `audit` section of `root`. Returns `None` if it is absent.
-    pub(super) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Option<Self> {
+    pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Option<Self> {
         let mut section = reader.subsection(root, "audit")?;
         let mut audit = Self {
             mode: reader.string(&mut section, "mode"),
@@ -96,7 +96,7 @@ impl RawAuditConfig {
     /// # Errors
     ///
     /// [`ConfigError::Audit`] for the first invalid setting.
-    pub(super) fn resolve(self) -> Result<AuditConfig, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<AuditConfig, ConfigError> {
         let mode = match &*self.mode {
             "" | "required" => Mode::Required,
             "best-effort" => Mode::BestEffort,

@@ -2,14 +2,14 @@
 
 use keswick_base::name::is_valid_name;
 
-use crate::config::error::ConfigError;
-use crate::config::reader::Reader;
-use crate::config::section::Section;
+use crate::error::ConfigError;
+use crate::reader::Reader;
+use crate::section::Section;
 
 const CLIENTS_KEY_DEFAULT: &str = "aws-kms-clients";
 
 /// Settings of the `aws_kms` section.
-pub(crate) struct AwsKmsConfig {
+pub struct AwsKmsConfig {
     /// Whether the AWS KMS API is served.
     pub is_enabled: bool,
     /// Name of the key used to derive clients' secret access keys. All servers that share the keystore derive the same
@@ -29,7 +29,7 @@ pub(crate) struct AwsKmsConfig {
 
 /// Unvalidated values of the `aws_kms` section.
 #[derive(Default)]
-pub(super) struct RawAwsKmsConfig {
+pub(crate) struct RawAwsKmsConfig {
     enabled: bool,
     address: String,
     clients_key: String,
@@ -41,7 +41,7 @@ pub(super) struct RawAwsKmsConfig {
 
 impl RawAwsKmsConfig {
     /// Reads the `aws_kms` section of `root`.
-    pub(super) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
+    pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
         let mut file = Self::default();
         if let Some(mut aws_kms) = reader.subsection(root, "aws_kms") {
             file.enabled = reader.boolean(&mut aws_kms, "enabled");
@@ -57,7 +57,7 @@ impl RawAwsKmsConfig {
     }
 
     /// Validates the section and applies the defaults.
-    pub(super) fn resolve(self) -> Result<AwsKmsConfig, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<AwsKmsConfig, ConfigError> {
         let clients_key = match self.clients_key.is_empty() {
             true => CLIENTS_KEY_DEFAULT.to_owned(),
             false => self.clients_key,

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use keswick_base::text::duration::GoDuration;
 
-use crate::config::error::ConfigError;
-use crate::config::reader::Reader;
-use crate::config::section::Section;
+use crate::error::ConfigError;
+use crate::reader::Reader;
+use crate::section::Section;
 
 /// Default for `cache.expiry.any`, as documented by MinIO KES. Due to a bug, MinIO KES actually uses 30 s for `any` and
 /// no expiry for `unused`.
@@ -14,7 +14,7 @@ const EXPIRY_ANY_DEFAULT: Duration = Duration::from_secs(5 * 60);
 const EXPIRY_UNUSED_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Settings of `cache.expiry`.
-pub(crate) struct CacheConfig {
+pub struct CacheConfig {
     /// Interval at which the whole cache is cleared. Never zero.
     pub any: Duration,
     /// Time after which an unused entry is dropped. Never zero.
@@ -25,7 +25,7 @@ pub(crate) struct CacheConfig {
 
 /// Unvalidated values of the `cache` section.
 #[derive(Default)]
-pub(super) struct RawCacheConfig {
+pub(crate) struct RawCacheConfig {
     any: GoDuration,
     unused: GoDuration,
     offline: GoDuration,
@@ -33,7 +33,7 @@ pub(super) struct RawCacheConfig {
 
 impl RawCacheConfig {
     /// Reads the `cache` section of `root`.
-    pub(super) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
+    pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
         let mut file = Self::default();
         if let Some(mut cache) = reader.subsection(root, "cache") {
             if let Some(mut expiry) = reader.subsection(&mut cache, "expiry") {
@@ -48,7 +48,7 @@ impl RawCacheConfig {
     }
 
     /// Validates the section and applies the defaults.
-    pub(super) fn resolve(self) -> Result<CacheConfig, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<CacheConfig, ConfigError> {
         Ok(CacheConfig {
             any: expiry("cache expiry", self.any, EXPIRY_ANY_DEFAULT)?,
             unused: expiry("cache unused expiry", self.unused, EXPIRY_UNUSED_DEFAULT)?,

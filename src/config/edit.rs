@@ -4,11 +4,11 @@ use std::rc::Rc;
 
 use keswick_base::secret::SecretString;
 
-use crate::config::node::{Kind, Node, parse_document};
+use crate::node::{Kind, Node, parse_document};
 
 /// Reason why a setting can't be read or changed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum EditError {
+pub enum EditError {
     /// The file is not valid YAML.
     #[error(transparent)]
     Syntax(#[from] super::ConfigError),
@@ -28,7 +28,7 @@ pub(crate) enum EditError {
 /// # Errors
 ///
 /// Fails if `text` is not valid YAML.
-pub(crate) fn settings(text: &str, section: &[&str]) -> Result<Vec<(String, String)>, EditError> {
+pub fn settings(text: &str, section: &[&str]) -> Result<Vec<(String, String)>, EditError> {
     let root = parse_document(text)?.root;
     let scalars = find(&root, section).map_or(&[][..], entries).iter();
     let scalars = scalars.filter(|(_, value)| !value.is_null());
@@ -43,7 +43,7 @@ pub(crate) fn settings(text: &str, section: &[&str]) -> Result<Vec<(String, Stri
 /// # Errors
 ///
 /// [`EditError`] if `text` is not valid YAML.
-pub(crate) fn keys(text: &str, section: &[&str]) -> Result<Vec<String>, EditError> {
+pub fn keys(text: &str, section: &[&str]) -> Result<Vec<String>, EditError> {
     let root = parse_document(text)?.root;
     let found = find(&root, section).map_or(&[][..], entries).iter();
     Ok(found
@@ -56,7 +56,7 @@ pub(crate) fn keys(text: &str, section: &[&str]) -> Result<Vec<String>, EditErro
 /// # Errors
 ///
 /// Fails if the section is missing, or if the result would differ from `text` in any other setting.
-pub(crate) fn set(
+pub fn set(
     text: &str,
     section: &[&str],
     key: &str,
@@ -113,7 +113,7 @@ pub(crate) fn set(
 /// # Errors
 ///
 /// Fails if the result would differ from `text` in any other setting.
-pub(crate) fn comment_out(
+pub fn comment_out(
     text: &str,
     section: &[&str],
     key: &str,

@@ -4,17 +4,17 @@
 //! No other part of the configuration reads the environment.
 
 /// Looks up an environment variable. Tests substitute their own environment.
-pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Returns the environment variable `name` of this process, if it is set.
-pub(crate) fn process_variable(name: &str) -> Option<String> {
+pub fn process_variable(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
 /// Returns the variable name if `text` is a `${NAME}` reference, otherwise `None`.
 ///
 /// White space around the reference and around the name is ignored. There is no partial substitution and no nesting.
-pub(crate) fn reference(text: &str) -> Option<&str> {
+pub fn reference(text: &str) -> Option<&str> {
     let inner = text.trim().strip_prefix("${")?.strip_suffix('}')?;
     Some(inner.trim())
 }

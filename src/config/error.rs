@@ -6,11 +6,11 @@ use keswick_base::identity::Identity;
 use keswick_base::text::duration::GoDuration;
 use keswick_telemetry::levels::Module;
 
-use crate::config::level::LevelError;
+use crate::level::LevelError;
 
 /// Reason why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
+pub enum ConfigError {
     /// The file cannot be read.
     #[error("{verb} {}: {}", path.display(), io_text(source))]
     Read {
@@ -223,7 +223,7 @@ pub(crate) enum ConfigError {
 
 impl ConfigError {
     /// Returns the message up to the first quoted text that may be a secret, such as a password in the wrong place.
-    pub(crate) fn without_values(&self) -> String {
+    pub fn without_values(&self) -> String {
         let text = Vec::from_iter(self.to_string().split_whitespace()).join(" ");
         let quotes_only_names = matches!(
             self,
@@ -254,7 +254,7 @@ impl ConfigError {
     }
 
     /// Attaches `hints` to the error, if there are any.
-    pub(super) fn with_hints(self, hints: Vec<String>) -> Self {
+    pub(crate) fn with_hints(self, hints: Vec<String>) -> Self {
         match hints.is_empty() {
             true => self,
             false => Self::Explained {

@@ -8,80 +8,80 @@ use keswick_base::secret::SecretString;
 use keswick_base::text::duration::GoDuration;
 use keswick_base::text::printable::{escape_for_display, is_deceptive};
 
-use crate::config::audit::RawAuditConfig;
-use crate::config::aws_kms::RawAwsKmsConfig;
-use crate::config::cache::RawCacheConfig;
-use crate::config::cluster::RawClusterConfig;
-use crate::config::env::Lookup;
-use crate::config::error::ConfigError;
-use crate::config::ineffective::GivenSettings;
-use crate::config::keystore::RawKeystoreConfig;
-use crate::config::node::{Document, Kind, Node, YamlSubtreeFingerprint, parse_document};
-use crate::config::reader::{Reader, ReaderWarnings};
-use crate::config::section::Section;
-use crate::config::telemetry::RawTelemetryConfig;
-use crate::config::transit::RawTransitConfig;
+use crate::audit::RawAuditConfig;
+use crate::aws_kms::RawAwsKmsConfig;
+use crate::cache::RawCacheConfig;
+use crate::cluster::RawClusterConfig;
+use crate::env::Lookup;
+use crate::error::ConfigError;
+use crate::ineffective::GivenSettings;
+use crate::keystore::RawKeystoreConfig;
+use crate::node::{Document, Kind, Node, YamlSubtreeFingerprint, parse_document};
+use crate::reader::{Reader, ReaderWarnings};
+use crate::section::Section;
+use crate::telemetry::RawTelemetryConfig;
+use crate::transit::RawTransitConfig;
 
 /// Unvalidated values of a configuration file.
 #[derive(Default)]
-pub(super) struct File {
-    pub(super) address: String,
-    pub(super) admin: String,
-    pub(super) tls: RawTlsConfig,
-    pub(super) policies: Vec<RawPolicyConfig>,
-    pub(super) cache: RawCacheConfig,
-    pub(super) apis: Vec<RawRouteConfig>,
-    pub(super) transit: RawTransitConfig,
-    pub(super) aws_kms: RawAwsKmsConfig,
-    pub(super) log_error: String,
-    pub(super) log_audit: String,
-    pub(super) log_format: String,
-    pub(super) log_levels: Vec<(String, String)>,
-    pub(super) keys: Vec<String>,
-    pub(super) keystore: RawKeystoreConfig,
-    pub(super) keystore_fingerprint: Option<YamlSubtreeFingerprint>,
-    pub(super) migrate: Option<RawMigrateConfig>,
-    pub(super) cluster: Option<RawClusterConfig>,
-    pub(super) telemetry: RawTelemetryConfig,
-    pub(super) audit: Option<RawAuditConfig>,
+pub(crate) struct File {
+    pub(crate) address: String,
+    pub(crate) admin: String,
+    pub(crate) tls: RawTlsConfig,
+    pub(crate) policies: Vec<RawPolicyConfig>,
+    pub(crate) cache: RawCacheConfig,
+    pub(crate) apis: Vec<RawRouteConfig>,
+    pub(crate) transit: RawTransitConfig,
+    pub(crate) aws_kms: RawAwsKmsConfig,
+    pub(crate) log_error: String,
+    pub(crate) log_audit: String,
+    pub(crate) log_format: String,
+    pub(crate) log_levels: Vec<(String, String)>,
+    pub(crate) keys: Vec<String>,
+    pub(crate) keystore: RawKeystoreConfig,
+    pub(crate) keystore_fingerprint: Option<YamlSubtreeFingerprint>,
+    pub(crate) migrate: Option<RawMigrateConfig>,
+    pub(crate) cluster: Option<RawClusterConfig>,
+    pub(crate) telemetry: RawTelemetryConfig,
+    pub(crate) audit: Option<RawAuditConfig>,
     /// One warning for each setting that is ignored or is probably a mistake.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// Warnings that may explain a configuration error, and are shown with it.
-    pub(super) hints: Vec<String>,
+    pub(crate) hints: Vec<String>,
     /// The configured settings without secrets, one per line.
-    pub(super) listing: String,
-    pub(super) given: GivenSettings,
-    pub(super) certificate_files: Vec<(String, std::path::PathBuf)>,
+    pub(crate) listing: String,
+    pub(crate) given: GivenSettings,
+    pub(crate) certificate_files: Vec<(String, std::path::PathBuf)>,
 }
 
 #[derive(Default)]
-pub(super) struct RawTlsConfig {
-    pub(super) key: String,
-    pub(super) cert: String,
-    pub(super) password: SecretString,
-    pub(super) auth: String,
-    pub(super) ca: String,
-    pub(super) proxy_identities: Vec<String>,
-    pub(super) proxy_cert_header: String,
-    pub(super) ignores_forwarded_for: bool,
+pub(crate) struct RawTlsConfig {
+    pub(crate) key: String,
+    pub(crate) cert: String,
+    pub(crate) password: SecretString,
+    pub(crate) auth: String,
+    pub(crate) ca: String,
+    pub(crate) proxy_identities: Vec<String>,
+    pub(crate) proxy_cert_header: String,
+    pub(crate) ignores_forwarded_for: bool,
 }
 
-pub(super) struct RawPolicyConfig {
-    pub(super) name: String,
-    pub(super) allow: Vec<String>,
-    pub(super) deny: Vec<String>,
-    pub(super) identities: Vec<String>,
+pub(crate) struct RawPolicyConfig {
+    pub(crate) name: String,
+    pub(crate) allow: Vec<String>,
+    pub(crate) deny: Vec<String>,
+    pub(crate) identities: Vec<String>,
 }
 
-pub(super) struct RawMigrateConfig {
-    pub(super) from: RawKeystoreConfig,
-    pub(super) from_fingerprint: Option<YamlSubtreeFingerprint>,
+pub(crate) struct RawMigrateConfig {
+    pub(crate) from: RawKeystoreConfig,
+    pub(crate) from_fingerprint: Option<YamlSubtreeFingerprint>,
 }
 
-pub(super) struct RawRouteConfig {
-    pub(super) path: String,
-    pub(super) skip_auth: bool,
-    pub(super) timeout: GoDuration,
+pub(crate) struct RawRouteConfig {
+    pub(crate) path: String,
+    pub(crate) skip_auth: bool,
+    pub(crate) timeout: GoDuration,
 }
 
 /// Routes that may be opened to clients without a certificate, because they reveal no key.
@@ -100,7 +100,7 @@ impl File {
     ///
     /// In order of precedence: a syntax error, an invalid version, a missing environment variable, or all type errors
     /// together.
-    pub(super) fn parse(text: &str, env: Lookup<'_>) -> Result<Self, ConfigError> {
+    pub(crate) fn parse(text: &str, env: Lookup<'_>) -> Result<Self, ConfigError> {
         let Document { root, ignored_from } = parse_document(text)?;
         let mut reader = Reader::new(env);
         if let Some((at, reason)) = ignored_from {

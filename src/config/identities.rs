@@ -6,8 +6,8 @@ use keswick_base::identity::Identity;
 use keswick_base::text::redaction::API_KEY_PREFIX;
 use keswick_base::text::user_input;
 
-use crate::config::file::File;
-use crate::config::reader::WARNINGS_MAX;
+use crate::file::File;
+use crate::reader::WARNINGS_MAX;
 
 /// Values of `admin.identity` that deliberately disable the admin.
 const NO_ADMIN: [&str; 2] = ["disabled", "_"];
@@ -18,15 +18,15 @@ const DIGITS_MIN: usize = 32;
 const IDENTITY_FORMAT_HINT: &str = "write the 64 hexadecimal digits that 'kes identity of' prints";
 
 /// Reads the identities of a configuration.
-pub(super) struct IdentityReader {
+pub(crate) struct IdentityReader {
     /// Valid identities that appear in the configuration in their canonical form.
     usual: HashSet<Identity>,
     /// One warning for each identity that is probably a mistake.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl IdentityReader {
-    pub(super) fn new(file: &File) -> Self {
+    pub(crate) fn new(file: &File) -> Self {
         let policies = file.policies.iter().flat_map(|policy| &policy.identities);
         let written = policies.chain(&file.tls.proxy_identities);
         let written = written
@@ -40,7 +40,7 @@ impl IdentityReader {
 
     /// Returns the admin identity. A value that can't match any client key disables the admin, and existing
     /// configurations rely on this.
-    pub(super) fn admin(&mut self, text: &str) -> Identity {
+    pub(crate) fn admin(&mut self, text: &str) -> Identity {
         let admin = self.normalize_unless_duplicate(text);
         if !admin.is_key_hash() && !NO_ADMIN.contains(&user_input::trim_input(text)) {
             let mistake = match Identity::from_user_input(text).is_key_hash() {
@@ -56,7 +56,7 @@ impl IdentityReader {
     }
 
     /// Normalizes the identities in the list setting `key`, and warns about probable mistakes.
-    pub(super) fn list(&mut self, key: &str, texts: &[String]) -> Vec<Identity> {
+    pub(crate) fn list(&mut self, key: &str, texts: &[String]) -> Vec<Identity> {
         let mut identities = Vec::with_capacity(texts.len());
         for text in texts {
             let is_placeholder = text.is_empty() || NO_ADMIN.contains(&text.as_str());

@@ -7,15 +7,15 @@ use keswick_base::text::printable::is_deceptive;
 use keswick_base::text::user_input::is_quote;
 use zeroize::Zeroizing;
 
-use crate::config::node::Position;
-use crate::config::{Config, KeystoreConfig};
+use crate::node::Position;
+use crate::{Config, KeystoreConfig};
 
 /// The line and the value of each setting that is not empty, by its path. Of a list, only the last item is kept.
 #[derive(Default)]
-pub(super) struct GivenSettings(BTreeMap<String, (usize, Zeroizing<String>)>);
+pub(crate) struct GivenSettings(BTreeMap<String, (usize, Zeroizing<String>)>);
 
 impl GivenSettings {
-    pub(super) fn add(&mut self, path: &str, at: Position, value: &str) {
+    pub(crate) fn add(&mut self, path: &str, at: Position, value: &str) {
         if !value.is_empty() {
             self.0
                 .insert(path.to_owned(), (at.line, Zeroizing::new(value.to_owned())));
@@ -23,7 +23,7 @@ impl GivenSettings {
     }
 
     /// Returns the warnings, given the `config` that has resulted from these settings.
-    pub(super) fn warnings(&self, config: &Config) -> Vec<String> {
+    pub(crate) fn warnings(&self, config: &Config) -> Vec<String> {
         let mut problems = Vec::from_iter(self.0.iter().filter_map(|(path, (line, value))| {
             Some((line, path, self.problem(path, value, config)?))
         }));
@@ -117,7 +117,7 @@ impl GivenSettings {
 }
 
 /// Returns how `text` is read differently from what it suggests, or `None` if it is not.
-pub(super) fn misread_text(text: &str) -> Option<&'static str> {
+pub(crate) fn misread_text(text: &str) -> Option<&'static str> {
     let is_name = |name: &str| {
         name.starts_with(|char: char| char.is_ascii_uppercase())
             && name

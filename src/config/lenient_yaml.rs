@@ -15,13 +15,13 @@ use zeroize::Zeroizing;
 const PLACEHOLDER_BASE: u32 = 0x10_ff00;
 
 /// Replaces the control characters in `text` with placeholders. Returns `None` if there are no control characters.
-pub(super) fn mask_control_chars(text: &str) -> Option<Zeroizing<String>> {
+pub(crate) fn mask_control_chars(text: &str) -> Option<Zeroizing<String>> {
     let has_any = text.chars().any(|char| mask_control_char(char) != char);
     has_any.then(|| map_chars(text, mask_control_char))
 }
 
 /// Restores the control characters that [`mask_control_chars`] replaced.
-pub(super) fn unmask_control_chars(text: &str) -> Zeroizing<String> {
+pub(crate) fn unmask_control_chars(text: &str) -> Zeroizing<String> {
     map_chars(text, |char| {
         let code = u32::from(char).checked_sub(PLACEHOLDER_BASE);
         let replaced = code.and_then(char::from_u32);
@@ -54,7 +54,7 @@ fn map_chars(text: &str, map: impl Fn(char) -> char) -> Zeroizing<String> {
 
 /// Returns a copy of `text` with the syntax error fixed. Returns `None` if MinIO KES doesn't tolerate this error
 /// either.
-pub(super) fn fix_syntax_error(text: &str, error: &ScanError) -> Option<Zeroizing<String>> {
+pub(crate) fn fix_syntax_error(text: &str, error: &ScanError) -> Option<Zeroizing<String>> {
     let at = error.marker().byte_offset()?;
     let (before, after) = text.split_at_checked(at)?;
     match error.kind() {

@@ -4,22 +4,22 @@ use std::fmt;
 
 /// Severity of a log record. A record is written if its level is at least the configured level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct LogLevel(pub i32);
+pub struct LogLevel(pub i32);
 
 /// Error for a string that is not a log level.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("'{0}' is not a log level; use debug, info, warn, error, on, off or a number")]
-pub(crate) struct LevelError(String);
+pub struct LevelError(String);
 
 impl LogLevel {
     /// Details for troubleshooting.
-    pub(crate) const DEBUG: Self = Self(-4);
+    pub const DEBUG: Self = Self(-4);
     /// Events of normal operation.
-    pub(crate) const INFO: Self = Self(0);
+    pub const INFO: Self = Self(0);
     /// Conditions that may become a problem.
-    pub(crate) const WARN: Self = Self(4);
+    pub const WARN: Self = Self(4);
     /// Failed operations.
-    pub(crate) const ERROR: Self = Self(8);
+    pub const ERROR: Self = Self(8);
     /// Disables logging. No log record has a level this high.
     pub(crate) const OFF: Self = Self(9);
 
@@ -31,7 +31,7 @@ impl LogLevel {
     /// # Errors
     ///
     /// `LevelError` if `text` has none of these forms.
-    pub(crate) fn parse(text: &str) -> Result<Self, LevelError> {
+    pub fn parse(text: &str) -> Result<Self, LevelError> {
         let text = text.trim();
         Self::read(&text.to_uppercase()).ok_or_else(|| LevelError(text.to_owned()))
     }

@@ -49,14 +49,14 @@ const PART_BYTES_MAX: usize = 128 << 10;
 
 /// The settings that have been read, as lines of the form `path: value`.
 #[derive(Default)]
-pub(super) struct SettingsListing {
+pub(crate) struct SettingsListing {
     policies: String,
     others: String,
 }
 
 impl SettingsListing {
     /// Adds a setting whose `text` may be secret.
-    pub(super) fn add_text(&mut self, path: &str, text: &str) {
+    pub(crate) fn add_text(&mut self, path: &str, text: &str) {
         // In a URL, these characters indicate credentials or a query.
         match is_public(path) && !text.contains(['@', '?', '#']) {
             true => self.add_public(path, &text),
@@ -65,7 +65,7 @@ impl SettingsListing {
     }
 
     /// Adds a setting whose `value` can't be secret, such as a duration.
-    pub(super) fn add_public(&mut self, path: &str, value: &dyn Display) {
+    pub(crate) fn add_public(&mut self, path: &str, value: &dyn Display) {
         let part = match path.starts_with("policy.") {
             true => &mut self.policies,
             false => &mut self.others,
@@ -82,7 +82,7 @@ impl SettingsListing {
         }
     }
 
-    pub(super) fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         self.others + &self.policies
     }
 }
@@ -116,9 +116,7 @@ keystore:
     approle: { id: SECRET, secret: '${VARIABLE}' }
 ";
         let env = |name: &str| (name == "VARIABLE").then(|| "SECRET".to_owned());
-        let listing = crate::config::file::File::parse(yaml, &env)
-            .expect("valid")
-            .listing;
+        let listing = crate::file::File::parse(yaml, &env).expect("valid").listing;
         assert!(!listing.contains("SECRET"), "{listing}");
         for line in [
             "cache.expiry.any: 5m0s",

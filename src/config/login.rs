@@ -11,9 +11,9 @@ use keswick_login::{
     Binding, IssuerAccess, KeyLocation, Method, MountSettings, Patterns, Role, parse_url,
 };
 
-use crate::config::node::{Kind, Node};
-use crate::config::reader::Reader;
-use crate::config::section::Section;
+use crate::node::{Kind, Node};
+use crate::reader::Reader;
+use crate::section::Section;
 
 /// Default lifetime of a token, in seconds.
 const TTL_DEFAULT: u64 = 15 * 60;
@@ -31,7 +31,7 @@ const MOUNT_SEGMENTS_MAX: usize = 4;
 const BUILT_IN_MOUNTS: [&str; 3] = ["approle", "cert", "token"];
 
 /// Reads the mounts below `transit`, by name. Errors are recorded in `reader`.
-pub(super) fn read(
+pub(crate) fn read(
     reader: &mut Reader<'_>,
     transit: &mut Section,
 ) -> BTreeMap<String, MountSettings> {
@@ -301,7 +301,7 @@ fn read_patterns(
 
 #[cfg(test)]
 mod tests {
-    use crate::config::parse;
+    use crate::parse;
 
     #[test]
     fn another_api_server_does_not_get_the_token_of_the_pod() {

@@ -9,7 +9,7 @@ const HINTS_MAX: usize = 3;
 
 /// Returns hints for the first few lines that contain a look-alike character, ignoring comments. Such characters may
 /// explain why `text` is invalid.
-pub(super) fn look_alike_hints(text: &str) -> Vec<String> {
+pub(crate) fn look_alike_hints(text: &str) -> Vec<String> {
     let found = text.lines().zip(1..).filter_map(|(line, number)| {
         let content = line.split('#').next()?;
         let (code, advice) = content

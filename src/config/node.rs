@@ -13,8 +13,8 @@ use granit_parser::{
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use crate::config::error::ConfigError;
-use crate::config::lenient_yaml;
+use crate::error::ConfigError;
+use crate::lenient_yaml;
 
 /// Maximum nesting depth of a document. The configuration needs six levels.
 const DEPTH_MAX: usize = 64;
@@ -28,17 +28,17 @@ const PARSED_BYTES_MAX: usize = 64 << 20;
 
 /// Fingerprint of a YAML subtree. Allows comparing subtrees without keeping their content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct YamlSubtreeFingerprint([u8; 32]);
+pub struct YamlSubtreeFingerprint([u8; 32]);
 
 /// A value in the document.
-pub(super) struct Node {
+pub(crate) struct Node {
     /// Position at which the value starts.
-    pub(super) at: Position,
-    pub(super) kind: Kind,
+    pub(crate) at: Position,
+    pub(crate) kind: Kind,
 }
 
 /// Content of a node.
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// A string, number, boolean or null.
     Scalar(Scalar),
     /// A list.
@@ -48,23 +48,23 @@ pub(super) enum Kind {
 }
 
 /// A scalar as it was written.
-pub(super) struct Scalar {
+pub(crate) struct Scalar {
     /// Source text, unquoted and unescaped. May be a secret.
-    pub(super) text: Zeroizing<String>,
+    pub(crate) text: Zeroizing<String>,
     /// YAML type of the scalar.
-    pub(super) tag: Tag,
+    pub(crate) tag: Tag,
 }
 
 /// A line and column in the YAML file. Lines start at 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(super) struct Position {
-    pub(super) line: usize,
-    pub(super) column: usize,
+pub(crate) struct Position {
+    pub(crate) line: usize,
+    pub(crate) column: usize,
 }
 
 /// The type of a scalar.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Tag {
+pub(crate) enum Tag {
     Null,
     Bool,
     Int,
@@ -76,7 +76,7 @@ pub(super) enum Tag {
 
 impl Tag {
     /// Returns the name of the tag for error messages.
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Null => "!!null",
             Self::Bool => "!!bool",
@@ -140,12 +140,12 @@ fn is_float(text: &str) -> bool {
 
 impl Node {
     /// Returns whether the node is null: `~`, `null` or empty.
-    pub(super) fn is_null(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         matches!(&self.kind, Kind::Scalar(scalar) if scalar.tag == Tag::Null)
     }
 
     /// Returns the first value for `key`, or `None` if the key is missing or the node is not a mapping.
-    pub(super) fn first_value_of(&self, key: &str) -> Option<&Rc<Self>> {
+    pub(crate) fn first_value_of(&self, key: &str) -> Option<&Rc<Self>> {
         let Kind::Mapping(entries) = &self.kind else {
             return None;
         };
@@ -156,7 +156,7 @@ impl Node {
 
     /// Returns a fingerprint of this subtree, or `None` if the subtree is too large. Formatting doesn't affect the
     /// fingerprint.
-    pub(super) fn fingerprint(&self) -> Option<YamlSubtreeFingerprint> {
+    pub(crate) fn fingerprint(&self) -> Option<YamlSubtreeFingerprint> {
         let (mut hash, mut budget) = (Sha256::new(), FINGERPRINT_NODES_MAX);
         self.hash_into(&mut hash, &mut budget)?;
         Some(YamlSubtreeFingerprint(hash.finalize().into()))
@@ -193,7 +193,7 @@ impl Node {
     }
 
     /// Returns the scalar, or `None` for a sequence or mapping.
-    pub(super) fn scalar(&self) -> Option<&Scalar> {
+    pub(crate) fn scalar(&self) -> Option<&Scalar> {
         match &self.kind {
             Kind::Scalar(scalar) => Some(scalar),
             Kind::Sequence(_) | Kind::Mapping(_) => None,
@@ -202,11 +202,11 @@ impl Node {
 }
 
 /// The first document in a YAML file.
-pub(super) struct Document {
-    pub(super) root: Rc<Node>,
+pub(crate) struct Document {
+    pub(crate) root: Rc<Node>,
     /// Position of any trailing text outside the document, such as lines indented less than the first line, and why
     /// it is outside. This text is ignored, as in MinIO KES.
-    pub(super) ignored_from: Option<(Position, &'static str)>,
+    pub(crate) ignored_from: Option<(Position, &'static str)>,
 }
 
 /// Parses the first document in `text` and ignores the rest.
@@ -215,7 +215,7 @@ pub(super) struct Document {
 ///
 /// [`ConfigError::Empty`] if there is no document. [`ConfigError::Syntax`] if the document is invalid YAML, is nested
 /// too deeply, or has a recursive alias.
-pub(super) fn parse_document(text: &str) -> Result<Document, ConfigError> {
+pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut mended = lenient_yaml::mask_control_chars(text);
     let mut bytes_left = PARSED_BYTES_MAX;

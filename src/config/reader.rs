@@ -12,13 +12,13 @@ use keswick_base::text::duration::GoDuration;
 use keswick_base::text::user_input;
 use zeroize::Zeroizing;
 
-use crate::config::env::{Lookup, reference};
-use crate::config::error::ConfigError;
-use crate::config::ineffective::{GivenSettings, misread_text};
-use crate::config::listing::SettingsListing;
-use crate::config::node::{Kind, Node, Position, Scalar, Tag};
-use crate::config::secret_files::hide_secret_given_as_path;
-use crate::config::section::{IgnoredKey, Section};
+use crate::env::{Lookup, reference};
+use crate::error::ConfigError;
+use crate::ineffective::{GivenSettings, misread_text};
+use crate::listing::SettingsListing;
+use crate::node::{Kind, Node, Position, Scalar, Tag};
+use crate::secret_files::hide_secret_given_as_path;
+use crate::section::{IgnoredKey, Section};
 
 /// Maximum number of node visits while reading a document. A long string counts as several visits. Only YAML aliases
 /// can make a file of permitted size exceed this limit.
@@ -28,7 +28,7 @@ const VISITS_MAX: usize = 1_200_000;
 const MERGE_DEPTH_MAX: usize = 16;
 
 /// Maximum number of warnings that are kept.
-pub(super) const WARNINGS_MAX: usize = 100;
+pub(crate) const WARNINGS_MAX: usize = 100;
 
 /// Maximum number of type errors that are kept.
 const TYPE_ERRORS_MAX: usize = 100;
@@ -40,15 +40,15 @@ struct Value {
 }
 
 /// One-line warnings from a successfully read document, in file order.
-pub(super) struct ReaderWarnings {
+pub(crate) struct ReaderWarnings {
     /// Warnings about settings that are accepted but probably unintended.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// Warnings that are also shown with a configuration error, because they may explain it.
-    pub(super) hints: Vec<String>,
+    pub(crate) hints: Vec<String>,
 }
 
 /// Reads typed values from a YAML document, and collects errors and warnings.
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     env: Lookup<'a>,
     issues: Vec<(Position, String)>,
     missing: Option<(Position, String)>,
@@ -57,14 +57,14 @@ pub(super) struct Reader<'a> {
     hints: Vec<(Position, String)>,
     visits: usize,
     /// The settings that have been read, without secrets.
-    pub(super) listing: SettingsListing,
-    pub(super) given: GivenSettings,
+    pub(crate) listing: SettingsListing,
+    pub(crate) given: GivenSettings,
     /// The certificate files that the settings name, each after the path of its setting.
-    pub(super) certificate_files: Vec<(String, PathBuf)>,
+    pub(crate) certificate_files: Vec<(String, PathBuf)>,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(env: Lookup<'a>) -> Self {
+    pub(crate) fn new(env: Lookup<'a>) -> Self {
         Self {
             env,
             issues: Vec::new(),
@@ -79,13 +79,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the function that looks up environment variables.
-    pub(super) fn environment(&self) -> Lookup<'a> {
+    pub(crate) fn environment(&self) -> Lookup<'a> {
         self.env
     }
 
     /// Finishes reading and returns the collected warnings. Fails if any error was recorded. A missing environment
     /// variable takes precedence over type errors.
-    pub(super) fn finish(self) -> Result<ReaderWarnings, ConfigError> {
+    pub(crate) fn finish(self) -> Result<ReaderWarnings, ConfigError> {
         if self.visits > VISITS_MAX {
             return Err(ConfigError::ExcessiveAliasing);
         }
@@ -106,14 +106,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Records a warning about a setting that is accepted but probably unintended.
-    pub(super) fn warn(&mut self, at: Position, text: String) {
+    pub(crate) fn warn(&mut self, at: Position, text: String) {
         if self.warnings.len() < WARNINGS_MAX {
             self.warnings.push((at, text));
         }
     }
 
     /// Records a warning that may help to explain a configuration error.
-    pub(super) fn hint(&mut self, at: Position, text: String) {
+    pub(crate) fn hint(&mut self, at: Position, text: String) {
         if self.hints.len() < WARNINGS_MAX {
             self.hints.push((at, text.clone()));
         }
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Records an error.
-    pub(super) fn record_error(&mut self, at: Position, text: String) {
+    pub(crate) fn record_error(&mut self, at: Position, text: String) {
         if self.issues.len() < TYPE_ERRORS_MAX {
             self.issues.push((at, text));
         }
@@ -136,7 +136,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a mapping. Returns `None` for null. For any other type, records an error and returns `None`.
-    pub(super) fn section(&mut self, node: &Rc<Node>, path: &str, kind: &str) -> Option<Section> {
+    pub(crate) fn section(&mut self, node: &Rc<Node>, path: &str, kind: &str) -> Option<Section> {
         if !self.visit(node) || node.is_null() {
             return None;
         }
@@ -153,7 +153,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the mapping under `key` of `parent`.
-    pub(super) fn subsection(
+    pub(crate) fn subsection(
         &mut self,
         parent: &mut Section,
         key: &'static str,
@@ -224,7 +224,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reports the unread keys in `section` as unknown. Call this after reading a section that has a fixed set of keys.
-    pub(super) fn close(&mut self, section: &Section) {
+    pub(crate) fn close(&mut self, section: &Section) {
         for (at, text) in section.misplaced_section_errors() {
             self.record_error(at, text);
         }
@@ -237,7 +237,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the non-null items of the list under `key`.
-    pub(super) fn list(
+    pub(crate) fn list(
         &mut self,
         section: &mut Section,
         key: &'static str,
@@ -267,7 +267,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a list of strings and resolves environment references.
-    pub(super) fn strings(&mut self, section: &mut Section, key: &'static str) -> Vec<String> {
+    pub(crate) fn strings(&mut self, section: &mut Section, key: &'static str) -> Vec<String> {
         let items = self.list(section, key, "[]string");
         let path = section.path_of(key);
         items
@@ -277,7 +277,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a list of strings or a single comma-separated string.
-    pub(super) fn comma_separated(
+    pub(crate) fn comma_separated(
         &mut self,
         section: &mut Section,
         key: &'static str,
@@ -294,7 +294,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a list of strings with their positions, without resolving environment references.
-    pub(super) fn literals(
+    pub(crate) fn literals(
         &mut self,
         section: &mut Section,
         key: &'static str,
@@ -314,12 +314,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string. Returns an empty string if `key` is missing.
-    pub(super) fn string(&mut self, section: &mut Section, key: &'static str) -> String {
+    pub(crate) fn string(&mut self, section: &mut Section, key: &'static str) -> String {
         std::mem::take(&mut *self.text_of(section, key))
     }
 
     /// Reads the path of a certificate file, whose expiry the server will watch. Returns an empty string if `key` is missing.
-    pub(super) fn certificate_file(&mut self, section: &mut Section, key: &'static str) -> String {
+    pub(crate) fn certificate_file(&mut self, section: &mut Section, key: &'static str) -> String {
         let path = self.string(section, key);
         if !path.is_empty() {
             self.certificate_files
@@ -330,7 +330,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a secret, or returns an empty one if `key` is missing. Strips trailing line breaks, which often come from
     /// files and environment variables.
-    pub(super) fn secret(&mut self, section: &mut Section, key: &'static str) -> SecretString {
+    pub(crate) fn secret(&mut self, section: &mut Section, key: &'static str) -> SecretString {
         let mut text = self.text_of(section, key);
         let end = text.trim_end_matches(['\r', '\n']).len();
         text.truncate(end);
@@ -353,18 +353,18 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `node` as a string. Null yields an empty string.
-    pub(super) fn text(&mut self, node: &Rc<Node>) -> String {
+    pub(crate) fn text(&mut self, node: &Rc<Node>) -> String {
         let value = self.value(node, "string");
         value.map_or_else(String::new, |value| value.text.as_str().to_owned())
     }
 
     /// Reads a duration, or returns zero if `key` is missing. A unit is required, even for 0.
-    pub(super) fn duration(&mut self, section: &mut Section, key: &'static str) -> GoDuration {
+    pub(crate) fn duration(&mut self, section: &mut Section, key: &'static str) -> GoDuration {
         self.optional_duration(section, key).unwrap_or_default()
     }
 
     /// Reads a duration. Returns `None` if `key` is missing or invalid.
-    pub(super) fn optional_duration(
+    pub(crate) fn optional_duration(
         &mut self,
         section: &mut Section,
         key: &'static str,
@@ -385,7 +385,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a boolean, which is `false` if `key` is missing. Accepts the YAML 1.1 spellings, quoted or not.
-    pub(super) fn boolean(&mut self, section: &mut Section, key: &'static str) -> bool {
+    pub(crate) fn boolean(&mut self, section: &mut Section, key: &'static str) -> bool {
         const KIND: &str = "bool";
         let Some(node) = section.take(key) else {
             return false;

@@ -9,19 +9,19 @@ use keswick_base::identity::Identity;
 use keswick_base::name::is_valid_name;
 use keswick_telemetry::levels::Module;
 
-use crate::config::audit::RawAuditConfig;
-use crate::config::cluster::RawClusterConfig;
-use crate::config::error::ConfigError;
-use crate::config::file::{File, RawMigrateConfig, RawPolicyConfig, RawRouteConfig, RawTlsConfig};
-use crate::config::identities::IdentityReader;
-use crate::config::level::LogLevel;
-use crate::config::{
+use crate::audit::RawAuditConfig;
+use crate::cluster::RawClusterConfig;
+use crate::error::ConfigError;
+use crate::file::{File, RawMigrateConfig, RawPolicyConfig, RawRouteConfig, RawTlsConfig};
+use crate::identities::IdentityReader;
+use crate::level::LogLevel;
+use crate::{
     Config, KeystoreConfig, LogConfig, LogFormat, MigrateConfig, PolicyConfig, RouteConfig,
     TlsConfig,
 };
 
 /// Validates `file` and converts it to a `Config`.
-pub(super) fn resolve(file: File) -> Result<Config, ConfigError> {
+pub(crate) fn resolve(file: File) -> Result<Config, ConfigError> {
     if file.admin.is_empty() {
         return Err(ConfigError::NoAdmin);
     }

@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use crate::config::node::{Kind, Node, Position};
+use crate::node::{Kind, Node, Position};
 
 /// A YAML mapping that is being read, with its merge keys (`<<`) resolved.
-pub(super) struct Section {
+pub(crate) struct Section {
     /// Path of this section in the document. Empty for the root section.
-    pub(super) path: String,
+    pub(crate) path: String,
     entries: Vec<(Rc<Node>, Rc<Node>)>,
     index: HashMap<String, usize>,
     taken: Vec<&'static str>,
@@ -38,27 +38,27 @@ const KEY_STORAGE_SECTIONS: [&str; 3] = ["keystore", "migrate", "cluster"];
 #[cfg(test)]
 thread_local! {
     /// Paths of all keys that this thread has tried to read from a section.
-    pub(super) static REQUESTED_PATHS: std::cell::RefCell<std::collections::BTreeSet<String>> =
+    pub(crate) static REQUESTED_PATHS: std::cell::RefCell<std::collections::BTreeSet<String>> =
         const { std::cell::RefCell::new(std::collections::BTreeSet::new()) };
 }
 
 /// Returns the paths of the deprecated configuration keys.
 #[cfg(test)]
-pub(super) fn legacy_paths() -> impl Iterator<Item = &'static str> {
+pub(crate) fn legacy_paths() -> impl Iterator<Item = &'static str> {
     LEGACY_KEYS.into_iter().map(|(path, _)| path)
 }
 
 /// A configuration key that has no effect.
-pub(super) struct IgnoredKey {
-    pub(super) at: Position,
+pub(crate) struct IgnoredKey {
+    pub(crate) at: Position,
     /// Text of the warning.
-    pub(super) text: String,
+    pub(crate) text: String,
     /// Whether the warning may help to explain a configuration error.
-    pub(super) is_hint: bool,
+    pub(crate) is_hint: bool,
 }
 
 impl Section {
-    pub(super) fn new(path: &str) -> Self {
+    pub(crate) fn new(path: &str) -> Self {
         Self {
             path: path.to_owned(),
             entries: Vec::new(),
@@ -68,7 +68,7 @@ impl Section {
     }
 
     /// Adds an entry unless `name` is already present.
-    pub(super) fn insert(&mut self, name: &str, key: &Rc<Node>, value: &Rc<Node>) {
+    pub(crate) fn insert(&mut self, name: &str, key: &Rc<Node>, value: &Rc<Node>) {
         if !self.index.contains_key(name) {
             self.index.insert(name.to_owned(), self.entries.len());
             self.entries.push((Rc::clone(key), Rc::clone(value)));
@@ -76,7 +76,7 @@ impl Section {
     }
 
     /// Returns the value under `key` and marks the key as known.
-    pub(super) fn take(&mut self, key: &'static str) -> Option<Rc<Node>> {
+    pub(crate) fn take(&mut self, key: &'static str) -> Option<Rc<Node>> {
         self.taken.push(key);
         #[cfg(test)]
         REQUESTED_PATHS.with_borrow_mut(|asked| asked.insert(self.path_of(key)));
@@ -85,13 +85,13 @@ impl Section {
     }
 
     /// Returns the value under `key` without marking the key as known.
-    pub(super) fn peek(&self, key: &str) -> Option<&Node> {
+    pub(crate) fn peek(&self, key: &str) -> Option<&Node> {
         let &entry = self.index.get(key)?;
         self.entries.get(entry).map(|(_, value)| &**value)
     }
 
     /// Returns the path from the document root to `key` in this section.
-    pub(super) fn path_of(&self, key: &str) -> String {
+    pub(crate) fn path_of(&self, key: &str) -> String {
         if self.path.is_empty() {
             key.to_owned()
         } else {
@@ -100,7 +100,7 @@ impl Section {
     }
 
     /// Returns the entries of a section with user-defined keys.
-    pub(super) fn into_entries(self) -> impl Iterator<Item = (String, Rc<Node>)> {
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = (String, Rc<Node>)> {
         self.entries.into_iter().filter_map(|(key, value)| {
             let name = key.scalar()?.text.as_str().to_owned();
             Some((name, value))
@@ -119,7 +119,7 @@ impl Section {
     }
 
     /// Returns an error message for each misplaced `keystore`, `migrate` or `cluster` section.
-    pub(super) fn misplaced_section_errors(&self) -> impl Iterator<Item = (Position, String)> {
+    pub(crate) fn misplaced_section_errors(&self) -> impl Iterator<Item = (Position, String)> {
         self.unknown_entries().filter_map(|(key, name, value)| {
             let (path, right) = (self.path_of(name), placement_advice(name, value)?);
             let text = format!("'{path}' has no effect here, and keys would be missing; {right}");
@@ -128,7 +128,7 @@ impl Section {
     }
 
     /// Returns an error message for each unknown key, for sections in which ignoring a key would be unsafe.
-    pub(super) fn unknown_key_errors(&self) -> impl Iterator<Item = (Position, String)> {
+    pub(crate) fn unknown_key_errors(&self) -> impl Iterator<Item = (Position, String)> {
         self.unknown_entries().map(|(key, name, _)| {
             let (path, known) = (self.path_of(name), self.taken.join(", "));
             (
@@ -139,7 +139,7 @@ impl Section {
     }
 
     /// Returns a warning for each unknown key. Skips misplaced sections, which `misplaced_section_errors` reports.
-    pub(super) fn unknown_key_warnings(&self) -> impl Iterator<Item = IgnoredKey> {
+    pub(crate) fn unknown_key_warnings(&self) -> impl Iterator<Item = IgnoredKey> {
         let unknown = self.unknown_entries();
         let others = unknown.filter(|(_, name, value)| placement_advice(name, value).is_none());
         others.map(|(key, name, _)| {

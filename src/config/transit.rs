@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use keswick_login::MountSettings;
 
-use crate::config::error::ConfigError;
-use crate::config::login;
-use crate::config::reader::Reader;
-use crate::config::section::Section;
+use crate::error::ConfigError;
+use crate::login;
+use crate::reader::Reader;
+use crate::section::Section;
 
 const MOUNT_DEFAULT: &str = "transit";
 
@@ -19,7 +19,7 @@ const RESERVED_SEGMENTS: [&str; 12] = [
 ];
 
 /// Settings of an enabled transit API.
-pub(crate) struct TransitConfig {
+pub struct TransitConfig {
     /// Mount paths below `/v1/`, without leading or trailing slashes. All have the same keys, and none is below another.
     pub mounts: Vec<String>,
     /// Separate listen address, or `None` to share the address of the KES API.
@@ -34,7 +34,7 @@ pub(crate) struct TransitConfig {
 
 /// The `transit` section as written in the file.
 #[derive(Default)]
-pub(super) struct RawTransitConfig {
+pub(crate) struct RawTransitConfig {
     enabled: bool,
     address: String,
     mounts: Vec<String>,
@@ -45,7 +45,7 @@ pub(super) struct RawTransitConfig {
 
 impl RawTransitConfig {
     /// Reads the `transit` section of `root`.
-    pub(super) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
+    pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
         let mut file = Self::default();
         if let Some(mut transit) = reader.subsection(root, "transit") {
             file.enabled = reader.boolean(&mut transit, "enabled");
@@ -72,7 +72,7 @@ impl RawTransitConfig {
     }
 
     /// Validates the section. Returns `None` if the transit API is disabled.
-    pub(super) fn resolve(self) -> Result<Option<TransitConfig>, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<Option<TransitConfig>, ConfigError> {
         let mut mounts = self
             .mounts
             .iter()

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use super::error::NodeError;
 
 /// A pending reply from an actor.
-pub(super) struct PendingReply {
+pub(crate) struct PendingReply {
     actor: &'static str,
     replied: oneshot::Receiver<()>,
 }
@@ -15,14 +15,14 @@ pub(super) struct PendingReply {
 impl PendingReply {
     /// Waits for the reply, and fails if the actor dies. There is no timeout, because one could fire spuriously when
     /// the machine resumes from suspend.
-    pub(super) async fn wait(self) -> Result<(), NodeError> {
+    pub(crate) async fn wait(self) -> Result<(), NodeError> {
         let died = |_| NodeError::ActorUnresponsive(self.actor);
         self.replied.await.map_err(died)
     }
 }
 
 /// Sends `actor` a message that contains a reply channel, and returns the pending reply.
-pub(super) fn send_with_reply<A, M>(
+pub(crate) fn send_with_reply<A, M>(
     actor: &Addr<A>,
     name: &'static str,
     message: impl FnOnce(oneshot::Sender<()>) -> M,

@@ -14,7 +14,7 @@ use keswick_telemetry::metrics::Metrics;
 
 use super::error::NodeError;
 use super::startup::writable::{check_directory, parent_of};
-use crate::config::Config;
+use keswick_config::Config;
 
 /// How long shutdown waits for key changes from disconnected clients to finish, so that they reach the audit log. This
 /// is half of the 10 s that Docker allows for the whole shutdown.
@@ -22,7 +22,7 @@ const SHUTDOWN_CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the audit log settings, or `None` if no audit log is configured. The log identifies the node by its cluster
 /// member name, falling back to the hostname.
-pub(super) fn settings(config: &Config) -> Option<AuditLogSettings> {
+pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
     let audit = config.audit.clone()?;
     let node = match &config.cluster {
         Some(cluster) => cluster.name.clone(),
@@ -48,7 +48,7 @@ pub(super) fn settings(config: &Config) -> Option<AuditLogSettings> {
 
 /// Returns whether two paths are on the same device. For a path that doesn't exist yet, its nearest existing ancestor
 /// is used.
-pub(super) fn is_on_same_device(path: &Path, other: &Path) -> bool {
+pub(crate) fn is_on_same_device(path: &Path, other: &Path) -> bool {
     let device = |path: &Path| {
         // The ancestors of a relative path don't include the working directory.
         let path = std::path::absolute(path).ok()?;
@@ -64,7 +64,7 @@ pub(super) fn is_on_same_device(path: &Path, other: &Path) -> bool {
 /// # Errors
 ///
 /// [`NodeError::Audit`] if the startup would fail.
-pub(super) fn check(
+pub(crate) fn check(
     settings: &AuditLogSettings,
     created: &[PathBuf],
 ) -> Result<Option<AuditLogError>, NodeError> {
@@ -99,7 +99,7 @@ pub(super) fn check(
 /// # Errors
 ///
 /// [`NodeError::Audit`] if the audit log can't be opened.
-pub(super) fn start(
+pub(crate) fn start(
     (console, shown): (Console, AuditConsoleSettings),
     trail: Option<AuditLogSettings>,
     metrics: &Arc<Metrics>,
@@ -117,7 +117,7 @@ pub(super) fn start(
 }
 
 /// Waits a limited time for changes in flight to finish and be recorded, then closes the audit log.
-pub(super) async fn close(audit: &AuditSink) {
+pub(crate) async fn close(audit: &AuditSink) {
     let trail = audit.audit_log();
     let limit = trail.map_or(SHUTDOWN_GRACE, |_| SHUTDOWN_CHANGES_TIMEOUT);
     let drained = tokio::time::timeout(limit, audit.wait_until_drained()).await;

@@ -35,8 +35,8 @@ use tokio::runtime::Handle;
 use self::certificate_issuer::CertificateIssuer;
 use self::key_shares::fetch_root_keys_from_members;
 use self::keystore::check_key_location;
-pub(super) use self::prepared::{ClusterStartupSettings, ExternalKeystore, PreparedCluster};
-pub(super) use self::reload::ReloadedClusterSecrets;
+pub(crate) use self::prepared::{ClusterStartupSettings, ExternalKeystore, PreparedCluster};
+pub(crate) use self::reload::ReloadedClusterSecrets;
 use self::snapshots::SnapshotTask;
 use super::error::NodeError;
 use super::listen::{bind, start_listening};
@@ -82,7 +82,7 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
 }
 
 /// The running cluster components of this node.
-pub(super) struct RunningCluster {
+pub(crate) struct RunningCluster {
     /// The data directory.
     path: PathBuf,
     node: ClusterNode,
@@ -118,7 +118,7 @@ impl RunningCluster {
     /// # Errors
     ///
     /// [`NodeError`] if the node can't start, for example because it lacks a root key of the cluster.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         prepared: PreparedCluster,
         key_holders: KeyShareCollector,
         watch: impl Fn(&'static str) -> ActorExitGuard + Clone + Send + 'static,
@@ -289,7 +289,7 @@ impl RunningCluster {
 
     /// Returns whether this node is the only member and is ready to create keys. If not, startup must not wait for the
     /// cluster, because other nodes or a restore may be waiting for this node.
-    pub(super) fn is_ready_single_node(&self) -> bool {
+    pub(crate) fn is_ready_single_node(&self) -> bool {
         let raft = self.node.handle();
         let view = raft.local().view();
         let can_change =
@@ -297,16 +297,16 @@ impl RunningCluster {
         view.is_leader() && view.members.len() == 1 && raft.local().with_state(can_change)
     }
 
-    pub(super) fn raft(&self) -> RaftHandle {
+    pub(crate) fn raft(&self) -> RaftHandle {
         self.node.handle().clone()
     }
 
-    pub(super) fn data_directory(&self) -> &Path {
+    pub(crate) fn data_directory(&self) -> &Path {
         &self.path
     }
 
     /// Returns the interface for administering the cluster.
-    pub(super) fn admin(&self) -> ClusterAdmin {
+    pub(crate) fn admin(&self) -> ClusterAdmin {
         let raft = self.node.handle().clone();
         ClusterAdmin::new(
             raft,
@@ -328,7 +328,7 @@ impl RunningCluster {
     /// # Errors
     ///
     /// [`NodeError`] if the policies can't be applied.
-    pub(super) async fn follow_policies(
+    pub(crate) async fn follow_policies(
         &self,
         authz: &Addr<AuthzActor>,
         authorizer: &Authorizer,
@@ -343,12 +343,12 @@ impl RunningCluster {
     }
 
     /// Returns the error message if the storage has failed.
-    pub(super) fn storage_failure(&self) -> Option<String> {
+    pub(crate) fn storage_failure(&self) -> Option<String> {
         self.node.handle().local().storage_failure()
     }
 
     /// Stops the Raft node.
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         // Break the reference cycle: the external keystore holds the Raft node, whose probe handler holds the keystore.
         self.external.publish(None);
         drop(self.snapshots);

@@ -10,13 +10,13 @@ use keswick_login::Logins;
 use keswick_wire::diagnosis::FolderFacts;
 use sha2::{Digest as _, Sha256};
 
-use crate::config::{ClusterConfig, Config, PolicyConfig};
+use keswick_config::{ClusterConfig, Config, PolicyConfig};
 
 /// Names and values of settings.
 type Settings = Vec<(&'static str, String)>;
 
 /// Returns the summary of `config`, for a node that starts with it.
-pub(super) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
+pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
     let cluster = config.cluster.as_ref();
     let shared = cluster.map(|cluster| {
         [
@@ -41,7 +41,7 @@ pub(super) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
 }
 
 /// Returns the summary of a node that has reloaded its configuration. Settings that need a restart keep their values.
-pub(super) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> ConfigSummary {
+pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> ConfigSummary {
     let kept = running.shared.clone().into_iter();
     next.shared
         .extend(kept.filter(|(name, _)| name.starts_with("cluster.") || name == "audit"));

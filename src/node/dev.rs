@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use super::error::NodeError;
 
 /// Credentials that a development server generates at startup.
-pub(crate) struct DevCredentials {
+pub struct DevCredentials {
     /// API key of the admin.
     pub api_key: ApiKey,
     /// The server's certificate, self-signed.
@@ -29,7 +29,7 @@ impl DevCredentials {
     /// # Errors
     ///
     /// [`NodeError`] if the random number generator fails or the certificate can't be created.
-    pub(crate) fn new(addresses: &[IpAddr]) -> Result<Self, NodeError> {
+    pub fn new(addresses: &[IpAddr]) -> Result<Self, NodeError> {
         let certificate_error = |error: rcgen::Error| NodeError::Certificate(error.to_string());
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -60,7 +60,7 @@ impl DevCredentials {
 /// # Errors
 ///
 /// [`NodeError::Address`] if there is no usable address.
-pub(crate) fn local_addresses(address: SocketAddr) -> Result<Vec<IpAddr>, NodeError> {
+pub fn local_addresses(address: SocketAddr) -> Result<Vec<IpAddr>, NodeError> {
     if !address.ip().is_unspecified() {
         return Ok(vec![address.ip()]);
     }

@@ -16,11 +16,11 @@ use keswick_keystore::migration::{CutOverError, KeystoreUnusable, MigrationStart
 use keswick_keystore::replacement::KeystoreMismatch;
 use keswick_telemetry::otlp::ExportSettingsError;
 
-use crate::config::ConfigError;
+use keswick_config::ConfigError;
 
 /// Reason why a node can't start or can't reload its configuration.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NodeError {
+pub enum NodeError {
     /// The configuration is not valid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -132,7 +132,7 @@ pub(crate) enum NodeError {
 
 impl NodeError {
     /// Returns the message for a client of the API, who may have no right to read the secrets in the server's files.
-    pub(crate) fn without_secrets(&self) -> String {
+    pub fn without_secrets(&self) -> String {
         let text = match self {
             Self::Config(error) => error.without_values(),
             Self::KeystoreNotReloaded(cause) => {
@@ -147,7 +147,7 @@ impl NodeError {
     }
 
     /// Returns whether the error can end without a change to this node.
-    pub(super) fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::KeystoreUnavailable(_)
             | Self::DiskFull(_)
@@ -170,7 +170,7 @@ impl NodeError {
     }
 
     /// Adds the name of a configuration `section` to an error from opening a keystore.
-    pub(super) fn in_section(self, section: &str) -> Self {
+    pub(crate) fn in_section(self, section: &str) -> Self {
         match self {
             Self::KeystoreUnavailable(text) => {
                 Self::KeystoreUnavailable(format!("{section}: {text}"))

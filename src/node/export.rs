@@ -6,20 +6,20 @@ use keswick_telemetry::otlp::ExportSettings;
 use keswick_telemetry::traces::{TraceSettings, TracingState};
 
 use super::error::NodeError;
-use crate::config::{ExportConfig, TelemetryConfig};
+use keswick_config::{ExportConfig, TelemetryConfig};
 
 /// Settings for exporting a node's traces and metrics.
 #[derive(Default)]
-pub(super) struct TelemetryExportSettings {
+pub(crate) struct TelemetryExportSettings {
     /// `None` if tracing is disabled.
-    pub(super) traces: Option<TraceSettings>,
+    pub(crate) traces: Option<TraceSettings>,
     /// `None` if metrics are only scraped, not pushed.
-    pub(super) metrics: Option<MetricExportSettings>,
+    pub(crate) metrics: Option<MetricExportSettings>,
 }
 
 impl TelemetryExportSettings {
     /// Returns a message for each setting that differs from the one in use, because changing it requires a restart.
-    pub(super) fn changes_needing_restart(
+    pub(crate) fn changes_needing_restart(
         &self,
         traces: &TracingState,
         metrics: Option<&MetricExport>,
@@ -41,7 +41,7 @@ impl TelemetryExportSettings {
 /// # Errors
 ///
 /// [`NodeError::ReceiverCa`] if a CA file can't be read.
-pub(super) fn settings(
+pub(crate) fn settings(
     config: TelemetryConfig,
     node: Option<&str>,
 ) -> Result<TelemetryExportSettings, NodeError> {

@@ -9,14 +9,14 @@ use keswick_base::os::os_error;
 use super::error::NodeError;
 
 /// Listen address if none is configured.
-pub(crate) const DEFAULT_ADDRESS: &str = "0.0.0.0:7373";
+pub const DEFAULT_ADDRESS: &str = "0.0.0.0:7373";
 
 /// Parses a listen address of the form `[IP]:PORT`, where the IP is optional and the port may be a service name.
 ///
 /// # Errors
 ///
 /// [`NodeError::Address`] if the address is invalid, with the wording that operators know from MinIO KES.
-pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
+pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
     let Some((host, port)) = text.rsplit_once(':') else {
         return Err(NodeError::Address(format!(
             "address {text}: missing port in address"
@@ -80,7 +80,7 @@ fn service_port(name: &str) -> Option<u16> {
 /// # Errors
 ///
 /// [`NodeError::Bind`] if the operating system refuses.
-pub(super) fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
+pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
     listener::bind(address).map_err(bind_error(address))
 }
 
@@ -89,7 +89,7 @@ pub(super) fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
 /// # Errors
 ///
 /// [`NodeError::Bind`] if the operating system refuses.
-pub(super) fn start_listening(bound: &TcpListener, address: SocketAddr) -> Result<(), NodeError> {
+pub(crate) fn start_listening(bound: &TcpListener, address: SocketAddr) -> Result<(), NodeError> {
     listener::listen(bound).map_err(bind_error(address))
 }
 
@@ -101,7 +101,7 @@ fn bind_error(address: SocketAddr) -> impl FnOnce(std::io::Error) -> NodeError {
 }
 
 /// Returns the address of `listener`, including the port that the system chose for port 0.
-pub(super) fn local_address(listener: &TcpListener) -> Result<SocketAddr, NodeError> {
+pub(crate) fn local_address(listener: &TcpListener) -> Result<SocketAddr, NodeError> {
     listener.local_addr().map_err(|source| NodeError::System {
         what: "the listening socket",
         source,

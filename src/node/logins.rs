@@ -10,8 +10,8 @@ use keswick_crypto::at_rest::{RootKey, RootKeyId};
 use keswick_login::Logins;
 
 use super::error::NodeError;
-use crate::config::Config;
-use crate::config::cluster::read_key_file;
+use keswick_config::Config;
+use keswick_config::cluster::read_key_file;
 
 /// How often a server contacts each issuer. A key that an issuer has withdrawn is accepted for about this long.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// # Errors
 ///
 /// [`NodeError::Login`] if a file is missing or invalid, or a token secret is a root key.
-pub(super) fn load(config: &Config, root_keys: &[RootKeyId]) -> Result<Logins, NodeError> {
+pub(crate) fn load(config: &Config, root_keys: &[RootKeyId]) -> Result<Logins, NodeError> {
     let Some(transit) = &config.transit else {
         return Ok(Logins::default());
     };
@@ -51,7 +51,7 @@ pub(super) fn load(config: &Config, root_keys: &[RootKeyId]) -> Result<Logins, N
 }
 
 /// Returns the files that [`load`] reads.
-pub(super) fn files(config: &Config) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn files(config: &Config) -> impl Iterator<Item = PathBuf> {
     config.transit.iter().flat_map(|transit| {
         let of_mounts = transit
             .login
@@ -62,7 +62,7 @@ pub(super) fn files(config: &Config) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Returns the mount, the name and the policy of each role.
-pub(super) fn roles(config: &Config) -> impl Iterator<Item = (&str, &str, &str)> {
+pub(crate) fn roles(config: &Config) -> impl Iterator<Item = (&str, &str, &str)> {
     let mounts = config.transit.iter().flat_map(|transit| &transit.login);
     mounts.flat_map(|(mount, settings)| {
         settings
@@ -73,7 +73,7 @@ pub(super) fn roles(config: &Config) -> impl Iterator<Item = (&str, &str, &str)>
 }
 
 /// Contacts the issuers of the current configuration periodically, and logs each new problem.
-pub(super) async fn monitor_issuers(routes: Published<RouteSettingsTable>) {
+pub(crate) async fn monitor_issuers(routes: Published<RouteSettingsTable>) {
     let mut logged = Vec::new();
     loop {
         routes.load_full().logins.probe().await;

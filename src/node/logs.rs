@@ -8,10 +8,10 @@ use keswick_telemetry::process::Uptime;
 use keswick_telemetry::slog::{Format, Severity};
 use keswick_telemetry::traces::TracingState;
 
-use crate::config::{self, Config};
+use keswick_config::{self as config, Config};
 
 /// A node's log and trace outputs, along with the process start time.
-pub(crate) struct Telemetry {
+pub struct Telemetry {
     /// The error log, already installed.
     pub error_log: ErrorLog,
     /// Trace export. It stays disabled until a node starts with tracing configured.
@@ -26,14 +26,14 @@ pub(crate) struct Telemetry {
 
 impl Telemetry {
     /// Applies the configured log levels and format.
-    pub(super) fn configure(&self, levels: Levels, format: Format) {
+    pub(crate) fn configure(&self, levels: Levels, format: Format) {
         self.error_log.configure(levels, format);
         self.audit_console.set_format(format);
     }
 }
 
 /// Returns the minimum severities for the error log: the default, and overrides per module.
-pub(super) fn error_levels(config: &Config) -> Levels {
+pub(crate) fn error_levels(config: &Config) -> Levels {
     let modules = config.log.modules.iter();
     Levels {
         default: Severity(config.log.error.0),
@@ -44,7 +44,7 @@ pub(super) fn error_levels(config: &Config) -> Levels {
 }
 
 /// Returns the configured format of console output.
-pub(super) fn format(config: &Config) -> Format {
+pub(crate) fn format(config: &Config) -> Format {
     match config.log.format {
         config::LogFormat::Text => Format::Text,
         config::LogFormat::Json => Format::Json,

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::actor_reply::send_with_reply;
 use super::error::NodeError;
 use super::logins;
-use crate::config::Config;
+use keswick_config::Config;
 
 /// Builds the configured policies, with `started_at` as their creation time. An admin is only set if `admin.identity`
 /// is a valid identity (public key hash).
@@ -28,7 +28,7 @@ use crate::config::Config;
 ///
 /// [`NodeError::Policies`] if the policies contradict each other, and [`NodeError::Login`] if a standalone server lacks
 /// the policy of a login role.
-pub(super) fn from_config(config: &Config, started_at: Timestamp) -> Result<PolicySet, NodeError> {
+pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<PolicySet, NodeError> {
     let policies = config.policies.iter().map(|policy| {
         (
             policy.name.clone(),
@@ -52,7 +52,7 @@ pub(super) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
 
 /// Returns a warning for each permission that the policies grant implicitly in a cluster, but not on a standalone
 /// server.
-pub(super) fn implied_rights_warnings<'a>(
+pub(crate) fn implied_rights_warnings<'a>(
     policies: impl Iterator<Item = (&'a str, &'a Policy)>,
 ) -> Vec<String> {
     let implied = policies.flat_map(|(name, policy)| {
@@ -64,7 +64,7 @@ pub(super) fn implied_rights_warnings<'a>(
 
 /// Returns a warning for each configured rule that matches no route. Skips rules that look like glob patterns from
 /// older releases, because loading the configuration already warns about those.
-pub(super) fn unmatched_rule_warnings(policies: &PolicySet) -> Vec<String> {
+pub(crate) fn unmatched_rule_warnings(policies: &PolicySet) -> Vec<String> {
     let void = policies.configured_policies().flat_map(|(name, policy)| {
         let rules = ineffective_rules(policy).into_iter();
         rules
@@ -94,7 +94,7 @@ fn log_implied_rights(raft: &RaftHandle) {
 /// # Errors
 ///
 /// [`NodeError`] if the policies can't be applied.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     raft: RaftHandle,
     authz: Addr<AuthzActor>,
     mut watch: ActorExitGuard,
@@ -174,8 +174,9 @@ async fn apply_policy_changes(
 
 #[cfg(test)]
 mod tests {
+    use keswick_config as config;
+
     use super::*;
-    use crate::config;
 
     #[test]
     fn only_a_valid_identity_can_be_the_admin() {

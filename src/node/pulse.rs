@@ -9,7 +9,7 @@ use keswick_base::tasks::task;
 const PULSE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the heartbeats for the actor thread and the runtime. Must be called on the actor thread.
-pub(super) fn start() -> Vec<ThreadHeartbeat> {
+pub(crate) fn start() -> Vec<ThreadHeartbeat> {
     let (actors, runtime) = (ThreadHeartbeat::start(), ThreadHeartbeat::start());
     // The first task runs on the actor thread, the second on any free worker of the runtime.
     actix::spawn(beat(actors.clone()));

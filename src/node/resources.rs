@@ -13,14 +13,14 @@ use keswick_base::tasks::task;
 use keswick_wire::diagnosis::FolderFacts;
 
 use super::audit_log::is_on_same_device;
-use crate::config::Config;
-use crate::config::cluster::SnapshotPlace;
+use keswick_config::Config;
+use keswick_config::cluster::SnapshotPlace;
 
 /// Time between two checks, unless a diagnosis requests one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the resources of a server with `config`.
-pub(super) fn of(config: &Config) -> Resources {
+pub(crate) fn of(config: &Config) -> Resources {
     let folder = |kind, path: &Path, mib_min: u64, mib_enough: u64| Folder {
         kind,
         path: path.to_owned(),
@@ -56,7 +56,7 @@ pub(super) fn of(config: &Config) -> Resources {
 }
 
 /// Keeps `results` up to date for the resources of `config`. Logs the warnings once a day, and when there are more.
-pub(super) async fn monitor(
+pub(crate) async fn monitor(
     config: Published<ConfigSummary>,
     results: Arc<PeriodicCheck<ResourceFacts>>,
 ) {

@@ -4,10 +4,10 @@ use keswick_api::{AwsSettings, PortApis, RouteOverride, RouteSettingsTable, Tran
 
 use super::error::NodeError;
 use super::listen::listen_address;
-use crate::config::Config;
+use keswick_config::Config;
 
 /// Builds the route table with the overrides from `config`.
-pub(super) fn table(config: &Config) -> RouteSettingsTable {
+pub(crate) fn table(config: &Config) -> RouteSettingsTable {
     let overrides = config.api.iter().map(|api| RouteOverride {
         path: api.path.clone(),
         skip_auth: api.skip_auth,
@@ -43,7 +43,7 @@ fn addresses(config: &Config) -> impl Iterator<Item = Option<&String>> {
 /// # Errors
 ///
 /// [`NodeError::Address`] if an address is invalid, or equals that of the KES API or the cluster.
-pub(super) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis)>, NodeError> {
+pub(crate) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis)>, NodeError> {
     let others = other_addresses(config);
     if let Some(cluster) = &config.cluster
         && others.contains(&cluster.address)
@@ -76,7 +76,7 @@ pub(super) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis
 }
 
 /// Returns the separate listen addresses of the Vault transit and AWS KMS APIs, without duplicates.
-pub(super) fn other_addresses(config: &Config) -> Vec<String> {
+pub(crate) fn other_addresses(config: &Config) -> Vec<String> {
     let mut addresses: Vec<String> = addresses(config).flatten().cloned().collect();
     addresses.sort();
     addresses.dedup();
@@ -84,12 +84,12 @@ pub(super) fn other_addresses(config: &Config) -> Vec<String> {
 }
 
 /// Returns whether the main KES API port serves any route to clients without a certificate.
-pub(super) fn main_port_allows_anonymous(config: &Config) -> bool {
+pub(crate) fn main_port_allows_anonymous(config: &Config) -> bool {
     table(config).is_any_open() || addresses(config).any(|address| address.is_none())
 }
 
 /// Returns a warning for each transit mount and each kind of token that works with the `previous` routes only.
-pub(super) fn lost_access_warnings(
+pub(crate) fn lost_access_warnings(
     previous: &RouteSettingsTable,
     next: &RouteSettingsTable,
 ) -> Vec<String> {
@@ -108,7 +108,7 @@ pub(super) fn lost_access_warnings(
 
 /// Returns a warning for each path in the `api` section that matches no route. The usual cause is a missing or extra
 /// trailing slash.
-pub(super) fn unmatched_path_warnings(config: &Config) -> Vec<String> {
+pub(crate) fn unmatched_path_warnings(config: &Config) -> Vec<String> {
     let paths = config.api.iter().map(|api| api.path.as_str());
     let unknown = paths.filter(|path| !RouteSettingsTable::has(path));
     let told = unknown.map(|path| {

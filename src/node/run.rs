@@ -28,7 +28,7 @@ use keswick_keys::gateway::{self, KeyCreationSettings, KeystoreHandle};
 use keswick_telemetry::metrics::{MetricExport, Metrics};
 use tokio::sync::{oneshot, watch};
 
-pub(super) use self::start::serve;
+pub(crate) use self::start::serve;
 use super::actor_reply::send_with_reply;
 use super::audit_log;
 use super::cluster::RunningCluster;
@@ -43,7 +43,7 @@ use super::startup::restarts::RestartRecord;
 
 /// The failure that forces a node to stop.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum FatalFailure {
+pub enum FatalFailure {
     /// The actor with this name died.
     Actor(&'static str),
     /// A background task or thread panicked.
@@ -53,7 +53,7 @@ pub(crate) enum FatalFailure {
 }
 
 /// Outcome of a reload that has applied at least the policies and the TLS files.
-pub(crate) struct AppliedReload {
+pub struct AppliedReload {
     /// [`NodeError::KeystoreNotReloaded`] if the unchanged keystore has failed.
     pub keystore_error: Option<NodeError>,
     /// One message for each changed setting that takes effect only after a restart.
@@ -63,7 +63,7 @@ pub(crate) struct AppliedReload {
 }
 
 /// A running node.
-pub(crate) struct Node {
+pub struct Node {
     address: SocketAddr,
     telemetry: Telemetry,
     audit_settings: AuditConsoleSettings,
@@ -150,17 +150,17 @@ impl StartupSettings {
 
 impl Node {
     /// Returns the address that the node listens on.
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// Returns the settings on which the preparation of the next configuration depends.
-    pub(crate) fn applied_settings(&self) -> Arc<AppliedSettings> {
+    pub fn applied_settings(&self) -> Arc<AppliedSettings> {
         self.applied.load_full()
     }
 
     /// Records for the diagnosis and the metrics whether the last reload has failed.
-    pub(crate) fn record_reload(&self, has_failed: bool) {
+    pub fn record_reload(&self, has_failed: bool) {
         if let Some(health) = &self.config_health {
             health.update(|facts| facts.reload_failed = has_failed);
         }
@@ -175,10 +175,7 @@ impl Node {
     ///
     /// [`NodeError`] if clients would reject the new certificate, a new keystore can't be used, or an actor doesn't
     /// respond.
-    pub(crate) async fn reload(
-        &self,
-        prepared: PreparedConfig,
-    ) -> Result<AppliedReload, NodeError> {
+    pub async fn reload(&self, prepared: PreparedConfig) -> Result<AppliedReload, NodeError> {
         self.check_certificate(&prepared.tls)?;
         let needs_restart = self.changes_needing_restart(&prepared);
         let (applied, prints) = (self.applied.load_full(), prepared.keystore.prints);
@@ -211,7 +208,7 @@ impl Node {
             mut warnings,
             ..
         } = prepared;
-        warnings.extend(crate::node::routes::lost_access_warnings(
+        warnings.extend(crate::routes::lost_access_warnings(
             &self.routes.load(),
             &routes,
         ));
@@ -309,7 +306,7 @@ impl Node {
     }
 
     /// Waits until a component of the node dies. The node must then stop.
-    pub(crate) async fn until_fatal_failure(&self) -> FatalFailure {
+    pub async fn until_fatal_failure(&self) -> FatalFailure {
         let mut deaths = self.deaths.clone();
         let failure = tokio::select! {
             biased;
@@ -329,7 +326,7 @@ impl Node {
 
     /// Shuts the node down: stops accepting connections, gives active requests time to finish, closes the keystore and
     /// flushes the logs.
-    pub(crate) async fn shut_down(self) {
+    pub async fn shut_down(self) {
         self.draining.begin();
         let has_failed = self.deaths.borrow().is_some() || supervision::has_panicked();
         let (reply, drained) = oneshot::channel();

@@ -16,7 +16,7 @@ const BACKGROUND_THREADS: usize = 2;
 /// # Errors
 ///
 /// [`NodeError::System`] if the runtime can't be built.
-pub(crate) fn run_system<T>(main: impl Future<Output = T>) -> Result<T, NodeError> {
+pub fn run_system<T>(main: impl Future<Output = T>) -> Result<T, NodeError> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(BACKGROUND_THREADS)
         .thread_name("kes-core")

@@ -4,18 +4,18 @@ use keswick_api::ingress::tls::{ClientAuth, ProxySettings, TlsFiles, TlsState};
 
 use super::error::NodeError;
 use super::routes;
-use crate::config::Config;
+use keswick_config::Config;
 
 /// The TLS settings of a configuration.
 #[derive(Clone)]
-pub(super) struct TlsSettings {
+pub(crate) struct TlsSettings {
     files: TlsFiles,
     clients: ClientAuth,
     proxy: ProxySettings,
 }
 
 impl TlsSettings {
-    pub(super) fn of(config: &Config) -> Self {
+    pub(crate) fn of(config: &Config) -> Self {
         Self {
             files: TlsFiles {
                 key: config.tls.key.clone(),
@@ -39,7 +39,7 @@ impl TlsSettings {
 
     /// Keeps admitting clients without a certificate at the ports where `applied` admits them. These clients have no
     /// other port until a changed address takes effect at the next start.
-    pub(super) fn keep_ports_open(&mut self, applied: &Self) {
+    pub(crate) fn keep_ports_open(&mut self, applied: &Self) {
         self.clients.required &= applied.clients.required;
         self.clients.has_open_ports |= applied.clients.has_open_ports;
     }
@@ -49,7 +49,7 @@ impl TlsSettings {
     /// # Errors
     ///
     /// [`NodeError`] if a file is unreadable or invalid.
-    pub(super) fn load(&self) -> Result<TlsState, NodeError> {
+    pub(crate) fn load(&self) -> Result<TlsState, NodeError> {
         let (clients, proxy) = (self.clients, self.proxy.clone());
         Ok(TlsState::load(&self.files, clients, proxy)?)
     }

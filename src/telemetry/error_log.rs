@@ -302,7 +302,7 @@ mod tests {
         let lines = capture_log_lines(|log| {
             log.change_level(change);
             tracing::debug!("first");
-            tracing::debug!(target: "keswick::raft::actor", "of another part");
+            tracing::debug!(target: "keswick_raft::actor", "of another part");
             log.configure(Levels::uniform(Severity::INFO), Format::Text);
             tracing::debug!("too detailed again");
             tracing::warn!(target: "h2::server", "of a library");

@@ -56,10 +56,10 @@ impl Module {
     /// Maps a `tracing` target (a Rust module path) to its log module. Returns `None` for third-party crates.
     pub(crate) fn of_target(target: &str) -> Option<Self> {
         let mut path = target.split("::");
-        Self::parse(match (path.next()?, path.next().unwrap_or_default()) {
-            ("keswick", folder) => folder,
-            (name, folder) => module_of(name.strip_prefix("keswick_")?, folder),
-        })
+        Self::parse(module_of(
+            path.next()?.strip_prefix("keswick_")?,
+            path.next().unwrap_or_default(),
+        ))
     }
 
     /// Returns the name of the module.
@@ -168,10 +168,12 @@ mod tests {
             .filter(|name| !["docs", "test_services"].contains(&name.as_str()))
         {
             let manifest = std::fs::read_to_string(format!("{source}/{name}/Cargo.toml"));
-            let root = match manifest {
-                Ok(text) => text.split('"').nth(1).expect("a name").replace('-', "_"),
-                Err(_) => format!("keswick::{name}"),
-            };
+            let manifest = manifest.expect("every folder of code is a crate");
+            let root = manifest
+                .split('"')
+                .nth(1)
+                .expect("a name")
+                .replace('-', "_");
             for folder in folders(&format!("{source}/{name}"))
                 .into_iter()
                 .chain([String::new()])
@@ -188,7 +190,7 @@ mod tests {
         let of = |target| Module::of_target(target).map(Module::name);
         for (target, module) in [
             (module_path!(), "telemetry"),
-            ("keswick::node::run", "node"),
+            ("keswick_node::run", "node"),
             ("keswick_raft::transport::accept", "raft"),
             ("keswick_api", "api"),
             ("keswick_access::request", "api"),
@@ -198,12 +200,7 @@ mod tests {
         ] {
             assert_eq!(of(target), Some(module), "{target}");
         }
-        for target in [
-            "keswick",
-            "keswick::docs",
-            "keswickraft::raft",
-            "h2::server",
-        ] {
+        for target in ["keswick", "keswick_docs", "keswickraft::raft", "h2::server"] {
             assert_eq!(of(target), None, "{target}");
         }
     }

@@ -24,9 +24,9 @@ for package in "$dist"/*.rpm; do rpm --checksig --nosignature "$package"; done
 
 step "exposure of the service, in tenths"
 mkdir -p "$work/unit"
-sed "s|^ExecStart=.*|ExecStart=/bin/true|; /^Documentation=/d" $here/kes.service >"$work/unit/kes.service"
+sed "s|^ExecStart=.*|ExecStart=/bin/true|; /^Documentation=/d" scripts/packages/kes.service >"$work/unit/kes.service"
 systemd-analyze verify "$work/unit/kes.service"
-systemd-analyze security --offline=true --threshold=20 --no-pager $here/kes.service | tail -1
+systemd-analyze security --offline=true --threshold=20 --no-pager scripts/packages/kes.service | tail -1
 
 step "libraries: glibc 2.17 at most"
 for archive in "$dist"/*.tar.gz; do

@@ -120,7 +120,7 @@ fn open(
         String::from_utf8_lossy(&public_key),
     );
     // Log filters that were written for released versions expect this record in the module `node`.
-    tracing::info!(target: "keswick::node", file, public_key = &*public_key, "audit log opened");
+    tracing::info!(target: "keswick_node", file, public_key = &*public_key, "audit log opened");
     let mut writer = Writer {
         log,
         key_file,
@@ -480,11 +480,11 @@ fn append_lost_line(
 mod tests {
     use std::fs::File;
 
-    use crate::limits::AUDIT_WRITE_TIMEOUT;
     use tempfile::TempDir;
 
     use super::*;
     use crate::audit::tests::{TestLog, audit_metrics, record};
+    use crate::limits::AUDIT_WRITE_TIMEOUT;
 
     fn open_writer(settings: &AuditLogSettings) -> (Writer, AuditLog) {
         let (_metrics, figures) = audit_metrics();

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::preset::Preset;
-use crate::cli::args::flags::ConnectionFlags;
+use crate::args::flags::ConnectionFlags;
 
 /// The commands under `kes access`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum AccessCommand {
+pub(crate) enum AccessCommand {
     Grant(GrantArgs),
     Ls(AccessListArgs),
     Revoke(RevokeArgs),
@@ -28,29 +28,29 @@ pub(in crate::cli) enum AccessCommand {
                   $ kes access grant --keys 'minio*' --preset object-store minio\n    \
                   $ kes access grant --preset monitor on-call"
 )]
-pub(in crate::cli) struct GrantArgs {
+pub(crate) struct GrantArgs {
     /// Key name, or the start of key names followed by '*'; can be repeated
     #[arg(long, value_name = "PATTERN")]
-    pub(in crate::cli) keys: Vec<String>,
+    pub(crate) keys: Vec<String>,
     /// What the application may do: encrypt (the default), object-store (what MinIO needs) or monitor (see the status)
     #[arg(long, value_name = "NAME")]
-    pub(in crate::cli) preset: Option<Preset>,
+    pub(crate) preset: Option<Preset>,
     /// Directory for the credentials; APPLICATION-access by default
     #[arg(short, long, value_name = "DIR")]
-    pub(in crate::cli) out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// Replace the rules of an existing policy, for all identities that have it
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     /// Give access to the API key in the directory even if it has none now, for example after it was revoked
     #[arg(long)]
-    pub(in crate::cli) reuse: bool,
+    pub(crate) reuse: bool,
     /// Print JSON, without secrets
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// List the applications with their rights, identities and login roles
@@ -60,14 +60,14 @@ pub(in crate::cli) struct GrantArgs {
     after_help = "Lists every policy. One whose rules are not those of a preset is shown as 'custom'.\n\n\
                   Examples:\n    $ kes access ls"
 )]
-pub(in crate::cli) struct AccessListArgs {
+pub(crate) struct AccessListArgs {
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// End the access of an application
@@ -77,12 +77,12 @@ pub(in crate::cli) struct AccessListArgs {
     after_help = "Deletes the policy of this name, and removes it from all identities. Keys and credential files stay.\n\n\
                   Examples:\n    $ kes access revoke my-app"
 )]
-pub(in crate::cli) struct RevokeArgs {
+pub(crate) struct RevokeArgs {
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }

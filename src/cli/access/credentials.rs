@@ -6,14 +6,14 @@ use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::pem;
 
-use crate::cli::environment_file::{
+use crate::environment_file::{
     DEFAULT_KEY, EnvironmentFile, SERVER_CERTIFICATES, WrittenEnvironment, absolute_directory,
     default_key_line,
 };
-use crate::cli::failure::Failure;
-use crate::cli::identity::{IdentityError, api_key_line, key_pair, read_api_key};
-use crate::cli::terminal::output::print_labeled_error;
-use crate::cli::{connect, files};
+use crate::failure::Failure;
+use crate::identity::{IdentityError, api_key_line, key_pair, read_api_key};
+use crate::terminal::output::print_labeled_error;
+use crate::{connect, files};
 
 const API_KEY_FILE: &str = "apikey";
 

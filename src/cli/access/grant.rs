@@ -14,11 +14,11 @@ use super::args::GrantArgs;
 use super::credentials::{Credentials, read_environment};
 use super::preset::{self, Preset};
 use super::{application, login_roles_of};
-use crate::cli::args::positional::Arguments;
-use crate::cli::connect;
-use crate::cli::environment_file::{DEFAULT_KEY, WrittenEnvironment};
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{Output, print_labeled_error, quote, shell_word};
+use crate::args::positional::Arguments;
+use crate::connect;
+use crate::environment_file::{DEFAULT_KEY, WrittenEnvironment};
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
 
 /// Runs `kes access grant`.
 pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {

@@ -10,11 +10,11 @@ use serde::Serialize;
 
 use super::args::AccessListArgs;
 use super::preset::{Preset, keys_of};
-use crate::cli::args::positional::Arguments;
-use crate::cli::connect;
-use crate::cli::failure::{Failure, OrFailure as _};
-use crate::cli::identity::assignments::{self, CONCURRENT_REQUESTS};
-use crate::cli::terminal::output::{Output, Style};
+use crate::args::positional::Arguments;
+use crate::connect;
+use crate::failure::{Failure, OrFailure as _};
+use crate::identity::assignments::{self, CONCURRENT_REQUESTS};
+use crate::terminal::output::{Output, Style};
 
 /// One application, in the form of the JSON output.
 #[derive(Default, Serialize)]

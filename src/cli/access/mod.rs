@@ -2,7 +2,7 @@
 //!
 //! The server has no state for applications. An application is a policy of the same name, and the identities that have it.
 
-pub(super) mod args;
+pub(crate) mod args;
 mod credentials;
 mod grant;
 mod list;
@@ -20,7 +20,7 @@ use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, print_labeled_error, quote};
 
 /// Runs `kes access`.
-pub(super) async fn run(command: &AccessCommand) -> Result<(), Failure> {
+pub(crate) async fn run(command: &AccessCommand) -> Result<(), Failure> {
     match command {
         AccessCommand::Grant(args) => grant::run(args).await,
         AccessCommand::Ls(args) => list::run(args).await,

@@ -6,11 +6,11 @@ use keswick_base::name::is_valid_key_name;
 use keswick_base::text::user_input;
 use keswick_wire::policy::{Patterns, PolicyResponse};
 
-use crate::cli::terminal::output::quote;
+use crate::terminal::output::quote;
 
 /// The kind of application, which decides what it may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::cli) enum Preset {
+pub(crate) enum Preset {
     /// Encrypts and decrypts with existing keys.
     Encrypt,
     /// MinIO or one of its forks, which also creates its keys.

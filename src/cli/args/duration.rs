@@ -2,14 +2,14 @@
 
 use keswick_base::text::duration::GoDuration;
 
-use crate::cli::terminal::output::quote;
+use crate::terminal::output::quote;
 
 /// Parses the value of a duration flag.
 ///
 /// # Errors
 ///
 /// Returns the same message as Go's `time.ParseDuration`, because scripts may match the text.
-pub(in crate::cli) fn parse(text: &str) -> Result<GoDuration, String> {
+pub(crate) fn parse(text: &str) -> Result<GoDuration, String> {
     GoDuration::parse(text).ok_or_else(|| parse_error_text(text))
 }
 
@@ -36,7 +36,7 @@ fn parse_error_text(text: &str) -> String {
 }
 
 /// Formats nanoseconds as Go does: `0s`, `3ms`, `1.25s`. Saturates at about 292 years.
-pub(in crate::cli) fn format(nanos: u64) -> String {
+pub(crate) fn format(nanos: u64) -> String {
     GoDuration::from_nanos(i64::try_from(nanos).unwrap_or(i64::MAX)).to_string()
 }
 

@@ -6,30 +6,30 @@ use std::time::Duration;
 use clap::Args;
 use keswick_base::text::duration::GoDuration;
 
-use crate::cli::args::duration;
+use crate::args::duration;
 
 /// Flags of every command that contacts a server.
 #[derive(Args, Default)]
-pub(in crate::cli) struct ConnectionFlags {
+pub(crate) struct ConnectionFlags {
     /// Server or comma-separated servers; overrides KES_SERVER
     #[arg(short = 's', long, value_name = "HOST[:PORT]")]
-    pub(in crate::cli) server: Option<String>,
+    pub(crate) server: Option<String>,
     /// Do not verify the certificate of the server
     #[arg(short = 'k', long)]
-    pub(in crate::cli) insecure: bool,
+    pub(crate) insecure: bool,
 }
 
 /// The obsolete `--enclave` flag, which is accepted for compatibility and ignored.
 #[derive(Args)]
-pub(in crate::cli) struct EnclaveFlag {
+pub(crate) struct EnclaveFlag {
     /// Ignored; enclaves are no longer supported
     #[arg(short = 'e', long, value_name = "NAME", hide = true)]
-    pub(in crate::cli) enclave: Option<String>,
+    pub(crate) enclave: Option<String>,
 }
 
 /// The `--color` flag, which controls colored output.
 #[derive(Args, Clone, Copy)]
-pub(in crate::cli) struct ColorFlag {
+pub(crate) struct ColorFlag {
     /// When to use colors: auto, always or never
     #[arg(
         long,
@@ -37,12 +37,12 @@ pub(in crate::cli) struct ColorFlag {
         default_value = "auto",
         hide_default_value = true
     )]
-    pub(in crate::cli) color: When,
+    pub(crate) color: When,
 }
 
 /// The values of `--color`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::cli) enum When {
+pub(crate) enum When {
     Auto,
     Always,
     Never,
@@ -63,48 +63,48 @@ impl FromStr for When {
 
 /// Arguments shared by commands that take key names, policy names or identities.
 #[derive(Args)]
-pub(in crate::cli) struct NamesArgs {
+pub(crate) struct NamesArgs {
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[command(flatten)]
-    pub(in crate::cli) enclave: EnclaveFlag,
+    pub(crate) enclave: EnclaveFlag,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Arguments of `kes key info`, `kes policy info` and `kes identity info`.
 #[derive(Args)]
-pub(in crate::cli) struct DescribeArgs {
+pub(crate) struct DescribeArgs {
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) color: ColorFlag,
+    pub(crate) color: ColorFlag,
     #[command(flatten)]
-    pub(in crate::cli) enclave: EnclaveFlag,
+    pub(crate) enclave: EnclaveFlag,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Arguments shared by `kes key ls`, `kes policy ls` and `kes identity ls`.
 #[derive(Args)]
-pub(in crate::cli) struct ListArgs {
+pub(crate) struct ListArgs {
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     /// Print a JSON array
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) color: ColorFlag,
+    pub(crate) color: ColorFlag,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// The `--watch` flag, which makes a command refresh its output periodically.
 #[derive(Args)]
-pub(in crate::cli) struct WatchFlag {
+pub(crate) struct WatchFlag {
     /// Refresh periodically; every 2s by default
     #[arg(long, value_name = "INTERVAL", num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_parser = duration::parse)]
     watch: Option<GoDuration>,
@@ -112,7 +112,7 @@ pub(in crate::cli) struct WatchFlag {
 
 impl WatchFlag {
     /// Returns the refresh interval, which is at least 100 ms, or `None` without `--watch`.
-    pub(in crate::cli) fn interval(&self) -> Option<Duration> {
+    pub(crate) fn interval(&self) -> Option<Duration> {
         const INTERVAL_MIN: Duration = Duration::from_millis(100);
         let interval = self.watch?.to_std().unwrap_or_default();
         Some(interval.max(INTERVAL_MIN))
@@ -121,7 +121,7 @@ impl WatchFlag {
 
 /// The `--wait` flag, which makes a command wait until servers work.
 #[derive(Args)]
-pub(in crate::cli) struct WaitFlag {
+pub(crate) struct WaitFlag {
     /// Wait for success, and fail after this time; 2m by default
     #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2m", value_parser = duration::parse, conflicts_with = "watch")]
     wait: Option<GoDuration>,
@@ -129,20 +129,20 @@ pub(in crate::cli) struct WaitFlag {
 
 impl WaitFlag {
     /// Returns the time limit, which is at least a second, or `None` without `--wait`.
-    pub(in crate::cli) fn limit(&self) -> Option<Duration> {
+    pub(crate) fn limit(&self) -> Option<Duration> {
         let limit = self.wait?.to_std().unwrap_or_default();
         Some(limit.max(Duration::from_secs(1)))
     }
 }
 
 /// Parses a boolean as Go's `strconv.ParseBool` does.
-pub(in crate::cli) fn parse_bool(text: &str) -> Result<bool, String> {
+pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
         _ => Err(format!(
             "strconv.ParseBool: parsing {}: invalid syntax",
-            crate::cli::terminal::output::quote(text)
+            crate::terminal::output::quote(text)
         )),
     }
 }

@@ -3,39 +3,39 @@
 //! [`self::usage`] parses the command line by the rules of spf13/pflag, on which scripts rely. Each command checks its
 //! own positional arguments, because it has its own message for a missing one.
 
-pub(super) mod duration;
-pub(super) mod flags;
-pub(super) mod positional;
-pub(super) mod usage;
+pub(crate) mod duration;
+pub(crate) mod flags;
+pub(crate) mod positional;
+pub(crate) mod usage;
 
 use clap::{Parser, Subcommand};
 
 use super::access::args::AccessCommand;
-pub(super) use super::audit::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
+pub(crate) use super::audit::args::{AuditCommand, AuditKeyArgs, AuditVerifyArgs};
 use super::cluster::args::ClusterCommand;
-pub(super) use super::completion::args::{CompletionArgs, Shell};
-pub(super) use super::diagnose::args::DiagnoseArgs;
+pub(crate) use super::completion::args::{CompletionArgs, Shell};
+pub(crate) use super::diagnose::args::DiagnoseArgs;
 use super::file::args::FileCommand;
-pub(super) use super::identity::args::{
+pub(crate) use super::identity::args::{
     IdentityArgs, IdentityAwsArgs, IdentityCommand, IdentityNewArgs,
 };
-pub(super) use super::init::args::{CertCommand, InitArgs};
-pub(super) use super::key::args::{
+pub(crate) use super::init::args::{CertCommand, InitArgs};
+pub(crate) use super::key::args::{
     KeyCommand, KeyEditArgs, KeyListArgs, KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs,
     KeyRotateArgs, KeyUseArgs, KeyVersionCommand,
 };
-pub(super) use super::kubernetes_kms::args::KubernetesKmsArgs;
-pub(super) use super::log::args::{LogArgs, LogCommand, LogLevelArgs};
-pub(super) use super::ls::args::LsArgs;
-pub(super) use super::man::args::ManArgs;
-pub(super) use super::metric::args::MetricArgs;
-pub(super) use super::migrate::args::MigrateArgs;
-pub(super) use super::policy::args::{PolicyCommand, PolicyShowArgs};
-pub(super) use super::reload::args::ReloadArgs;
+pub(crate) use super::kubernetes_kms::args::KubernetesKmsArgs;
+pub(crate) use super::log::args::{LogArgs, LogCommand, LogLevelArgs};
+pub(crate) use super::ls::args::LsArgs;
+pub(crate) use super::man::args::ManArgs;
+pub(crate) use super::metric::args::MetricArgs;
+pub(crate) use super::migrate::args::MigrateArgs;
+pub(crate) use super::policy::args::{PolicyCommand, PolicyShowArgs};
+pub(crate) use super::reload::args::ReloadArgs;
 pub(crate) use super::server::args::ServerArgs;
-pub(super) use super::status::args::{Check, StatusArgs};
-pub(super) use super::update::args::UpdateArgs;
-pub(super) use flags::{
+pub(crate) use super::status::args::{Check, StatusArgs};
+pub(crate) use super::update::args::UpdateArgs;
+pub(crate) use flags::{
     ColorFlag, ConnectionFlags, DescribeArgs, EnclaveFlag, ListArgs, NamesArgs, WaitFlag,
     WatchFlag, When, parse_bool,
 };
@@ -67,20 +67,20 @@ Examples:
     override_usage = "kes [options] <command>",
     after_help = OVERVIEW
 )]
-pub(super) struct Cli {
+pub(crate) struct Cli {
     /// Print version, platform and license
     #[arg(short = 'v', long)]
-    pub(super) version: bool,
+    pub(crate) version: bool,
     /// Install completion for the shell named by $SHELL (bash, zsh, fish)
     #[arg(long)]
-    pub(super) auto_completion: bool,
+    pub(crate) auto_completion: bool,
     #[command(subcommand)]
-    pub(super) command: Option<Command>,
+    pub(crate) command: Option<Command>,
 }
 
 /// The top-level commands of `kes`.
 #[derive(Subcommand)]
-pub(super) enum Command {
+pub(crate) enum Command {
     Init(InitArgs),
     Server(ServerArgs),
     Ls(LsArgs),

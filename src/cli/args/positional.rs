@@ -2,17 +2,17 @@
 
 use keswick_base::text::base64;
 
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// The remaining positional arguments of one command.
-pub(in crate::cli) struct Arguments<'a> {
+pub(crate) struct Arguments<'a> {
     command: String,
     rest: std::slice::Iter<'a, String>,
 }
 
 impl<'a> Arguments<'a> {
     /// Creates a reader for the positional arguments of `command`.
-    pub(in crate::cli) fn new(command: &str, rest: &'a [String]) -> Self {
+    pub(crate) fn new(command: &str, rest: &'a [String]) -> Self {
         Self {
             command: command.to_owned(),
             rest: rest.iter(),
@@ -20,13 +20,13 @@ impl<'a> Arguments<'a> {
     }
 
     /// Creates a usage error for this command.
-    pub(in crate::cli) fn usage(&self, message: impl Into<String>) -> Failure {
+    pub(crate) fn usage(&self, message: impl Into<String>) -> Failure {
         Failure::usage(&self.command, message)
     }
 
     /// Takes the next argument, or returns a usage error if it is missing. `what` names the argument in the error
     /// message.
-    pub(in crate::cli) fn required(&mut self, what: &str) -> Result<&'a str, Failure> {
+    pub(crate) fn required(&mut self, what: &str) -> Result<&'a str, Failure> {
         match self.rest.next() {
             Some(argument) => Ok(argument),
             None => Err(self.usage(format!("no {what} specified"))),
@@ -34,12 +34,12 @@ impl<'a> Arguments<'a> {
     }
 
     /// Takes the next argument, if there is one.
-    pub(in crate::cli) fn optional(&mut self) -> Option<&'a str> {
+    pub(crate) fn optional(&mut self) -> Option<&'a str> {
         self.rest.next().map(String::as_str)
     }
 
     /// Returns a usage error if any arguments remain.
-    pub(in crate::cli) fn finish(&mut self) -> Result<(), Failure> {
+    pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         match self.rest.next() {
             None => Ok(()),
             Some(_) => Err(self.usage("too many arguments")),
@@ -47,7 +47,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// Decodes a base64 argument. `what` names the argument in the usage error.
-    pub(in crate::cli) fn base64(&self, what: &str, text: &str) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn base64(&self, what: &str, text: &str) -> Result<Vec<u8>, Failure> {
         base64::decode(text.as_bytes())
             .map_err(|error| self.usage(format!("invalid {what}: {error}")))
     }

@@ -10,9 +10,9 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
 
 use super::Cli;
-use crate::cli::args;
-use crate::cli::failure::Failure;
-use crate::cli::terminal::output::quote;
+use crate::args;
+use crate::failure::Failure;
+use crate::terminal::output::quote;
 
 /// Commands whose error messages have no `--help` hint.
 const WITHOUT_HINT: [&str; 2] = ["kes ls", "kes identity"];
@@ -28,7 +28,7 @@ const MISPLACED_HINTS: [(&str, &str); 2] = [
 /// # Errors
 ///
 /// [`Failure::Help`] if help is requested, or [`Failure::Usage`] if the arguments are invalid.
-pub(in crate::cli) fn parse(arguments: &[OsString]) -> Result<Cli, Failure> {
+pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Failure> {
     // These commands would take `help` for an argument: `kes init` would create a cluster in a directory of that name.
     if let [_, command, word] = arguments
         && let Some(command @ ("identity" | "init" | "log")) = command.to_str()
@@ -43,7 +43,7 @@ pub(in crate::cli) fn parse(arguments: &[OsString]) -> Result<Cli, Failure> {
 }
 
 /// Returns the help text of `command`, for example `kes key create`.
-pub(in crate::cli) fn help(command: &str) -> String {
+pub(crate) fn help(command: &str) -> String {
     let mut selected = Cli::command();
     selected.build();
     for name in command.split(' ').skip(1) {
@@ -126,7 +126,7 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
 
 /// Returns the command that an error's `--help` hint should name. Returns `None` if the failed command, `path`, shows
 /// no hint.
-pub(in crate::cli) fn hint(path: &str) -> Option<String> {
+pub(crate) fn hint(path: &str) -> Option<String> {
     if WITHOUT_HINT.contains(&path) {
         return None;
     }

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 /// The commands under `kes audit`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum AuditCommand {
+pub(crate) enum AuditCommand {
     Verify(AuditVerifyArgs),
     Key(AuditKeyArgs),
 }
@@ -18,21 +18,21 @@ pub(in crate::cli) enum AuditCommand {
     after_help = "Expects the directory of one server's log, or its files: the oldest first, compressed or not.\n\nExamples:\n    \
                   $ kes audit verify --key 3c5f... /var/log/kes"
 )]
-pub(in crate::cli) struct AuditVerifyArgs {
+pub(crate) struct AuditVerifyArgs {
     /// Trusted public key; default: the key named in the files
     #[arg(long, value_name = "HEX")]
-    pub(in crate::cli) key: Option<String>,
+    pub(crate) key: Option<String>,
     /// Head file of the log; default: the one next to the last file
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) head: Option<PathBuf>,
+    pub(crate) head: Option<PathBuf>,
     /// Verify without a head file; truncation at the end is then not detected
     #[arg(long)]
-    pub(in crate::cli) without_head: bool,
+    pub(crate) without_head: bool,
     /// Print the result as JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(value_name = "FILE", hide = true, num_args = 0..)]
-    pub(in crate::cli) files: Vec<PathBuf>,
+    pub(crate) files: Vec<PathBuf>,
 }
 
 /// Show the public key of a server's audit log
@@ -41,10 +41,10 @@ pub(in crate::cli) struct AuditVerifyArgs {
     override_usage = "kes audit key [options] FILE",
     after_help = "Examples:\n    $ kes audit key /etc/kes/audit.key"
 )]
-pub(in crate::cli) struct AuditKeyArgs {
+pub(crate) struct AuditKeyArgs {
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(value_name = "FILE", hide = true, num_args = 0..)]
-    pub(in crate::cli) files: Vec<PathBuf>,
+    pub(crate) files: Vec<PathBuf>,
 }

@@ -1,6 +1,6 @@
 //! `kes audit`, which verifies an audit log. It reads only files and needs no server.
 
-pub(super) mod args;
+pub(crate) mod args;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use super::failure::Failure;
 use super::terminal::output::{Output, print_labeled_error};
 
 /// Runs a command under `kes audit`.
-pub(super) fn run(command: &AuditCommand) -> Result<(), Failure> {
+pub(crate) fn run(command: &AuditCommand) -> Result<(), Failure> {
     match command {
         AuditCommand::Verify(args) => run_verify(args),
         AuditCommand::Key(args) => show_key(args),

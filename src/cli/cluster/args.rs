@@ -4,14 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::args::{
-    ColorFlag, ConnectionFlags, DiagnoseArgs, EnclaveFlag, WaitFlag, WatchFlag,
-};
-use crate::cli::init::args::{AddArgs, SaveIdArgs};
+use crate::args::{ColorFlag, ConnectionFlags, DiagnoseArgs, EnclaveFlag, WaitFlag, WatchFlag};
+use crate::init::args::{AddArgs, SaveIdArgs};
 
 /// The commands under `kes cluster`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum ClusterCommand {
+pub(crate) enum ClusterCommand {
     Status(StatusArgs),
     #[command(override_usage = "kes cluster diagnose [options]")]
     Diagnose(DiagnoseArgs),
@@ -109,7 +107,7 @@ pub(in crate::cli) enum ClusterCommand {
 
 /// The commands under `kes cluster essential-key`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum EssentialKeyCommand {
+pub(crate) enum EssentialKeyCommand {
     /// Make a key essential
     #[command(
         override_usage = "kes cluster essential-key add [options] <key>",
@@ -128,23 +126,23 @@ pub(in crate::cli) enum EssentialKeyCommand {
                   key cannot be removed.\n\n\
                   Examples:\n    $ kes cluster essential-key rm minio-default"
 )]
-pub(in crate::cli) struct EssentialKeyRemoveArgs {
+pub(crate) struct EssentialKeyRemoveArgs {
     /// Confirm that the members that do not respond have stopped for good
     #[arg(long)]
-    pub(in crate::cli) skip_member_check: bool,
+    pub(crate) skip_member_check: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// The commands under `kes cluster join-secret`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum JoinSecretCommand {
+pub(crate) enum JoinSecretCommand {
     New(JoinSecretNewArgs),
 }
 
 /// The commands under `kes cluster migrate`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum MigrateCommand {
+pub(crate) enum MigrateCommand {
     /// Start migrating all keys from the external keystore into the cluster
     #[command(
         override_usage = "kes cluster migrate into-cluster [options]",
@@ -173,17 +171,17 @@ pub(in crate::cli) enum MigrateCommand {
 
 /// Flags of `kes cluster migrate cut-over`.
 #[derive(Args)]
-pub(in crate::cli) struct CutOverArgs {
+pub(crate) struct CutOverArgs {
     /// Switch to the cluster even if the old keystore is lost, or to the keystore even if the cluster cannot keep copies
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// The commands under `kes cluster snapshot`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum SnapshotCommand {
+pub(crate) enum SnapshotCommand {
     Save(SnapshotSaveArgs),
     Ls(super::snapshot_ls::SnapshotListArgs),
     Show(SnapshotShowArgs),
@@ -193,7 +191,7 @@ pub(in crate::cli) enum SnapshotCommand {
 
 /// The commands under `kes cluster root-key`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum RootKeyCommand {
+pub(crate) enum RootKeyCommand {
     New(RootKeyNewArgs),
     Wrap(RootKeyWrapArgs),
     Split(RootKeySplitArgs),
@@ -203,21 +201,21 @@ pub(in crate::cli) enum RootKeyCommand {
 
 /// Server flags and positional arguments, shared by the commands that contact a server.
 #[derive(Args)]
-pub(in crate::cli) struct ServerCommandArgs {
+pub(crate) struct ServerCommandArgs {
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[command(flatten)]
-    pub(in crate::cli) enclave: EnclaveFlag,
+    pub(crate) enclave: EnclaveFlag,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// The flag that describes the object store of an `s3://` URL.
 #[derive(Args)]
-pub(in crate::cli) struct ObjectStoreFlag {
+pub(crate) struct ObjectStoreFlag {
     /// For an s3:// URL, use 'cluster.snapshots.s3' of this configuration instead of the AWS environment variables
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
 }
 
 /// Show the health and members of a cluster
@@ -230,18 +228,18 @@ pub(in crate::cli) struct ObjectStoreFlag {
                   --wait waits until the cluster is healthy; the exit code is 1 if it does not become so.\n\n\
                   Examples:\n    $ kes cluster status --wait\n    $ kes cluster status --json | jq -r .health"
 )]
-pub(in crate::cli) struct StatusArgs {
+pub(crate) struct StatusArgs {
     #[command(flatten)]
-    pub(in crate::cli) watch: WatchFlag,
+    pub(crate) watch: WatchFlag,
     #[command(flatten)]
-    pub(in crate::cli) wait: WaitFlag,
+    pub(crate) wait: WaitFlag,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) color: ColorFlag,
+    pub(crate) color: ColorFlag,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Found an empty cluster after the data of all nodes was lost
@@ -253,9 +251,9 @@ pub(in crate::cli) struct StatusArgs {
                   'cluster.members' respond and have no data. Nodes without 'cluster.id' do not need it.\n\n\
                   Examples:\n    $ kes cluster bootstrap"
 )]
-pub(in crate::cli) struct BootstrapArgs {
+pub(crate) struct BootstrapArgs {
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Add a running node to the cluster
@@ -268,12 +266,12 @@ pub(in crate::cli) struct BootstrapArgs {
                   With two voters, nothing can be changed while one of them is unreachable; use one, three or five.\n\n\
                   Examples:\n    $ kes cluster join node4 node4.example.org:7374"
 )]
-pub(in crate::cli) struct JoinArgs {
+pub(crate) struct JoinArgs {
     /// Add the member as a non-voting learner; use 'kes cluster promote' to make it a voter
     #[arg(long)]
-    pub(in crate::cli) learner: bool,
+    pub(crate) learner: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Promote a learner to a voting member
@@ -282,12 +280,12 @@ pub(in crate::cli) struct JoinArgs {
     override_usage = "kes cluster promote [options] <name>",
     after_help = "Examples:\n    $ kes cluster promote node4"
 )]
-pub(in crate::cli) struct PromoteArgs {
+pub(crate) struct PromoteArgs {
     /// Promote the learner even if it is unreachable or has not caught up
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Remove members, whether they are running or not
@@ -300,15 +298,15 @@ pub(in crate::cli) struct PromoteArgs {
                   nothing could be changed until they return, and the removal could not be undone.\n\n\
                   Examples:\n    $ kes cluster remove node4"
 )]
-pub(in crate::cli) struct RemoveArgs {
+pub(crate) struct RemoveArgs {
     /// Remove the member even if too few of the remaining voters are reachable for a quorum, or a member rejects the leader
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     /// Ignore names that do not match any member
     #[arg(long)]
-    pub(in crate::cli) if_exists: bool,
+    pub(crate) if_exists: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Remove the contacted server from its cluster
@@ -317,12 +315,12 @@ pub(in crate::cli) struct RemoveArgs {
     override_usage = "kes cluster leave [options]",
     after_help = "Examples:\n    $ kes cluster leave --server node4.example.org:7373"
 )]
-pub(in crate::cli) struct LeaveArgs {
+pub(crate) struct LeaveArgs {
     /// Leave even if too few of the remaining voters are reachable for a quorum
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Move a removed member's data aside so that the server can rejoin
@@ -334,12 +332,12 @@ pub(in crate::cli) struct LeaveArgs {
                   with '.removed' in its name: delete it when no key is missing.\n\n\
                   Examples:\n    $ kes cluster reset --server node1.example.org:7373 /var/lib/kes/data"
 )]
-pub(in crate::cli) struct ResetArgs {
+pub(crate) struct ResetArgs {
     /// Succeed without changes if the server is still a member or its removal cannot be confirmed
     #[arg(long)]
-    pub(in crate::cli) if_removed: bool,
+    pub(crate) if_removed: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Enable the features of a new release in a cluster
@@ -352,12 +350,12 @@ pub(in crate::cli) struct ResetArgs {
                   waiting for.\n\n\
                   Examples:\n    $ kes cluster upgrade"
 )]
-pub(in crate::cli) struct UpgradeArgs {
+pub(crate) struct UpgradeArgs {
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Recover a cluster after most members have lost their disks
@@ -369,27 +367,27 @@ pub(in crate::cli) struct UpgradeArgs {
                   Examples:\n    $ kes cluster recover --config /etc/kes/config.yml\n    \
                   $ kes cluster recover --config /etc/kes/config.yml --alone"
 )]
-pub(in crate::cli) struct RecoverArgs {
+pub(crate) struct RecoverArgs {
     /// Configuration file of the node
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
     /// Data directory of the node; overrides the configuration
     #[arg(long, value_name = "DIR")]
-    pub(in crate::cli) data: Option<PathBuf>,
+    pub(crate) data: Option<PathBuf>,
     /// Save a snapshot of the node's data to a new file
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) save: Option<PathBuf>,
+    pub(crate) save: Option<PathBuf>,
     /// Make the node the only member of its cluster
     #[arg(long)]
-    pub(in crate::cli) alone: bool,
+    pub(crate) alone: bool,
     /// Apply '--alone' even if a majority responds without this node, or a member has newer data
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Verify a snapshot and list its content, without a server
@@ -401,18 +399,18 @@ pub(in crate::cli) struct RecoverArgs {
                   $ kes cluster snapshot show --key root.key --json kes.snapshot\n    \
                   $ kes cluster snapshot show s3://backups/kes/before-upgrade"
 )]
-pub(in crate::cli) struct SnapshotShowArgs {
+pub(crate) struct SnapshotShowArgs {
     /// Use the root keys, unseal services and object store of this configuration; /etc/kes/config.yml unless '--key' is given
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
     /// Use the root keys in this file instead. Wrapped keys need the services of '--config'
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) key: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
     /// Print the content as JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Save a snapshot of a cluster to a file
@@ -429,17 +427,17 @@ pub(in crate::cli) struct SnapshotShowArgs {
                   Examples:\n    $ kes cluster snapshot save /backup/kes-$(date +%F)\n    \
                   $ kes cluster snapshot save --config /etc/kes/config.yml s3://backups/kes/before-upgrade"
 )]
-pub(in crate::cli) struct SnapshotSaveArgs {
+pub(crate) struct SnapshotSaveArgs {
     /// Overwrite an existing file regardless of its contents
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) store: ObjectStoreFlag,
+    pub(crate) store: ObjectStoreFlag,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Restore a snapshot into an empty cluster
@@ -452,14 +450,14 @@ pub(in crate::cli) struct SnapshotSaveArgs {
                   Examples:\n    $ kes cluster snapshot restore kes.snapshot\n    \
                   $ kes cluster snapshot restore --config /etc/kes/config.yml s3://backups/kes/before-upgrade"
 )]
-pub(in crate::cli) struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     #[command(flatten)]
-    pub(in crate::cli) store: ObjectStoreFlag,
+    pub(crate) store: ObjectStoreFlag,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Add keys from a snapshot that are missing from the cluster
@@ -472,17 +470,17 @@ pub(in crate::cli) struct RestoreArgs {
                   for example because the cluster has a different key under one of the names.\n\n\
                   Examples:\n    $ kes cluster snapshot merge --dry-run node2.backup"
 )]
-pub(in crate::cli) struct SnapshotMergeArgs {
+pub(crate) struct SnapshotMergeArgs {
     #[command(flatten)]
-    pub(in crate::cli) store: ObjectStoreFlag,
+    pub(crate) store: ObjectStoreFlag,
     /// Show what would be added, without changing anything
     #[arg(long)]
-    pub(in crate::cli) dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Create a root key for the nodes of a cluster
@@ -493,21 +491,21 @@ pub(in crate::cli) struct SnapshotMergeArgs {
                   Examples:\n    $ kes cluster root-key new --out /etc/kes/root.key\n    \
                   $ export KES_ROOT_KEY=$(kes cluster root-key new)"
 )]
-pub(in crate::cli) struct RootKeyNewArgs {
+pub(crate) struct RootKeyNewArgs {
     /// Write the root key to this file, which must not exist yet
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// Output the root key only in wrapped form, using the 'cluster.root_key.unseal' services in this configuration
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
     /// With '--config', wrap the root key only with this service; may be repeated
     #[arg(long, value_name = "NAME", requires = "config")]
-    pub(in crate::cli) service: Vec<String>,
+    pub(crate) service: Vec<String>,
     /// Print JSON
     #[arg(long, conflicts_with = "out")]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Create a join secret for the nodes of a cluster
@@ -518,15 +516,15 @@ pub(in crate::cli) struct RootKeyNewArgs {
                   keys without the root key.\n\n\
                   Examples:\n    $ kes cluster join-secret new --out /etc/kes/join.secret"
 )]
-pub(in crate::cli) struct JoinSecretNewArgs {
+pub(crate) struct JoinSecretNewArgs {
     /// Write the join secret to this file, which must not exist yet
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// Print JSON
     #[arg(long, conflicts_with = "out")]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Wrap a node's root keys with external services that unwrap them at startup
@@ -539,24 +537,24 @@ pub(in crate::cli) struct JoinSecretNewArgs {
                   if the services lose their keys, nothing else can decrypt the data of the cluster.\n\n\
                   Examples:\n    $ kes cluster root-key wrap --config /etc/kes/config.yml --out /etc/kes/root.key.wrapped"
 )]
-pub(in crate::cli) struct RootKeyWrapArgs {
+pub(crate) struct RootKeyWrapArgs {
     /// Configuration file of a node
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
     /// Wrap the root keys in this file instead of the configured ones
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) key: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
     /// Wrap the root keys only with this service; may be repeated
     #[arg(long, value_name = "NAME")]
-    pub(in crate::cli) service: Vec<String>,
+    pub(crate) service: Vec<String>,
     /// Write the wrapped root keys to this file, which must not exist yet
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// Print JSON
     #[arg(long, conflicts_with = "out")]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Create a root key and split it into key shares for unsealing nodes
@@ -568,30 +566,30 @@ pub(in crate::cli) struct RootKeyWrapArgs {
                   entered with 'kes cluster unseal'.\n\n\
                   Examples:\n    $ kes cluster root-key split --shares 5 --threshold 3 --out /etc/kes/root.key"
 )]
-pub(in crate::cli) struct RootKeySplitArgs {
+pub(crate) struct RootKeySplitArgs {
     /// Number of shares
     #[arg(long, value_name = "N")]
-    pub(in crate::cli) shares: u8,
+    pub(crate) shares: u8,
     /// Number of shares required to reconstruct the root key
     #[arg(long, value_name = "N")]
-    pub(in crate::cli) threshold: u8,
+    pub(crate) threshold: u8,
     /// Write the root key file for the nodes to this path, which must not exist yet
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) out: PathBuf,
+    pub(crate) out: PathBuf,
     /// Split the root key in this file instead of generating a new one
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) key: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
     /// Also wrap the root key with the 'cluster.root_key.unseal' services in this configuration
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
     /// With '--config', wrap the root key only with this service; may be repeated
     #[arg(long, value_name = "NAME", requires = "config")]
-    pub(in crate::cli) service: Vec<String>,
+    pub(crate) service: Vec<String>,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Reconstruct the root key from key shares
@@ -602,15 +600,15 @@ pub(in crate::cli) struct RootKeySplitArgs {
                   this command. Use it without a running node, for example to recover a cluster or to stop using shares.\n\n\
                   Examples:\n    $ kes cluster root-key combine --out root.key"
 )]
-pub(in crate::cli) struct RootKeyCombineArgs {
+pub(crate) struct RootKeyCombineArgs {
     /// Write the root key to this file, which must not exist yet
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// Print JSON
     #[arg(long, conflicts_with = "out")]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Submit a root key share to sealed servers
@@ -622,12 +620,12 @@ pub(in crate::cli) struct RootKeyCombineArgs {
                   shares.\n\n\
                   Examples:\n    $ kes cluster unseal --server node1.example.org,node2.example.org,node3.example.org"
 )]
-pub(in crate::cli) struct UnsealArgs {
+pub(crate) struct UnsealArgs {
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }
 
 /// Rotate the root key and re-encrypt all records with the new one
@@ -639,16 +637,16 @@ pub(in crate::cli) struct UnsealArgs {
                   repeat the command. 'kes diagnose' names the next step.\n\n\
                   Examples:\n    $ kes cluster root-key rotate --save /backup/kes-$(date +%F)"
 )]
-pub(in crate::cli) struct RootKeyRotateArgs {
+pub(crate) struct RootKeyRotateArgs {
     /// After the rotation, save a snapshot that requires only the new root key
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) save: Option<PathBuf>,
+    pub(crate) save: Option<PathBuf>,
     /// Allow rotating back to a previously used root key
     #[arg(long)]
-    pub(in crate::cli) allow_former_key: bool,
+    pub(crate) allow_former_key: bool,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) call: ServerCommandArgs,
+    pub(crate) call: ServerCommandArgs,
 }

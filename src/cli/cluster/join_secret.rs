@@ -4,11 +4,11 @@ use keswick_crypto::at_rest::JoinSecret;
 use zeroize::Zeroizing;
 
 use super::args::JoinSecretNewArgs;
-use crate::cli::args::positional::Arguments;
-use crate::cli::failure::Failure;
-use crate::cli::files;
-use crate::cli::identity::IdentityError;
-use crate::cli::terminal::output::Output;
+use crate::args::positional::Arguments;
+use crate::failure::Failure;
+use crate::files;
+use crate::identity::IdentityError;
+use crate::terminal::output::Output;
 
 /// Runs `kes cluster join-secret new`: prints the secret, or writes it to a new file.
 pub(super) fn create(args: &JoinSecretNewArgs) -> Result<(), Failure> {

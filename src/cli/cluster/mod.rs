@@ -3,7 +3,7 @@
 //! Arguments are converted to a request before connecting, and a request returns its output as a string. Both steps can
 //! therefore be tested without starting a process.
 
-pub(super) mod args;
+pub(crate) mod args;
 mod join_secret;
 mod recover;
 mod reset;
@@ -41,7 +41,7 @@ use args::{
 };
 
 /// Runs `kes cluster`.
-pub(super) fn run(command: &ClusterCommand) -> Result<(), Failure> {
+pub(crate) fn run(command: &ClusterCommand) -> Result<(), Failure> {
     match Plan::from_command(command)? {
         Plan::NewRootKey(args) => root_key::create(args),
         Plan::WrapRootKeys(args) => root_key::wrap(args),

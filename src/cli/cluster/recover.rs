@@ -7,12 +7,11 @@ use serde::Serialize;
 
 use super::args::RecoverArgs;
 use super::{json_text, required_config, rows};
-use crate::cli::args::positional::Arguments;
-use crate::cli::block_on;
-use crate::cli::failure::Failure;
-use crate::cli::terminal::output::{Output, print_labeled_error};
-use crate::node::recover;
-use crate::node::{RecoveryMode, RecoveryPreview};
+use crate::args::positional::Arguments;
+use crate::block_on;
+use crate::failure::Failure;
+use crate::terminal::output::{Output, print_labeled_error};
+use keswick_node::{RecoveryMode, RecoveryPreview, recover};
 
 /// JSON report on a stopped node's data directory.
 #[derive(Serialize)]

@@ -15,8 +15,8 @@ use keswick_client::Client;
 use keswick_storage::{DataDir, DirError, NodeId, NoopDiskHooks, OpenError, Storage};
 use keswick_wire::cluster::ClusterHealth;
 
-use crate::cli::failure::Failure;
-use crate::cli::terminal::output::print_stderr;
+use crate::failure::Failure;
+use crate::terminal::output::print_stderr;
 
 /// Timeout for a server to confirm that the node was removed. No server may respond when the whole cluster is starting,
 /// because every node may be running this command.

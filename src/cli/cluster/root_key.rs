@@ -9,13 +9,13 @@ use zeroize::Zeroizing;
 
 use super::args::{RootKeyNewArgs, RootKeyRotateArgs, RootKeyWrapArgs};
 use super::{json_text, required_config, rows, snapshot};
-use crate::cli::args::positional::Arguments;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::identity::IdentityError;
-use crate::cli::terminal::output::{Output, Style, print_labeled_error, print_note};
-use crate::cli::terminal::progress::with_progress;
-use crate::cli::{block_on, files};
-use crate::node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
+use crate::args::positional::Arguments;
+use crate::failure::{Failure, OrFailure};
+use crate::identity::IdentityError;
+use crate::terminal::output::{Output, Style, print_labeled_error, print_note};
+use crate::terminal::progress::with_progress;
+use crate::{block_on, files};
+use keswick_node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 
 /// Runs `kes cluster root-key new`.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
@@ -230,7 +230,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::cli::terminal::output::ColorSupport;
+    use crate::terminal::output::ColorSupport;
 
     const PIPE: Output = Output {
         terminal: false,

@@ -13,14 +13,14 @@ use zeroize::Zeroizing;
 
 use super::args::{RootKeyCombineArgs, RootKeySplitArgs, UnsealArgs};
 use super::root_key::{Advice, print_key, print_wrapped, with_settings, wrap_key};
-use crate::cli::args::positional::Arguments;
-use crate::cli::block_on;
-use crate::cli::connect::{self, ConnectError};
-use crate::cli::failure::Failure;
-use crate::cli::identity::IdentityError;
-use crate::cli::terminal::output::{Output, print_labeled_error};
-use crate::cli::terminal::password;
-use crate::node::{NodeError, RootKeyFile};
+use crate::args::positional::Arguments;
+use crate::block_on;
+use crate::connect::{self, ConnectError};
+use crate::failure::Failure;
+use crate::identity::IdentityError;
+use crate::terminal::output::{Output, print_labeled_error};
+use crate::terminal::password;
+use keswick_node::{NodeError, RootKeyFile};
 
 /// Buffer capacity for an input line with a key share and any surrounding text.
 const LINE_BYTES_MAX: usize = 4096;

@@ -12,10 +12,10 @@ use super::args::{RestoreArgs, SnapshotMergeArgs};
 use super::snapshot_bucket::{BucketPath, SAVE_CONTEXT};
 use super::snapshot_newer::report_other_snapshots;
 use super::{json_text, rows};
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{Output, print_labeled_error};
-use crate::cli::terminal::progress::with_progress;
-use crate::cli::terminal::units::size;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{Output, print_labeled_error};
+use crate::terminal::progress::with_progress;
+use crate::terminal::units::size;
 
 /// Saves a snapshot file and prints any warnings. Returns a summary if the output is a terminal, or with `json`.
 /// `config` describes the object store if `path` is a URL.

@@ -18,14 +18,14 @@ use keswick_wire::cluster::{MergeSummary, RestoreSummary};
 use keswick_wire::diagnosis::{BucketEncryption, SnapshotState};
 use tokio::runtime::Handle;
 
-use crate::cli::failure::{Failure, OrFailure as _};
-use crate::cli::signals::stop_signal;
-use crate::cli::terminal::output::print_labeled_error;
-use crate::config::cluster::{S3Config, S3Url, SnapshotPlace};
-use crate::config::env::process_variable;
-use crate::config::keystore::AwsConfig;
-use crate::node::keystore::open;
-use crate::node::open_snapshot;
+use crate::failure::{Failure, OrFailure as _};
+use crate::signals::stop_signal;
+use crate::terminal::output::print_labeled_error;
+use keswick_config::cluster::{S3Config, S3Url, SnapshotPlace};
+use keswick_config::env::process_variable;
+use keswick_config::keystore::AwsConfig;
+use keswick_node::keystore::open;
+use keswick_node::open_snapshot;
 
 /// Prefix of the errors of `kes cluster snapshot save`.
 pub(super) const SAVE_CONTEXT: &str = "failed to save snapshot: ";
@@ -227,7 +227,7 @@ fn parse(text: &str) -> Result<S3Url, Failure> {
 
 /// Returns the object store of `cluster.snapshots.s3` in the configuration file `path`, or `None` without that section.
 fn configured_store(path: &Path) -> Result<Option<S3Config>, Failure> {
-    let config = crate::config::load(path).map_err(|error| Failure::Refused(error.to_string()))?;
+    let config = keswick_config::load(path).map_err(|error| Failure::Refused(error.to_string()))?;
     let snapshots = config.cluster.and_then(|cluster| cluster.snapshots);
     Ok(snapshots.and_then(|snapshots| match snapshots.place {
         SnapshotPlace::Bucket(_, store) => Some(*store),

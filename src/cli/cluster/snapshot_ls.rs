@@ -14,13 +14,13 @@ use serde::Serialize;
 
 use super::args::{ObjectStoreFlag, ServerCommandArgs};
 use super::snapshot_bucket::BucketPath;
-use crate::cli::args::positional::Arguments;
-use crate::cli::connect;
-use crate::cli::diagnose::survey_failure;
-use crate::cli::failure::{Failure, OrFailure as _};
-use crate::cli::terminal::output::{Output, print_stderr};
-use crate::cli::terminal::time::format_in_local_zone;
-use crate::cli::terminal::units::size;
+use crate::args::positional::Arguments;
+use crate::connect;
+use crate::diagnose::survey_failure;
+use crate::failure::{Failure, OrFailure as _};
+use crate::terminal::output::{Output, print_stderr};
+use crate::terminal::time::format_in_local_zone;
+use crate::terminal::units::size;
 
 /// List the scheduled snapshots, and count the keys without a backup
 #[derive(Args)]
@@ -34,7 +34,7 @@ use crate::cli::terminal::units::size;
                   $ kes cluster snapshot ls --json | jq .keys_without_backup\n    \
                   $ kes cluster snapshot ls --config /etc/kes/config.yml s3://backups/kes"
 )]
-pub(in crate::cli) struct SnapshotListArgs {
+pub(crate) struct SnapshotListArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,

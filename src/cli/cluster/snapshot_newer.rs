@@ -12,8 +12,8 @@ use keswick_client::diagnosis::Observations;
 use keswick_cluster::scheduled_snapshot_time;
 
 use super::snapshot_bucket::BucketPath;
-use crate::cli::diagnose::survey_failure;
-use crate::cli::terminal::output::print_labeled_error;
+use crate::diagnose::survey_failure;
+use crate::terminal::output::print_labeled_error;
 
 /// How long the nodes may take to list the files of the restored cluster.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,11 +12,11 @@ use serde::Serialize;
 use super::args::SnapshotShowArgs;
 use super::snapshot_bucket::BucketPath;
 use super::{file, json_text, rows};
-use crate::cli::args::positional::Arguments;
-use crate::cli::block_on_without_ctrl_c_handler;
-use crate::cli::failure::Failure;
-use crate::cli::terminal::output::{Output, print_labeled_error};
-use crate::node::{RootKeyFile, RootKeySettings, open_snapshot_file};
+use crate::args::positional::Arguments;
+use crate::block_on_without_ctrl_c_handler;
+use crate::failure::Failure;
+use crate::terminal::output::{Output, print_labeled_error};
+use keswick_node::{RootKeyFile, RootKeySettings, open_snapshot_file};
 
 /// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe to print.
 #[derive(Serialize)]

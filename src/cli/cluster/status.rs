@@ -7,9 +7,9 @@ use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus, RootKeyS
 
 use super::args::StatusArgs;
 use super::{json_text, rows};
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{Output, Style, json};
-use crate::cli::wait::{NotYet, wait_until};
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{Output, Style, json};
+use crate::wait::{NotYet, wait_until};
 
 const GOOD: Style = Style::rgb(0x0000_f700).bold();
 const WARNING: Style = Style::rgb(0x00fe_de00).bold();

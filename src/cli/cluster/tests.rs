@@ -5,8 +5,8 @@ use keswick_client::{ClientConfig, Credentials, TrustedServerCertificates};
 use keswick_storage::DataDir;
 
 use super::*;
-use crate::cli::args::{Command, usage};
-use crate::cli::terminal::output::ColorSupport;
+use crate::args::{Command, usage};
+use crate::terminal::output::ColorSupport;
 
 const PIPE: Output = Output {
     terminal: false,

@@ -8,14 +8,14 @@ use clap::{Args, ValueEnum};
     override_usage = "kes completion <bash|zsh|fish>",
     after_help = "Examples:\n    $ source <(kes completion bash)\n    $ kes completion fish | source"
 )]
-pub(in crate::cli) struct CompletionArgs {
+pub(crate) struct CompletionArgs {
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Shells for which a completion script is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(in crate::cli) enum Shell {
+pub(crate) enum Shell {
     Bash,
     Zsh,
     Fish,

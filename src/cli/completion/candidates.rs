@@ -9,10 +9,10 @@ use clap::{Arg, Command, CommandFactory as _};
 use keswick_base::name::is_valid_key_name;
 use keswick_client::{Client, ClientError};
 
-use crate::cli::args::{Cli, ConnectionFlags};
-use crate::cli::terminal::output::EnvLookup;
-use crate::cli::{block_on, connect};
-use crate::node::harden;
+use crate::args::{Cli, ConnectionFlags};
+use crate::terminal::output::EnvLookup;
+use crate::{block_on, connect};
+use keswick_node::harden;
 
 /// How long the shell may have to wait for the names of keys.
 const KEY_NAMES_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -31,7 +31,7 @@ const MINIO_KES_COMMANDS: [&str; 15] = [
 ];
 
 /// Returns the completion candidates for `COMP_LINE`, or `None` if the shell is not requesting completion.
-pub(in crate::cli) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
+pub(crate) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
     let shell = env("SHELL")?;
     if !(shell.ends_with("bash") || shell.ends_with("zsh")) {
         return None;
@@ -185,7 +185,7 @@ fn subcommands(command: &Command) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::completion::tests::environment;
+    use crate::completion::tests::environment;
 
     fn candidates(line: &str) -> Vec<String> {
         super::candidates(line, |selection, _| match selection {

@@ -1,7 +1,7 @@
 //! Prints and installs shell completion. The scripts get their candidates from `candidates`.
 
-pub(super) mod args;
-pub(super) mod candidates;
+pub(crate) mod args;
+pub(crate) mod candidates;
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
@@ -15,7 +15,7 @@ use super::failure::Failure;
 use super::terminal::output::{EnvLookup, Output, quote};
 
 /// Runs `kes completion`, which prints a completion script.
-pub(super) fn run(args: &CompletionArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &CompletionArgs) -> Result<(), Failure> {
     let usage = |message: String| Failure::usage("kes completion", message);
     let shell = match args.rest.as_slice() {
         [] => return Err(usage("no shell specified".to_owned())),
@@ -49,7 +49,7 @@ enum InstallError {
 }
 
 /// Runs `kes --auto-completion`, which installs completion for the user's shell.
-pub(super) fn install(program: &OsStr) -> Result<(), Failure> {
+pub(crate) fn install(program: &OsStr) -> Result<(), Failure> {
     let binary = std::env::current_exe().map_err(|source| Failure::System {
         what: "failed to locate this program",
         source,
@@ -128,4 +128,4 @@ fn create_if_missing(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -2,7 +2,7 @@
 
 use super::*;
 
-pub(in crate::cli) fn environment<'a>(
+pub(crate) fn environment<'a>(
     variables: &'a [(&'a str, &'a str)],
 ) -> impl Fn(&str) -> Option<String> + 'a {
     |name| {

@@ -14,7 +14,7 @@ use keswick_base::secret::SecretBytes;
 use keswick_crypto::tls::pem;
 use rustls_pki_types::CertificateDer;
 
-use crate::cli::files;
+use crate::files;
 
 /// Stores the certificate of the development server on `port` and returns the path of the file.
 ///
@@ -37,13 +37,13 @@ pub(crate) fn remove(port: u16) {
 }
 
 /// Loads the certificate that this user's development server on `port` has stored, if any.
-pub(in crate::cli) fn load(port: u16) -> Option<CertificateDer<'static>> {
+pub(crate) fn load(port: u16) -> Option<CertificateDer<'static>> {
     load_from(&directory(), port)
 }
 
 /// Returns the development server certificate to trust for `endpoint`, if any. The endpoint is `host:port` or
 /// `https://host:port`.
-pub(in crate::cli) fn certificate_for(endpoint: &str) -> Option<CertificateDer<'static>> {
+pub(crate) fn certificate_for(endpoint: &str) -> Option<CertificateDer<'static>> {
     loopback_port(endpoint).and_then(load)
 }
 

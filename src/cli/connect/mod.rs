@@ -28,13 +28,13 @@ use super::terminal::progress::ERASE_LINE;
 const SERVER: [&str; 3] = ["MINIO_KES_SERVER", "KES_SERVER", "MINIO_KMS_KES_ENDPOINT"];
 const API_KEY: [&str; 3] = ["MINIO_KES_API_KEY", "KES_API_KEY", "MINIO_KMS_KES_API_KEY"];
 /// Variables that name the private key of a client certificate.
-pub(super) const KEY_FILE: [&str; 3] = [
+pub(crate) const KEY_FILE: [&str; 3] = [
     "MINIO_KES_KEY_FILE",
     "KES_CLIENT_KEY",
     "MINIO_KES_CLIENT_KEY",
 ];
 /// Variables that name a client certificate.
-pub(super) const CERT_FILE: [&str; 3] = [
+pub(crate) const CERT_FILE: [&str; 3] = [
     "MINIO_KES_CERT_FILE",
     "KES_CLIENT_CERT",
     "MINIO_KES_CLIENT_CERT",
@@ -51,7 +51,7 @@ static IDENTITY: OnceLock<Option<Identity>> = OnceLock::new();
 
 /// Error while building a client.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ConnectError {
+pub(crate) enum ConnectError {
     /// Neither an API key nor a key pair is configured.
     #[error("no API key specified. Consider setting MINIO_KES_API_KEY")]
     NoCredentials,
@@ -129,19 +129,19 @@ struct ConnectionFlagOverrides<'a> {
 }
 
 /// A client, with its endpoints formatted for display.
-pub(super) struct Connection {
-    pub(super) client: Client,
+pub(crate) struct Connection {
+    pub(crate) client: Client,
     /// Endpoints as `host:port`, without a scheme.
-    pub(super) endpoints: Vec<String>,
+    pub(crate) endpoints: Vec<String>,
 }
 
 /// Builds a client from flags and the environment.
-pub(super) fn connect(flags: &ConnectionFlags) -> Result<Connection, Failure> {
+pub(crate) fn connect(flags: &ConnectionFlags) -> Result<Connection, Failure> {
     connect_with_api_key(flags, None)
 }
 
 /// Builds a client like [`connect`]. An `api_key` takes precedence over the one in the environment.
-pub(super) fn connect_with_api_key(
+pub(crate) fn connect_with_api_key(
     flags: &ConnectionFlags,
     api_key: Option<&str>,
 ) -> Result<Connection, Failure> {
@@ -151,7 +151,7 @@ pub(super) fn connect_with_api_key(
 
 /// Builds a client like [`connect`] for a process that runs for months. It uses a renewed client certificate, unless the
 /// private key is encrypted.
-pub(super) fn connect_for_service(flags: &ConnectionFlags) -> Result<Connection, Failure> {
+pub(crate) fn connect_for_service(flags: &ConnectionFlags) -> Result<Connection, Failure> {
     let settings = Settings::from_environment(flags, None);
     let credentials = match settings.credentials()? {
         Credentials::Certificate { .. } if !settings.needs_password() => Credentials::Files {
@@ -164,7 +164,7 @@ pub(super) fn connect_for_service(flags: &ConnectionFlags) -> Result<Connection,
 }
 
 /// Builds a client like [`connect`]. Returns `None` if that fails, or would prompt for a password.
-pub(super) fn connect_without_prompt(flags: &ConnectionFlags) -> Option<Client> {
+pub(crate) fn connect_without_prompt(flags: &ConnectionFlags) -> Option<Client> {
     match Settings::from_environment(flags, None).needs_password() {
         true => None,
         false => Some(connect(flags).ok()?.client),
@@ -172,7 +172,7 @@ pub(super) fn connect_without_prompt(flags: &ConnectionFlags) -> Option<Client> 
 }
 
 /// Builds a client like [`connect`]. Uses a random API key if no credentials are configured.
-pub(super) fn connect_with_optional_credentials(
+pub(crate) fn connect_with_optional_credentials(
     flags: &ConnectionFlags,
 ) -> Result<Connection, Failure> {
     let settings = Settings::from_environment(flags, None);
@@ -190,7 +190,7 @@ pub(super) fn connect_with_optional_credentials(
 /// # Errors
 ///
 /// [`ConnectError`] if the API key is missing or malformed.
-pub(super) fn api_key_from_environment() -> Result<ApiKey, ConnectError> {
+pub(crate) fn api_key_from_environment() -> Result<ApiKey, ConnectError> {
     let settings = Settings::from_environment(&ConnectionFlags::default(), None);
     match user_input::trim_input(&settings.api_key) {
         "" => Err(ConnectError::NoCredentials),
@@ -199,14 +199,14 @@ pub(super) fn api_key_from_environment() -> Result<ApiKey, ConnectError> {
 }
 
 /// Returns the file or directory with the trusted certificates, or `None` if the system's certificates are trusted.
-pub(super) fn ca_file() -> Option<PathBuf> {
+pub(crate) fn ca_file() -> Option<PathBuf> {
     let file = std::env::var(CA_FILE).unwrap_or_default();
     let file = user_input::trim_input(&file);
     (!file.is_empty()).then(|| file.into())
 }
 
 /// Returns the identity with which the command has contacted a server, or `None` if that is unknown.
-pub(super) fn used_identity() -> Option<&'static Identity> {
+pub(crate) fn used_identity() -> Option<&'static Identity> {
     IDENTITY.get()?.as_ref()
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::cli::args::flags::{ColorFlag, ConnectionFlags};
+use crate::args::flags::{ColorFlag, ConnectionFlags};
 
 /// Find out what is wrong with a server or cluster, and what to do
 #[derive(Args)]
@@ -15,17 +15,17 @@ use crate::cli::args::flags::{ColorFlag, ConnectionFlags};
                   Examples:\n    $ kes diagnose\n    \
                   $ kes cluster diagnose --server node1:7373,node2:7373,node3:7373 --bundle support.tar"
 )]
-pub(in crate::cli) struct DiagnoseArgs {
+pub(crate) struct DiagnoseArgs {
     /// Also write a tar archive for a support request, without secrets
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) bundle: Option<PathBuf>,
+    pub(crate) bundle: Option<PathBuf>,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) color: ColorFlag,
+    pub(crate) color: ColorFlag,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }

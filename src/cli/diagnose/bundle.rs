@@ -11,8 +11,8 @@ use keswick_base::text::redaction::redact_keys;
 use keswick_client::diagnosis::Observations;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::cli::failure::Failure;
-use crate::cli::terminal::output::json;
+use crate::failure::Failure;
+use crate::terminal::output::json;
 
 /// Folder in the archive that has all files.
 const FOLDER: &str = "kes-bundle/";
@@ -21,7 +21,7 @@ const FOLDER: &str = "kes-bundle/";
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
 /// Writes an archive with the named `summaries`, and a folder for each node that has reported.
-pub(in crate::cli) fn write(
+pub(crate) fn write(
     path: &Path,
     summaries: [(&str, String); 2],
     observed: &Observations<'_>,

@@ -1,7 +1,7 @@
 //! `kes diagnose` and `kes cluster diagnose`: print what is wrong, and what to do.
 
-pub(super) mod args;
-pub(super) mod bundle;
+pub(crate) mod args;
+pub(crate) mod bundle;
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ struct Diagnosis {
 }
 
 /// Runs the diagnosis. `command` is its name in usage errors.
-pub(super) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failure> {
+pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failure> {
     Arguments::new(command, &args.rest).finish()?;
     let connection = connect::connect(&args.connection)?;
     let results = connection.client.survey_all(args.bundle.is_some()).await;
@@ -70,7 +70,7 @@ pub(super) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
     ok.then_some(()).ok_or(Failure::NotReady)
 }
 
-pub(super) fn survey_failure(error: ClientError) -> SurveyFailure {
+pub(crate) fn survey_failure(error: ClientError) -> SurveyFailure {
     match error {
         ClientError::Api { status: 404, .. } => SurveyFailure::Unsupported,
         ClientError::Api { message, .. } => SurveyFailure::Rejected(message),

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::args::flags::ConnectionFlags;
+use crate::args::flags::ConnectionFlags;
 
 /// The commands under `kes file`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum FileCommand {
+pub(crate) enum FileCommand {
     /// Encrypt a file with a data key from the server
     #[command(
         override_usage = "kes file encrypt [options] <key> [<file>]",
@@ -38,15 +38,15 @@ pub(in crate::cli) enum FileCommand {
 
 /// Arguments of both commands.
 #[derive(Args)]
-pub(in crate::cli) struct StreamArgs {
+pub(crate) struct StreamArgs {
     /// Write to this file instead of standard output; it appears only when it is complete
     #[arg(short, long, value_name = "FILE")]
-    pub(in crate::cli) out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// Replace an existing file
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<PathBuf>,
+    pub(crate) rest: Vec<PathBuf>,
 }

@@ -1,6 +1,6 @@
 //! `kes file`: encrypts and decrypts files of any size, as streams in the age format. Only a data key comes from the server.
 
-pub(super) mod args;
+pub(crate) mod args;
 mod recipient;
 mod transfer;
 
@@ -29,7 +29,7 @@ const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 const DAMAGED: &str = "the file is truncated or was changed";
 
 /// Runs `kes file`.
-pub(super) async fn run(command: &FileCommand) -> Result<(), Failure> {
+pub(crate) async fn run(command: &FileCommand) -> Result<(), Failure> {
     match command {
         FileCommand::Encrypt(args) => encrypt(args).await,
         FileCommand::Decrypt { key, stream } => decrypt(key.as_deref(), stream).await,

@@ -17,11 +17,11 @@ use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
 use super::args::StreamArgs;
-use crate::cli::failure::Failure;
-use crate::cli::files::failed;
-use crate::cli::signals::stop_signal;
-use crate::cli::terminal::progress::with_progress_details;
-use crate::cli::terminal::units::size;
+use crate::failure::Failure;
+use crate::files::failed;
+use crate::signals::stop_signal;
+use crate::terminal::progress::with_progress_details;
+use crate::terminal::units::size;
 
 /// Size of the copy buffer, which is that of a chunk of the age format.
 const BUFFER_BYTES: usize = 64 << 10;

@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use keswick_base::text::duration::GoDuration;
 use keswick_base::text::user_input;
 
-use crate::cli::args::duration;
-use crate::cli::args::flags::{ConnectionFlags, DescribeArgs, ListArgs, NamesArgs};
+use crate::args::duration;
+use crate::args::flags::{ConnectionFlags, DescribeArgs, ListArgs, NamesArgs};
 
 /// Create API keys, and compute and inspect identities
 #[derive(Args)]
@@ -20,19 +20,19 @@ use crate::cli::args::flags::{ConnectionFlags, DescribeArgs, ListArgs, NamesArgs
                   printed, for an Ed25519 private key its API key.\n\n\
                   Examples:\n    $ kes identity\n    $ kes identity client.crt"
 )]
-pub(in crate::cli) struct IdentityArgs {
+pub(crate) struct IdentityArgs {
     #[command(subcommand)]
-    pub(in crate::cli) command: Option<IdentityCommand>,
+    pub(crate) command: Option<IdentityCommand>,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// The commands under `kes identity`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum IdentityCommand {
+pub(crate) enum IdentityCommand {
     New(IdentityNewArgs),
     Cert(IdentityCertArgs),
     /// Compute the identity of an API key or a certificate
@@ -81,36 +81,36 @@ pub(in crate::cli) enum IdentityCommand {
                   $ kes identity new --key client.key --cert client.crt --expiry 365d my-app\n    \
                   $ kes identity new --key kes.key --cert kes.crt --ip 127.0.0.1 --dns localhost --expiry 3650d"
 )]
-pub(in crate::cli) struct IdentityNewArgs {
+pub(crate) struct IdentityNewArgs {
     /// Write the API key to this new file instead of printing it; only the identity is printed
     #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "cert", "force"])]
-    pub(in crate::cli) out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// File to write the private key to
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) key: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
     /// File to write the certificate to
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) cert: Option<PathBuf>,
+    pub(crate) cert: Option<PathBuf>,
     /// Add IP addresses to the certificate; may be repeated
     #[arg(long, value_name = "IP,...")]
-    pub(in crate::cli) ip: Vec<IpList>,
+    pub(crate) ip: Vec<IpList>,
     /// Add DNS names to the certificate; may be repeated
     #[arg(long, value_name = "NAME,...")]
-    pub(in crate::cli) dns: Vec<String>,
+    pub(crate) dns: Vec<String>,
     /// Validity period of the certificate, e.g. 365d; 30d by default
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    pub(in crate::cli) expiry: Option<GoDuration>,
+    pub(crate) expiry: Option<GoDuration>,
     /// Encrypt the private key with a password
     #[arg(long)]
-    pub(in crate::cli) encrypt: bool,
+    pub(crate) encrypt: bool,
     /// Replace existing files
     #[arg(short = 'f', long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Turn an API key into a private key and a certificate, for clients such as curl
@@ -121,36 +121,36 @@ pub(in crate::cli) struct IdentityNewArgs {
                   '-' is standard input.\n\n\
                   Examples:\n    $ kes identity cert --key client.key --cert client.crt my-app.apikey"
 )]
-pub(in crate::cli) struct IdentityCertArgs {
+pub(crate) struct IdentityCertArgs {
     /// File to write the private key to
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) key: PathBuf,
+    pub(crate) key: PathBuf,
     /// File to write the certificate to
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) cert: PathBuf,
+    pub(crate) cert: PathBuf,
     /// Validity period of the certificate
     #[arg(long, value_name = "DURATION", default_value = "3650d", value_parser = duration::parse)]
-    pub(in crate::cli) expiry: GoDuration,
+    pub(crate) expiry: GoDuration,
     /// Replace existing files
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Arguments of `kes identity ls`.
 #[derive(Args)]
-pub(in crate::cli) struct IdentityListArgs {
+pub(crate) struct IdentityListArgs {
     /// Show the policy of each identity, which names its application
     #[arg(short, long)]
-    pub(in crate::cli) long: bool,
+    pub(crate) long: bool,
     #[command(flatten)]
-    pub(in crate::cli) list: ListArgs,
+    pub(crate) list: ListArgs,
 }
 
 /// One value of `--ip`: a comma-separated list of IP addresses.
 #[derive(Clone)]
-pub(in crate::cli) struct IpList(pub(in crate::cli) Vec<IpAddr>);
+pub(crate) struct IpList(pub(crate) Vec<IpAddr>);
 
 impl FromStr for IpList {
     type Err = String;
@@ -170,31 +170,31 @@ impl FromStr for IpList {
 
 /// Arguments of `kes identity aws`.
 #[derive(Args)]
-pub(in crate::cli) struct IdentityAwsArgs {
+pub(crate) struct IdentityAwsArgs {
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     /// Name of the key set as 'aws_kms.clients_key' in the server configuration; aws-kms-clients by default
     #[arg(long, value_name = "NAME")]
-    pub(in crate::cli) clients_key: Option<String>,
+    pub(crate) clients_key: Option<String>,
     /// Replace the secrets of all clients
     #[arg(long)]
-    pub(in crate::cli) replace: bool,
+    pub(crate) replace: bool,
     /// Time from now for which the replaced secrets still work, e.g. 0s or 7d; 24h by default
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    pub(in crate::cli) keep_old: Option<GoDuration>,
+    pub(crate) keep_old: Option<GoDuration>,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Arguments of `kes identity of`.
 #[derive(Args)]
-pub(in crate::cli) struct IdentityOfArgs {
+pub(crate) struct IdentityOfArgs {
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }

@@ -7,22 +7,22 @@ use keswick_wire::error::IDENTITY_NOT_FOUND;
 use keswick_wire::identity::IdentityDescription;
 use serde::Serialize;
 
-use crate::cli::terminal::output::{Output, Style};
-use crate::cli::terminal::progress::with_progress;
+use crate::terminal::output::{Output, Style};
+use crate::terminal::progress::with_progress;
 
 /// Maximum number of requests in flight.
-pub(in crate::cli) const CONCURRENT_REQUESTS: usize = 8;
+pub(crate) const CONCURRENT_REQUESTS: usize = 8;
 
 /// An identity with its policy.
 #[derive(Serialize)]
-pub(in crate::cli) struct Assignment {
-    pub(in crate::cli) identity: String,
+pub(crate) struct Assignment {
+    pub(crate) identity: String,
     #[serde(flatten)]
-    pub(in crate::cli) description: IdentityDescription,
+    pub(crate) description: IdentityDescription,
 }
 
 /// Describes the `identities`, sorted by policy. Omits those that were removed after they were listed.
-pub(in crate::cli) async fn describe(
+pub(crate) async fn describe(
     client: &Client,
     identities: &[String],
 ) -> Result<Vec<Assignment>, ClientError> {

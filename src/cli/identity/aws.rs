@@ -7,17 +7,17 @@ use keswick_crypto::signing_secret::{message_for, secret_of};
 use keswick_wire::aws_secrets::AwsSecretsRequest;
 
 use super::identity_of;
-use crate::cli::args::IdentityAwsArgs;
-use crate::cli::connect;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{Output, print_stderr};
-use crate::cli::terminal::time;
+use crate::args::IdentityAwsArgs;
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{Output, print_stderr};
+use crate::terminal::time;
 
 /// Time for which replaced secrets still work by default.
 const KEEP_OLD_SECONDS: u32 = 24 * 3600;
 
 /// Runs `kes identity aws`. Prints the environment variables that AWS clients read, in a form that a shell can source.
-pub(in crate::cli) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     if args.replace || args.keep_old.is_some() {
         return change_secrets(args).await;
     }

@@ -12,13 +12,13 @@ use keswick_crypto::tls::pem;
 
 use super::args::IdentityCertArgs;
 use super::{IdentityError, read_api_key};
-use crate::cli::args::positional::Arguments;
-use crate::cli::failure::Failure;
-use crate::cli::terminal::output::print_confirmation;
-use crate::cli::{connect, files};
+use crate::args::positional::Arguments;
+use crate::failure::Failure;
+use crate::terminal::output::print_confirmation;
+use crate::{connect, files};
 
 /// Lifetime of certificates that nothing renews: ten years.
-pub(in crate::cli) const LONG_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
+pub(crate) const LONG_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 /// Runs `kes identity cert`.
 pub(super) fn run(args: &IdentityCertArgs) -> Result<(), Failure> {
@@ -56,7 +56,7 @@ pub(super) fn lifetime(expiry: GoDuration) -> Result<Duration, Failure> {
 }
 
 /// Returns `key` as a private key and a client certificate, both as PEM.
-pub(in crate::cli) fn for_client(
+pub(crate) fn for_client(
     key: &ApiKey,
     lifetime: Duration,
 ) -> Result<(SecretString, String), IdentityError> {
@@ -71,7 +71,7 @@ pub(in crate::cli) fn for_client(
 }
 
 /// Returns `key` as a private key and a self-signed certificate, both as PEM.
-pub(in crate::cli) fn encode(
+pub(crate) fn encode(
     key: &ApiKey,
     request: &CertificateRequest<'_>,
 ) -> Result<(SecretString, String), IdentityError> {

@@ -3,11 +3,11 @@
 //! Only `info`, `ls`, `aws` and `rm` contact a server. A private key is written only to the requested file, and an API
 //! key is shown once.
 
-pub(super) mod args;
-pub(super) mod assignments;
-pub(super) mod aws;
-pub(super) mod key_pair;
-pub(super) mod server;
+pub(crate) mod args;
+pub(crate) mod assignments;
+pub(crate) mod aws;
+pub(crate) mod key_pair;
+pub(crate) mod server;
 
 use std::io;
 use std::net::IpAddr;
@@ -37,7 +37,7 @@ const DEFAULT_EXPIRY: Duration = Duration::from_secs(720 * 60 * 60);
 
 /// Error while creating or reading a local key or certificate.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum IdentityError {
+pub(crate) enum IdentityError {
     /// A file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
@@ -77,7 +77,7 @@ pub(super) enum IdentityError {
 }
 
 /// Runs `kes identity`.
-pub(super) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
     match &args.command {
         None => {
             let output = Output::detect_captured();
@@ -245,12 +245,12 @@ fn emphasize(output: &Output, text: &str, part: &str) -> String {
 }
 
 /// Returns the content of an API key file.
-pub(super) fn api_key_line(key: &ApiKey) -> SecretString {
+pub(crate) fn api_key_line(key: &ApiKey) -> SecretString {
     SecretString::new([key.to_text().expose(), "\n"].concat())
 }
 
 /// Reads the API key in the file at `path`, or on standard input if `path` is `-`.
-pub(super) fn read_api_key(path: &Path) -> Result<ApiKey, IdentityError> {
+pub(crate) fn read_api_key(path: &Path) -> Result<ApiKey, IdentityError> {
     let key = parse_api_key_file(&files::read_input(path)?)?;
     key.ok_or_else(|| IdentityError::NoApiKey(path.to_owned()))
 }
@@ -267,7 +267,7 @@ fn parse_api_key_file(content: &SecretBytes) -> Result<Option<ApiKey>, ApiKeyErr
 
 /// Computes the identity for `kes identity of`. The argument is a prefixed API key, or the path to an API key file or
 /// certificate.
-pub(super) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
+pub(crate) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
     let meant = user_input::trim_input(argument);
     if meant.starts_with(API_KEY_PREFIX) {
         return Ok(ApiKey::parse(meant)?.identity());

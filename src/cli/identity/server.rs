@@ -7,18 +7,18 @@ use keswick_wire::policy::Patterns;
 
 use super::args::IdentityListArgs;
 use super::assignments;
-use crate::cli::args::DescribeArgs;
-use crate::cli::connect;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::ls;
-use crate::cli::terminal::output::{Output, Style};
-use crate::cli::terminal::time;
+use crate::args::DescribeArgs;
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::ls;
+use crate::terminal::output::{Output, Style};
+use crate::terminal::time;
 
 const IDENTITY: Style = Style::rgb(0x002e_42d1);
 const POLICY: Style = Style::rgb(0x00d1_bd2e);
 
 /// Runs `kes identity info`.
-pub(in crate::cli) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
+pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let identity = match args.rest.as_slice() {
         [] => None,
         [identity] => Some(user_input::trim_input(identity)),
@@ -94,7 +94,7 @@ fn text(output: &Output, description: &SelfDescription) -> String {
 }
 
 /// Runs `kes identity ls`.
-pub(in crate::cli) async fn list(args: &IdentityListArgs) -> Result<(), Failure> {
+pub(crate) async fn list(args: &IdentityListArgs) -> Result<(), Failure> {
     const CONTEXT: &str = "failed to list identities: ";
     let list = &args.list;
     let pattern = ls::pattern("kes identity ls", &list.rest)?.unwrap_or_default();
@@ -116,7 +116,7 @@ pub(in crate::cli) async fn list(args: &IdentityListArgs) -> Result<(), Failure>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::terminal::output::ColorSupport;
+    use crate::terminal::output::ColorSupport;
 
     fn description(admin: bool) -> SelfDescription {
         SelfDescription {

@@ -1,7 +1,7 @@
 //! Tests of `kes identity` with the public playground key, in all its encodings, for terminals and pipes.
 
 use super::*;
-use crate::cli::terminal::output::ColorSupport;
+use crate::terminal::output::ColorSupport;
 use std::fs;
 
 const KEY: &str = "kes:v1:AD9E7FSYWrMD+VjhI6q545cYT9YOyFxZb7UnjEepYDRc";
@@ -22,7 +22,7 @@ fn key() -> ApiKey {
 fn new_args(line: &str) -> IdentityNewArgs {
     let line = format!("kes identity new {line}");
     let words: Vec<_> = line.split_whitespace().map(Into::into).collect();
-    let command = crate::cli::args::usage::parse(&words)
+    let command = crate::args::usage::parse(&words)
         .expect("arguments")
         .command;
     let Some(super::super::args::Command::Identity(identity)) = command else {

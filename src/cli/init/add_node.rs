@@ -19,16 +19,16 @@ use super::certificates::{
 use super::layout::{PORT_STEP, PlannedNode, check_host};
 use super::node_config::NodeConfig;
 use super::{CONFIG_FILE, node_directories, start_command};
-use crate::cli::args::ConnectionFlags;
-use crate::cli::args::positional::Arguments;
-use crate::cli::environment_file::{SERVER_CERTIFICATES, with_server};
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::init::root_key_report;
-use crate::cli::terminal::output::{Output, print_labeled_error, quote, shell_word};
-use crate::cli::wait::{NotYet, check_not_blocked, wait_until};
-use crate::cli::{connect, files};
-use crate::config::cluster::SnapshotPlace;
-use crate::config::{self, ClusterConfig, SharedSecretLocation, TlsConfig, edit};
+use crate::args::ConnectionFlags;
+use crate::args::positional::Arguments;
+use crate::environment_file::{SERVER_CERTIFICATES, with_server};
+use crate::failure::{Failure, OrFailure};
+use crate::init::root_key_report;
+use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
+use crate::wait::{NotYet, check_not_blocked, wait_until};
+use crate::{connect, files};
+use keswick_config::cluster::SnapshotPlace;
+use keswick_config::{self as config, ClusterConfig, SharedSecretLocation, TlsConfig, edit};
 
 /// Time that the operator has to install and start the node.
 const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -37,7 +37,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Runs `kes cluster add`. Returns the client of the cluster, or `None` with `--files-only`.
-pub(in crate::cli) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
+pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     let mut arguments = Arguments::new("kes cluster add", &args.rest);
     let name = arguments.required("node name")?;
     arguments.finish()?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, value_parser};
 
-use crate::cli::args::flags::ConnectionFlags;
+use crate::args::flags::ConnectionFlags;
 
 /// Write the configuration, certificates and keys of a new cluster
 #[derive(Args)]
@@ -14,24 +14,24 @@ use crate::cli::args::flags::ConnectionFlags;
                   Examples:\n    $ kes init\n    $ kes init --nodes 3\n    $ kes init --from kept/kes-cluster\n    \
                   $ kes init --hosts node1.example.org,node2.example.org,node3.example.org"
 )]
-pub(in crate::cli) struct InitArgs {
+pub(crate) struct InitArgs {
     /// Number of nodes that run on this machine, and accept only local clients; 1 by default
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(1..=7))]
-    pub(in crate::cli) nodes: Option<u16>,
+    pub(crate) nodes: Option<u16>,
     /// Comma-separated names or IP addresses of machines that each run one node as a service
     #[arg(long, value_name = "HOSTS", conflicts_with = "nodes")]
-    pub(in crate::cli) hosts: Vec<String>,
+    pub(crate) hosts: Vec<String>,
     /// Port for clients, 7373 by default. The next port is for other nodes; each further local node adds 10
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..=i64::from(super::layout::PORT_MAX)))]
-    pub(in crate::cli) port: Option<u16>,
+    pub(crate) port: Option<u16>,
     /// Prepare the restore of a lost cluster: keep the secrets, settings and nodes of this directory of 'kes init'
     #[arg(long, value_name = "DIR")]
-    pub(in crate::cli) from: Option<PathBuf>,
+    pub(crate) from: Option<PathBuf>,
     /// Use the root key in this file. Without '--from', the admin and the certificates are new, as for a rehearsal
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) root_key: Option<PathBuf>,
+    pub(crate) root_key: Option<PathBuf>,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Write the files of another node, wait until it runs, and add it to the cluster
@@ -43,26 +43,26 @@ pub(in crate::cli) struct InitArgs {
                   how to start the node, and waits for it for an hour. Repeat the command if it was interrupted.\n\n\
                   Examples:\n    $ kes cluster add node2\n    $ kes cluster add --host node4.example.org node4"
 )]
-pub(in crate::cli) struct AddArgs {
+pub(crate) struct AddArgs {
     /// Directory that 'kes init' has written
     #[arg(long, value_name = "DIR", default_value = super::DEFAULT_DIRECTORY)]
-    pub(in crate::cli) directory: PathBuf,
+    pub(crate) directory: PathBuf,
     /// Name or IP address of the new node's machine, if the directory is from 'kes init --hosts'
     #[arg(long, value_name = "HOST")]
-    pub(in crate::cli) host: Option<String>,
+    pub(crate) host: Option<String>,
     /// Site of the new node; by default that of the first node
     #[arg(long, value_name = "NAME")]
-    pub(in crate::cli) site: Option<String>,
+    pub(crate) site: Option<String>,
     /// Add the node as a learner, which does not vote, as at a second site
     #[arg(long)]
-    pub(in crate::cli) learner: bool,
+    pub(crate) learner: bool,
     /// Only write the files, without contacting a server
     #[arg(long)]
-    pub(in crate::cli) files_only: bool,
+    pub(crate) files_only: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Write the ID of a running cluster into the configuration files of its nodes
@@ -75,22 +75,22 @@ pub(in crate::cli) struct AddArgs {
                   Examples:\n    $ kes cluster save-id\n    \
                   $ kes cluster save-id --id 3ddb04574ef19d97cb5cc525a66cab63 /etc/kes/config.yml"
 )]
-pub(in crate::cli) struct SaveIdArgs {
+pub(crate) struct SaveIdArgs {
     /// Write this ID, as 'kes cluster status' shows it, without contacting a server
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
-    pub(in crate::cli) id: Option<String>,
+    pub(crate) id: Option<String>,
     /// Replace a different ID
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<PathBuf>,
+    pub(crate) rest: Vec<PathBuf>,
 }
 
 /// The commands under `kes cert`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum CertCommand {
+pub(crate) enum CertCommand {
     Renew(RenewArgs),
 }
 
@@ -103,27 +103,27 @@ pub(in crate::cli) enum CertCommand {
                   '--new-authority'.\n\n\
                   Examples:\n    $ kes cert renew\n    $ kes cert renew node2\n    $ kes cert renew --new-authority"
 )]
-pub(in crate::cli) struct RenewArgs {
+pub(crate) struct RenewArgs {
     /// Directory that 'kes init' has written
     #[arg(long, value_name = "DIR", default_value = super::DEFAULT_DIRECTORY)]
-    pub(in crate::cli) directory: PathBuf,
+    pub(crate) directory: PathBuf,
     /// Add a host name or IP address to the certificates, such as that of a load balancer; may be repeated
     #[arg(long, value_name = "NAME", group = "step", value_parser = |name: &str| super::layout::check_host(name).map(|()| name.to_owned()))]
-    pub(in crate::cli) add_name: Vec<String>,
+    pub(crate) add_name: Vec<String>,
     /// Step 1 of replacing the authority: create a new one, and add it to servers.crt
     #[arg(long, group = "step", conflicts_with = "nodes")]
-    pub(in crate::cli) new_authority: bool,
+    pub(crate) new_authority: bool,
     /// Step 2, when all clients have that file: renew with the new authority
     #[arg(long, group = "step")]
-    pub(in crate::cli) switch: bool,
+    pub(crate) switch: bool,
     /// Step 3, when all nodes have switched: remove the former authority and certificates from servers.crt
     #[arg(long, group = "step", conflicts_with = "nodes")]
-    pub(in crate::cli) drop_old: bool,
+    pub(crate) drop_old: bool,
     /// With '--drop-old', continue although a node is not reached
     #[arg(short, long, requires = "drop_old")]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) nodes: Vec<String>,
+    pub(crate) nodes: Vec<String>,
 }
 
 /// Checks a cluster ID, and returns it in lower case.

@@ -14,11 +14,11 @@ use keswick_crypto::tls::server_verifier::TrustedServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::cli::environment_file::SERVER_CERTIFICATES;
-use crate::cli::failure::Failure;
-use crate::cli::files;
-use crate::cli::identity::{IdentityError, key_pair};
-use crate::cli::terminal::output::print_labeled_error;
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::failure::Failure;
+use crate::files;
+use crate::identity::{IdentityError, key_pair};
+use crate::terminal::output::print_labeled_error;
 
 /// Name of the file with the key and the certificate of the authority. It never leaves the admin's directory.
 pub(super) const AUTHORITY_FILE: &str = "authority.key";

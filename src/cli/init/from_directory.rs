@@ -17,13 +17,13 @@ use super::certificates::{
 use super::layout::{self, PlannedNode};
 use super::node_config::NodeConfig;
 use super::{ADMIN_KEY_FILE, CONFIG_FILE, ROOT_KEY_FILE, admin_environment, directories};
-use crate::cli::environment_file::SERVER_CERTIFICATES;
-use crate::cli::failure::Failure;
-use crate::cli::files;
-use crate::cli::identity::{IdentityError, read_api_key};
-use crate::cli::terminal::output::{print_labeled_error, quote};
-use crate::config::edit;
-use crate::node::RootKeyFile;
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::failure::Failure;
+use crate::files;
+use crate::identity::{IdentityError, read_api_key};
+use crate::terminal::output::{print_labeled_error, quote};
+use keswick_config::edit;
+use keswick_node::RootKeyFile;
 
 /// Start of the comments with the settings that create keys. A restore needs an empty cluster.
 pub(super) const POSTPONED_MARKER: &str = "#after-restore# ";

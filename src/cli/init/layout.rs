@@ -6,8 +6,8 @@ use keswick_base::identity::Identity;
 use keswick_base::text::user_input;
 use rustls_pki_types::ServerName;
 
-use crate::cli::args::InitArgs;
-use crate::cli::terminal::output::quote;
+use crate::args::InitArgs;
+use crate::terminal::output::quote;
 
 /// Distance between the ports of two nodes on one machine.
 pub(super) const PORT_STEP: u16 = 10;

@@ -1,15 +1,15 @@
 //! `kes init`: writes everything that a new cluster needs into one directory. `kes cluster add`,
 //! `kes cluster save-id` and `kes cert renew` change these files later.
 
-pub(super) mod add_node;
-pub(super) mod args;
+pub(crate) mod add_node;
+pub(crate) mod args;
 mod certificates;
 mod from_directory;
 mod layout;
 mod node_config;
-pub(super) mod renew;
+pub(crate) mod renew;
 mod root_key_report;
-pub(super) mod save_id;
+pub(crate) mod save_id;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +20,7 @@ use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::at_rest::RootKey;
 use keswick_crypto::tls::pem;
+use keswick_node::RootKeyFile;
 
 use self::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, encode_certificates, names_for, new_authority,
@@ -35,7 +36,6 @@ use super::failure::Failure;
 use super::files;
 use super::identity::{IdentityError, api_key_line};
 use super::terminal::output::{Output, shell_word};
-use crate::node::RootKeyFile;
 
 const DEFAULT_DIRECTORY: &str = "kes-cluster";
 
@@ -46,7 +46,7 @@ const ROOT_KEY_FILE: &str = "root.key";
 const ADMIN_KEY_FILE: &str = "admin.apikey";
 
 /// Runs `kes init`.
-pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &InitArgs) -> Result<(), Failure> {
     Output::detect().print(&initialize(args)?)
 }
 

@@ -7,9 +7,9 @@ use keswick_base::secret::SecretString;
 
 use super::layout::PlannedNode;
 use super::{CONFIG_FILE, node_directories};
-use crate::cli::failure::Failure;
-use crate::cli::files;
-use crate::config::{edit, env};
+use crate::failure::Failure;
+use crate::files;
+use keswick_config::{edit, env};
 
 /// The text of a node's configuration. Settings are named by their path, such as `cluster.name`.
 #[derive(Clone)]

@@ -20,11 +20,11 @@ use super::certificates::{
 };
 use super::layout::PlannedNode;
 use super::node_config::NodeConfig;
-use crate::cli::environment_file::SERVER_CERTIFICATES;
-use crate::cli::failure::Failure;
-use crate::cli::files;
-use crate::cli::identity::IdentityError;
-use crate::cli::terminal::output::{Output, print_labeled_error, quote, shell_word};
+use crate::environment_file::SERVER_CERTIFICATES;
+use crate::failure::Failure;
+use crate::files;
+use crate::identity::IdentityError;
+use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
 
 /// Folder for the replaced key pairs. It is outside the nodes' directories, which are installed as a whole.
 const FORMER_PAIRS: &str = "former-certificates";
@@ -33,7 +33,7 @@ const FORMER_PAIRS: &str = "former-certificates";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs `kes cert renew`.
-pub(in crate::cli) fn run(args: &RenewArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &RenewArgs) -> Result<(), Failure> {
     let directory = Directory {
         added_names: &args.add_name,
         ..Directory::read(&args.directory, &args.nodes)?

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::node_config::NodeConfig;
-use crate::cli::terminal::output::{print_labeled_error, print_note};
-use crate::config::edit;
-use crate::node::{KeyProtection, RootKeyFile, service_list};
+use crate::terminal::output::{print_labeled_error, print_note};
+use keswick_config::edit;
+use keswick_node::{KeyProtection, RootKeyFile, service_list};
 
 #[derive(PartialEq)]
 enum Line {

@@ -7,13 +7,13 @@ use keswick_wire::cluster::MemberStatus;
 
 use super::args::{SaveIdArgs, parse_cluster_id};
 use super::{CONFIG_FILE, DEFAULT_DIRECTORY, node_directories};
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::Output;
-use crate::cli::{connect, files};
-use crate::config::edit::{self, EditError};
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::Output;
+use crate::{connect, files};
+use keswick_config::edit::{self, EditError};
 
 /// Runs `kes cluster save-id`. No file is changed unless all of them pass the checks.
-pub(in crate::cli) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
     let default = [PathBuf::from(DEFAULT_DIRECTORY)];
     let mut paths = Vec::new();
     for path in if args.rest.is_empty() {

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;
-use crate::config;
+use keswick_config as config;
 
 fn init(directory: &Path, hosts: &[&str]) -> Result<String, String> {
     init_with(directory, hosts, None)

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::import_vault::args::ImportVaultArgs;
-use crate::cli::args::duration;
+use crate::args::duration;
 
-use crate::cli::args::flags::{ConnectionFlags, DescribeArgs, EnclaveFlag, ListArgs, NamesArgs};
+use crate::args::flags::{ConnectionFlags, DescribeArgs, EnclaveFlag, ListArgs, NamesArgs};
 
 /// The commands under `kes key`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum KeyCommand {
+pub(crate) enum KeyCommand {
     /// Create keys
     #[command(
         override_usage = "kes key create [options] <name>...",
@@ -146,7 +146,7 @@ pub(in crate::cli) enum KeyCommand {
 
 /// The commands under `kes key version`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum KeyVersionCommand {
+pub(crate) enum KeyVersionCommand {
     /// Disable a key version, blocking decryption until it is re-enabled
     #[command(
         override_usage = "kes key version disable [options] <name> <version>",
@@ -181,83 +181,83 @@ pub(in crate::cli) enum KeyVersionCommand {
 
 /// Arguments of `kes key create`, and of all commands that use a key.
 #[derive(Args)]
-pub(in crate::cli) struct KeyUseArgs {
+pub(crate) struct KeyUseArgs {
     #[command(flatten)]
-    pub(in crate::cli) keys: NamesArgs,
+    pub(crate) keys: NamesArgs,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
 }
 
 /// The `--in` flag, which replaces an argument that may be secret or long.
 #[derive(Args)]
-pub(in crate::cli) struct InputFlag {
+pub(crate) struct InputFlag {
     /// Read the input from this file instead of an argument; '-' is standard input
     #[arg(long = "in", value_name = "FILE")]
-    pub(in crate::cli) file: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
 }
 
 /// Arguments of `kes key dek`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyDekArgs {
+pub(crate) struct KeyDekArgs {
     /// Base64-encoded data that the ciphertext is bound to; decryption needs the same context
     #[arg(long, value_name = "BASE64")]
-    pub(in crate::cli) context: Option<String>,
+    pub(crate) context: Option<String>,
     #[command(flatten)]
-    pub(in crate::cli) call: KeyUseArgs,
+    pub(crate) call: KeyUseArgs,
 }
 
 /// Arguments of `kes key encrypt`, `decrypt` and `rewrap`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyCipherArgs {
+pub(crate) struct KeyCipherArgs {
     #[command(flatten)]
-    pub(in crate::cli) input: InputFlag,
+    pub(crate) input: InputFlag,
     /// Base64-encoded data that the ciphertext is bound to; decryption needs the same context
     #[arg(long, value_name = "BASE64")]
-    pub(in crate::cli) context: Option<String>,
+    pub(crate) context: Option<String>,
     #[command(flatten)]
-    pub(in crate::cli) call: KeyUseArgs,
+    pub(crate) call: KeyUseArgs,
 }
 
 /// Arguments of `kes key hmac`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyHmacArgs {
+pub(crate) struct KeyHmacArgs {
     #[command(flatten)]
-    pub(in crate::cli) input: InputFlag,
+    pub(crate) input: InputFlag,
     #[command(flatten)]
-    pub(in crate::cli) call: KeyUseArgs,
+    pub(crate) call: KeyUseArgs,
 }
 
 /// Arguments of `kes key rotate`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyRotateArgs {
+pub(crate) struct KeyRotateArgs {
     /// Schedule automatic rotation at this interval instead of rotating now: e.g. 90d, 2160h or never
     #[arg(long, value_name = "TIME", value_parser = parse_hours)]
-    pub(in crate::cli) every: Option<u32>,
+    pub(crate) every: Option<u32>,
     /// Print one JSON object per key
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) keys: NamesArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Arguments of `kes key edit`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyEditArgs {
+pub(crate) struct KeyEditArgs {
     /// With false, reject all requests to delete the key; with true, allow them again
     #[arg(long, value_name = "BOOL")]
-    pub(in crate::cli) deletion_allowed: Option<bool>,
+    pub(crate) deletion_allowed: Option<bool>,
     /// Replace the description
     #[arg(long, value_name = "TEXT")]
-    pub(in crate::cli) description: Option<String>,
+    pub(crate) description: Option<String>,
     /// Add or replace a tag; can be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_tag)]
-    pub(in crate::cli) tag: Vec<(String, String)>,
+    pub(crate) tag: Vec<(String, String)>,
     /// Remove a tag; can be repeated
     #[arg(long, value_name = "NAME")]
-    pub(in crate::cli) remove_tag: Vec<String>,
+    pub(crate) remove_tag: Vec<String>,
     #[command(flatten)]
-    pub(in crate::cli) keys: NamesArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
@@ -267,89 +267,89 @@ fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
 
 /// Arguments of `kes key restore`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyRestoreArgs {
+pub(crate) struct KeyRestoreArgs {
     /// Select the removed key by ID if several have the same name; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
-    pub(in crate::cli) id: Option<String>,
+    pub(crate) id: Option<String>,
     /// Restore the key under another name
     #[arg(long = "as", value_name = "NAME", conflicts_with = "add")]
-    pub(in crate::cli) to: Option<String>,
+    pub(crate) to: Option<String>,
     /// Add the removed key to the current key of the same name, which can then decrypt data from both
     #[arg(long)]
-    pub(in crate::cli) add: bool,
+    pub(crate) add: bool,
     /// With --add, compute HMACs with the removed key instead of the current one
     #[arg(long, requires = "add")]
-    pub(in crate::cli) hmac: bool,
+    pub(crate) hmac: bool,
     #[command(flatten)]
-    pub(in crate::cli) keys: NamesArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Arguments of `kes key purge`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyPurgeArgs {
+pub(crate) struct KeyPurgeArgs {
     /// Skip the confirmation prompt
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     /// Select the removed key by ID if several have the same name; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
-    pub(in crate::cli) id: Option<String>,
+    pub(crate) id: Option<String>,
     #[command(flatten)]
-    pub(in crate::cli) members: MemberCheckFlag,
+    pub(crate) members: MemberCheckFlag,
     #[command(flatten)]
-    pub(in crate::cli) keys: NamesArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Arguments of `kes key version rm`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyVersionRemoveArgs {
+pub(crate) struct KeyVersionRemoveArgs {
     /// Skip the confirmation prompt for a version that cannot be restored
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) keys: NamesArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Arguments of `kes key version restore`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyVersionRestoreArgs {
+pub(crate) struct KeyVersionRestoreArgs {
     /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
-    pub(in crate::cli) id: Option<String>,
+    pub(crate) id: Option<String>,
     #[command(flatten)]
-    pub(in crate::cli) keys: NamesArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Arguments of `kes key version purge`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyVersionPurgeArgs {
+pub(crate) struct KeyVersionPurgeArgs {
     /// Skip the confirmation prompt
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     /// Select the version of a removed key that is part of this key; see 'kes key ls --deleted'
     #[arg(long, value_name = "ID")]
-    pub(in crate::cli) id: Option<String>,
+    pub(crate) id: Option<String>,
     #[command(flatten)]
-    pub(in crate::cli) members: MemberCheckFlag,
+    pub(crate) members: MemberCheckFlag,
     #[command(flatten)]
-    pub(in crate::cli) keys: NamesArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// The `--skip-member-check` flag, shared by the purge commands.
 #[derive(Args)]
-pub(in crate::cli) struct MemberCheckFlag {
+pub(crate) struct MemberCheckFlag {
     /// Purge even if a member has not confirmed the removal; data its clients encrypted since then is lost
     #[arg(long)]
-    pub(in crate::cli) skip_member_check: bool,
+    pub(crate) skip_member_check: bool,
 }
 
 /// Arguments of `kes key rm`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyRemoveArgs {
+pub(crate) struct KeyRemoveArgs {
     /// Skip the confirmation prompt for keys that were used recently or cannot be restored
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     #[command(flatten)]
-    pub(in crate::cli) keys: NamesArgs,
+    pub(crate) keys: NamesArgs,
 }
 
 /// Parses a duration of whole hours. Returns 0 for `never`.
@@ -373,31 +373,31 @@ fn checked_hours(hours: u64) -> Result<u32, String> {
 
 /// Arguments of `kes key import`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyImportArgs {
+pub(crate) struct KeyImportArgs {
     #[command(flatten)]
-    pub(in crate::cli) input: InputFlag,
+    pub(crate) input: InputFlag,
     /// Accept a name with dots, such as my.key, which MinIO KES cannot use
     #[arg(long)]
-    pub(in crate::cli) allow_dots: bool,
+    pub(crate) allow_dots: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Arguments of `kes key ls`.
 #[derive(Args)]
-pub(in crate::cli) struct KeyListArgs {
+pub(crate) struct KeyListArgs {
     #[command(flatten)]
-    pub(in crate::cli) list: ListArgs,
+    pub(crate) list: ListArgs,
     /// List removed keys that can be restored
     #[arg(long)]
-    pub(in crate::cli) deleted: bool,
+    pub(crate) deleted: bool,
     /// Show when each key was last used
     #[arg(short, long, conflicts_with = "deleted")]
-    pub(in crate::cli) long: bool,
+    pub(crate) long: bool,
     #[command(flatten)]
-    pub(in crate::cli) enclave: EnclaveFlag,
+    pub(crate) enclave: EnclaveFlag,
 }
 
 #[cfg(test)]

@@ -3,14 +3,14 @@
 use keswick_base::text::printable::escape_for_display;
 use keswick_wire::key::{KeyDescription, KeyEditRequest};
 
-use crate::cli::args::KeyEditArgs;
-use crate::cli::args::positional::Arguments;
-use crate::cli::connect;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::quote;
+use crate::args::KeyEditArgs;
+use crate::args::positional::Arguments;
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::quote;
 
 /// Runs `kes key edit`.
-pub(in crate::cli) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
+pub(crate) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key edit", &args.keys.rest);
     let name = arguments.required("key name")?;
     arguments.finish()?;
@@ -29,7 +29,7 @@ pub(in crate::cli) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
 }
 
 /// Formats the attributes of a key, each on a line that begins with a line break.
-pub(in crate::cli) fn attributes_text(key: &KeyDescription) -> String {
+pub(crate) fn attributes_text(key: &KeyDescription) -> String {
     let description =
         (!key.description.is_empty()).then(|| ("Description", key.description.clone()));
     let protection = key

@@ -7,10 +7,10 @@ use keswick_base::text::{base64, decoding};
 use keswick_wire::response::parse_ciphertext;
 
 use super::args::{InputFlag, KeyCipherArgs, KeyDekArgs, KeyHmacArgs, KeyUseArgs};
-use crate::cli::args::positional::Arguments;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{Output, json_object, print_labeled_error, quote};
-use crate::cli::{connect, files};
+use crate::args::positional::Arguments;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{Output, json_object, print_labeled_error, quote};
+use crate::{connect, files};
 
 pub(super) async fn encrypt(args: &KeyCipherArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key encrypt", &args.call.keys.rest);

@@ -6,10 +6,10 @@ use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::{base64, decoding, user_input};
 
 use super::args::KeyImportArgs;
-use crate::cli::args::positional::Arguments;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::quote;
-use crate::cli::{connect, files};
+use crate::args::positional::Arguments;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::quote;
+use crate::{connect, files};
 
 /// Runs `kes key import`.
 pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {

@@ -8,19 +8,19 @@ use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};
 use serde_json::json;
 
-use crate::cli::args::positional::Arguments;
-use crate::cli::args::{
+use crate::args::positional::Arguments;
+use crate::args::{
     KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs, KeyRotateArgs, KeyVersionCommand, ListArgs,
     NamesArgs,
 };
-use crate::cli::connect;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{
     Output, is_interactive_session, print_confirmation, print_labeled_error, print_stderr, quote,
 };
-use crate::cli::terminal::progress::with_progress;
-use crate::cli::terminal::question::prompt_yes_no;
-use crate::cli::terminal::time;
+use crate::terminal::progress::with_progress;
+use crate::terminal::question::prompt_yes_no;
+use crate::terminal::time;
 
 /// Number of days for which a key counts as recently used. Removing such a key interactively requires confirmation.
 const RECENT_DAYS: i64 = 7;
@@ -28,7 +28,7 @@ const RECENT_DAYS: i64 = 7;
 /// Minimum number of digits to show when abbreviating a removed key's ID.
 const SHORT_ID_DIGITS_MIN: usize = 8;
 
-pub(in crate::cli) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
+pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
     Arguments::new("kes key rotate", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
@@ -63,7 +63,7 @@ pub(in crate::cli) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> 
 }
 
 /// Runs `kes key enable` or `kes key disable`.
-pub(in crate::cli) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<(), Failure> {
+pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<(), Failure> {
     let verb = if is_enabled { "enable" } else { "disable" };
     Arguments::new(&format!("kes key {verb}"), &args.rest).required("key name")?;
     let client = connect::connect(&args.connection)?.client;
@@ -78,7 +78,7 @@ pub(in crate::cli) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> R
 }
 
 /// Runs `kes key version`.
-pub(in crate::cli) async fn change_version(command: &KeyVersionCommand) -> Result<(), Failure> {
+pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Failure> {
     let (verb, args, id) = match command {
         KeyVersionCommand::Disable(args) => ("disable", args, None),
         KeyVersionCommand::Enable(args) => ("enable", args, None),
@@ -142,7 +142,7 @@ pub(in crate::cli) async fn change_version(command: &KeyVersionCommand) -> Resul
     }
 }
 
-pub(in crate::cli) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
+pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
     Arguments::new("kes key rm", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
@@ -251,7 +251,7 @@ async fn deleted_keys(client: &Client, name: &str) -> Option<Vec<DeletedKeyDescr
 }
 
 /// Describes when the key `name` was removed and how to restore it. Returns `None` if it is not known to be restorable.
-pub(in crate::cli) async fn removal_text(client: &Client, name: &str) -> Option<String> {
+pub(crate) async fn removal_text(client: &Client, name: &str) -> Option<String> {
     let page = client.deleted_keys_page(name).await.ok()?;
     let mut removed = page.keys.iter().filter(|key| key.name == name);
     let (at, hours) = removed.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))?;
@@ -292,7 +292,7 @@ fn restorable_hours(
     new.filter_map(|deleted| deleted.purge_in_hours).max()
 }
 
-pub(in crate::cli) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
+pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key restore", &args.keys.rest);
     let name = arguments.required("key name")?;
     arguments.finish()?;
@@ -327,7 +327,7 @@ pub(in crate::cli) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure
                     .await
                     .is_ok_and(|key| key.imported.is_some())
             {
-                crate::cli::terminal::output::print_note(
+                crate::terminal::output::print_note(
                     "the imported key alone decides whether 'context' is required or ignored, and only one of the two keys \
                      verifies HMACs; see 'Conflicts' in deploy/from-vault.md",
                 );
@@ -337,7 +337,7 @@ pub(in crate::cli) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure
     }
 }
 
-pub(in crate::cli) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
+pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key purge", &args.keys.rest);
     let name = arguments.required("key name")?;
     arguments.finish()?;
@@ -439,7 +439,7 @@ fn shortest_unique_id<'a>(
     length.map_or(&deleted.id, begins)
 }
 
-pub(in crate::cli) async fn list_deleted(
+pub(crate) async fn list_deleted(
     client: &Client,
     pattern: &str,
     args: &ListArgs,
@@ -495,7 +495,7 @@ fn added_key_text(key: &DeletedKeyDescription) -> String {
     format!("is part of the current key{}", String::from_iter(versions))
 }
 
-pub(in crate::cli) async fn list_uses(
+pub(crate) async fn list_uses(
     client: &Client,
     mut names: Vec<String>,
     args: &ListArgs,
@@ -531,7 +531,7 @@ pub(in crate::cli) async fn list_uses(
 }
 
 /// Formats the state, rotation schedule and last use of a key, one line each. Omits values that are not set.
-pub(in crate::cli) fn status_text(key: &KeyDescription) -> String {
+pub(crate) fn status_text(key: &KeyDescription) -> String {
     let mut text = String::new();
     let mut line = |label: &str, value: &str| text.push_str(&format!("\n{label:<11} {value}"));
     if !key.state.is_empty() {
@@ -548,7 +548,7 @@ pub(in crate::cli) fn status_text(key: &KeyDescription) -> String {
 }
 
 /// Formats the hour in which a key was last used, and for which operations.
-pub(in crate::cli) fn last_use_text(last: Option<&KeyLastUse>) -> String {
+pub(crate) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     let Some(last) = last else {
         return "-".to_owned();
     };

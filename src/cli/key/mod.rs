@@ -1,11 +1,11 @@
 //! `kes key`: manages the keys of a server and runs cryptographic operations with them.
 
-pub(super) mod args;
-pub(super) mod attributes;
+pub(crate) mod args;
+pub(crate) mod attributes;
 mod encryption;
 mod import;
 mod import_vault;
-pub(super) mod lifecycle;
+pub(crate) mod lifecycle;
 
 use std::io::{self, IsTerminal as _};
 
@@ -24,7 +24,7 @@ use super::terminal::output::{Output, quote};
 use super::terminal::time;
 
 /// Runs `kes key`.
-pub(super) async fn run(command: &KeyCommand) -> Result<(), Failure> {
+pub(crate) async fn run(command: &KeyCommand) -> Result<(), Failure> {
     match command {
         KeyCommand::Create(args) => create(args).await,
         KeyCommand::Import(args) => import::run(args).await,
@@ -144,9 +144,7 @@ mod tests {
             .chain(rest)
             .map(Into::into)
             .collect();
-        let command = crate::cli::args::usage::parse(&line)
-            .expect("arguments")
-            .command;
+        let command = crate::args::usage::parse(&line).expect("arguments").command;
         let Some(super::super::args::Command::Key { command }) = command else {
             panic!("not key");
         };

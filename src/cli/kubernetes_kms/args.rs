@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::cli::args::flags::ConnectionFlags;
+use crate::args::flags::ConnectionFlags;
 
 /// Run a KMS plugin that encrypts Kubernetes Secrets with a key on the server
 #[derive(Args)]
@@ -13,23 +13,23 @@ use crate::cli::args::flags::ConnectionFlags;
                   KES_API_KEY.\n\n\
                   Examples:\n    $ kes kubernetes-kms --key kubernetes --socket /run/kes-kms/kms.sock"
 )]
-pub(in crate::cli) struct KubernetesKmsArgs {
+pub(crate) struct KubernetesKmsArgs {
     /// Key to encrypt with
     #[arg(long, value_name = "NAME")]
-    pub(in crate::cli) key: String,
+    pub(crate) key: String,
     /// Unix socket to listen on; a 'unix://' prefix is ignored
     #[arg(long, value_name = "PATH")]
-    pub(in crate::cli) socket: String,
+    pub(crate) socket: String,
     /// Numeric ID of a group that may also open the socket
     #[arg(long, value_name = "GID", value_parser = parse_group)]
-    pub(in crate::cli) socket_group: Option<u32>,
+    pub(crate) socket_group: Option<u32>,
     /// Octal permissions of the socket (default 600, or 660 with a group)
     #[arg(long, value_name = "MODE", value_parser = parse_socket_mode)]
-    pub(in crate::cli) socket_mode: Option<u32>,
+    pub(crate) socket_mode: Option<u32>,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 fn parse_group(text: &str) -> Result<u32, &'static str> {

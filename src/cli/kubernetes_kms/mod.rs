@@ -1,6 +1,6 @@
 //! `kes kubernetes-kms`: runs the KMS plugin for a Kubernetes API server until a signal stops the process.
 
-pub(super) mod args;
+pub(crate) mod args;
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::terminal::output::print_stderr;
 
 /// Runs `kes kubernetes-kms`.
-pub(super) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
     Arguments::new("kes kubernetes-kms", &args.rest).finish()?;
     let signals = |source| Failure::System {
         what: "failed to handle signals",

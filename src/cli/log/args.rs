@@ -3,12 +3,12 @@
 use clap::{Args, Subcommand};
 use keswick_base::text::duration::GoDuration;
 
-use crate::cli::args::duration;
-use crate::cli::args::flags::{ConnectionFlags, parse_bool};
+use crate::args::duration;
+use crate::args::flags::{ConnectionFlags, parse_bool};
 
 /// The commands under `kes log`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum LogCommand {
+pub(crate) enum LogCommand {
     Level(LogLevelArgs),
 }
 
@@ -22,17 +22,17 @@ pub(in crate::cli) enum LogCommand {
                   set 'log.levels' in its configuration. Only the admin has permission for this command.\n\n\
                   Examples:\n    $ kes log level\n    $ kes log level raft=debug --for 10m"
 )]
-pub(in crate::cli) struct LogLevelArgs {
+pub(crate) struct LogLevelArgs {
     /// How long the new levels stay in effect
     #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
-    pub(in crate::cli) time: GoDuration,
+    pub(crate) time: GoDuration,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 /// Follow the audit events or the error log of all given servers
@@ -42,21 +42,21 @@ pub(in crate::cli) struct LogLevelArgs {
     args_conflicts_with_subcommands = true,
     after_help = "Examples:\n    $ kes log --error"
 )]
-pub(in crate::cli) struct LogArgs {
+pub(crate) struct LogArgs {
     #[command(subcommand)]
-    pub(in crate::cli) command: Option<LogCommand>,
+    pub(crate) command: Option<LogCommand>,
     /// Show audit events; the default. For the signed audit log, see 'kes audit'
     // This flag has no default value, because the command needs to know whether it was given.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_bool)]
-    pub(in crate::cli) audit: Option<bool>,
+    pub(crate) audit: Option<bool>,
     /// Show the error log
     #[arg(long)]
-    pub(in crate::cli) error: bool,
+    pub(crate) error: bool,
     /// Print one JSON object per event
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }

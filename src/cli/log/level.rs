@@ -2,16 +2,16 @@
 
 use keswick_wire::log_level::{LogLevels, ModuleLevel, ModuleLevelOverride};
 
-use crate::cli::args::{LogLevelArgs, duration};
-use crate::cli::connect;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{Output, quote};
-use crate::config::LogLevel;
+use crate::args::{LogLevelArgs, duration};
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{Output, quote};
+use keswick_config::LogLevel;
 
 const COMMAND: &str = "kes log level";
 
 /// Runs `kes log level`.
-pub(in crate::cli) async fn run(args: &LogLevelArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &LogLevelArgs) -> Result<(), Failure> {
     let changes = changes(args)?;
     let client = connect::connect(&args.connection)?.client;
     if client.endpoints().len() > 1 {

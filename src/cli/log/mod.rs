@@ -1,7 +1,7 @@
 //! `kes log`: streams the audit events or the error log of all given servers.
 
-pub(super) mod args;
-pub(super) mod level;
+pub(crate) mod args;
+pub(crate) mod level;
 
 use std::cell::Cell;
 use std::io::{self, IsTerminal as _};
@@ -13,8 +13,7 @@ use keswick_base::text::printable::{
 use keswick_client::Client;
 use keswick_wire::log::AuditEvent;
 
-use super::args::duration;
-use super::args::{LogArgs, LogCommand};
+use super::args::{LogArgs, LogCommand, duration};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style, print_labeled_error, print_stderr};
@@ -31,7 +30,7 @@ const OK: Style = Style::rgb(0x0000_ff00);
 const FAILED: Style = Style::rgb(0x00ff_0000);
 
 /// Runs `kes log` until all servers have ended their streams, or the user presses Ctrl-C.
-pub(super) async fn run(args: &LogArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
     if let Some(LogCommand::Level(args)) = &args.command {
         return level::run(args).await;
     }

@@ -1,6 +1,6 @@
 //! `kes ls`, and the helpers that it shares with the `ls` subcommands for keys, policies and identities.
 
-pub(super) mod args;
+pub(crate) mod args;
 
 use std::future::Future;
 
@@ -12,7 +12,7 @@ use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style, name_list};
 
 /// Runs `kes ls`. Its error messages have no context prefix and no `--help` hint.
-pub(super) async fn run(args: &LsArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
     if args.identity && args.policy {
         let message = "'-p / --policy' and '-i / --identity' must not be used at the same time";
         return Err(Failure::Refused(message.to_owned()));
@@ -30,7 +30,7 @@ pub(super) async fn run(args: &LsArgs) -> Result<(), Failure> {
 }
 
 /// Returns the pattern argument of a list command, or `None` if there is no argument.
-pub(super) fn pattern<'a>(command: &str, rest: &'a [String]) -> Result<Option<&'a str>, Failure> {
+pub(crate) fn pattern<'a>(command: &str, rest: &'a [String]) -> Result<Option<&'a str>, Failure> {
     match rest {
         [] => Ok(None),
         [pattern] => Ok(Some(pattern)),
@@ -39,7 +39,7 @@ pub(super) fn pattern<'a>(command: &str, rest: &'a [String]) -> Result<Option<&'
 }
 
 /// Waits for a list request to finish. Prints an error on Ctrl-C, which other commands don't do.
-pub(super) async fn fetch(
+pub(crate) async fn fetch(
     context: &str,
     listing: impl Future<Output = Result<Vec<String>, ClientError>>,
 ) -> Result<Vec<String>, Failure> {
@@ -50,7 +50,7 @@ pub(super) async fn fetch(
 }
 
 /// Prints the names that `kes key ls`, `kes policy ls` or `kes identity ls` found.
-pub(super) fn print(header: &str, names: Vec<String>, args: &ListArgs) -> Result<(), Failure> {
+pub(crate) fn print(header: &str, names: Vec<String>, args: &ListArgs) -> Result<(), Failure> {
     show(
         header,
         names,

@@ -10,7 +10,7 @@ use clap::Args;
     override_usage = "kes man <directory>",
     after_help = "Examples:\n    $ kes man ~/.local/share/man/man1"
 )]
-pub(in crate::cli) struct ManArgs {
+pub(crate) struct ManArgs {
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<PathBuf>,
+    pub(crate) rest: Vec<PathBuf>,
 }

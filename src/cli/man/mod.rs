@@ -1,6 +1,6 @@
 //! `kes man`: generates one manual page per command from the clap definitions.
 
-pub(super) mod args;
+pub(crate) mod args;
 
 use std::path::Path;
 use std::{fs, io};
@@ -17,7 +17,7 @@ use super::failure::Failure;
 const EXAMPLES: &str = "Examples:\n";
 
 /// Writes all manual pages to the directory given in `args`.
-pub(super) fn run(args: &ManArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
     let [folder] = args.rest.as_slice() else {
         return Err(Failure::usage("kes man", "specify one directory"));
     };

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use keswick_base::text::duration::GoDuration;
 
-use crate::cli::args::duration;
-use crate::cli::args::flags::ConnectionFlags;
+use crate::args::duration;
+use crate::args::flags::ConnectionFlags;
 
 /// Watch the metrics of a server
 #[derive(Args)]
@@ -14,22 +14,22 @@ use crate::cli::args::flags::ConnectionFlags;
     override_usage = "kes metric [options]",
     after_help = "Examples:\n    $ kes metric --rate 1s"
 )]
-pub(in crate::cli) struct MetricArgs {
+pub(crate) struct MetricArgs {
     /// Interval between samples
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration::parse)]
-    pub(in crate::cli) rate: GoDuration,
+    pub(crate) rate: GoDuration,
     /// Print one JSON object per sample
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 impl MetricArgs {
     /// Returns the interval between samples, or `None` if it is zero or negative.
-    pub(in crate::cli) fn rate(&self) -> Option<Duration> {
+    pub(crate) fn rate(&self) -> Option<Duration> {
         self.rate.to_std().filter(|rate| !rate.is_zero())
     }
 }

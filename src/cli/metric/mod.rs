@@ -1,14 +1,13 @@
 //! `kes metric`: samples a server's metrics, and prints them as JSON lines or as a table that is redrawn in place.
 
-pub(super) mod args;
+pub(crate) mod args;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::args::MetricArgs;
-use super::args::duration;
+use super::args::{MetricArgs, duration};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style};
@@ -19,7 +18,7 @@ const CLIENT_ERROR: Style = Style::rgb(0x00fe_de00).bold();
 const SERVER_ERROR: Style = Style::rgb(0x00fe_0000).bold();
 
 /// Runs `kes metric` until Ctrl-C or the first failure.
-pub(super) async fn run(args: &MetricArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &MetricArgs) -> Result<(), Failure> {
     if !args.rest.is_empty() {
         return Err(Failure::usage("kes metric", "too many arguments"));
     }
@@ -224,7 +223,7 @@ fn table(output: &Output, sample: &Sample, frequency: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::terminal::output::ColorSupport;
+    use crate::terminal::output::ColorSupport;
 
     const TEXT: &str = "\
 # HELP kes_http_request_success Number of requests.
@@ -264,7 +263,7 @@ something_else 5
 
     #[test]
     fn an_empty_sample_has_every_member() {
-        let text = crate::cli::terminal::output::json(&Sample::default(), false).expect("JSON");
+        let text = crate::terminal::output::json(&Sample::default(), false).expect("JSON");
         assert!(text.starts_with("{\"kes_http_request_success\":0,\"kes_http_request_error\":0,"));
         assert!(text.contains("\"kes_http_response_time\":{},\"kes_system_up_time\":0,"));
         assert_eq!(Sample::default().mean_latency(), 0);

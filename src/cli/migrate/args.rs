@@ -16,28 +16,28 @@ use clap::Args;
                   Examples:\n    $ kes migrate --from vault.yml --to fs.yml\n    \
                   $ kes migrate --from vault.yml --to fs.yml --merge 'my-app-*'"
 )]
-pub(in crate::cli) struct MigrateArgs {
+pub(crate) struct MigrateArgs {
     /// Server configuration file that defines the source keystore
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) from: Option<PathBuf>,
+    pub(crate) from: Option<PathBuf>,
     /// Server configuration file that defines the target keystore
     #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) to: Option<PathBuf>,
+    pub(crate) to: Option<PathBuf>,
     /// Skip keys that already exist in the target
     #[arg(long)]
-    pub(in crate::cli) merge: bool,
+    pub(crate) merge: bool,
     /// Replace keys that already exist in the target
     #[arg(short = 'f', long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
     /// Show what would be copied, without changing anything
     #[arg(long)]
-    pub(in crate::cli) dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Wait for recently created keys and copy them too; AWS and GCP can take minutes to list them
     #[arg(long)]
-    pub(in crate::cli) wait: bool,
+    pub(crate) wait: bool,
     /// Print only the result, as JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     /// MinIO KMS endpoint. MinIO KMS is not supported as a migration target.
     #[arg(
         short = 's',
@@ -46,7 +46,7 @@ pub(in crate::cli) struct MigrateArgs {
         env = "MINIO_KMS_SERVER",
         hide_env = true
     )]
-    pub(in crate::cli) server: Option<String>,
+    pub(crate) server: Option<String>,
     /// MinIO KMS enclave.
     #[arg(
         short = 'e',
@@ -55,7 +55,7 @@ pub(in crate::cli) struct MigrateArgs {
         env = "MINIO_KMS_ENCLAVE",
         hide_env = true
     )]
-    pub(in crate::cli) enclave: Option<String>,
+    pub(crate) enclave: Option<String>,
     /// MinIO KMS API key.
     #[arg(
         short = 'a',
@@ -64,10 +64,10 @@ pub(in crate::cli) struct MigrateArgs {
         env = "MINIO_KMS_API_KEY",
         hide_env_values = true
     )]
-    pub(in crate::cli) api_key: Option<String>,
+    pub(crate) api_key: Option<String>,
     /// Skip certificate verification for MinIO KMS.
     #[arg(short = 'k', long, hide = true)]
-    pub(in crate::cli) insecure: bool,
+    pub(crate) insecure: bool,
     #[arg(value_name = "PATTERN", hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }

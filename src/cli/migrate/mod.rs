@@ -19,9 +19,9 @@
 //! The names are listed first, and then several keys are copied concurrently. The slower keystore determines the total
 //! time. If its quota is used up, the command waits.
 
-pub(super) mod args;
-pub(super) mod report;
-pub(super) mod store;
+pub(crate) mod args;
+pub(crate) mod report;
+pub(crate) mod store;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
@@ -31,6 +31,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use keswick_base::name::{KeyName, has_dots};
 use keswick_base::secret::SecretBytes;
+use keswick_config::{self as config, ConfigError};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::comparison::{KeyComparison, find_keys, is_written_value, list_all};
 use keswick_keystore::migration::{check_in_use, mark_complete, mark_incomplete};
@@ -43,8 +44,7 @@ use super::args::MigrateArgs;
 use super::failure::Failure;
 use super::glob::{BadPattern, Glob};
 use super::terminal::output::Output;
-use crate::cli::terminal::output::print_note;
-use crate::config::{self, ConfigError};
+use crate::terminal::output::print_note;
 
 /// Time between two progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ const UNREADABLE_MAX: usize = 100;
 
 /// Error of a migration.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum MigrateError {
+pub(crate) enum MigrateError {
     /// A configuration file is invalid or cannot be read.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -116,7 +116,7 @@ pub(super) enum MigrateError {
 
 /// How to handle a key name that already exists at the target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum OnConflict {
+pub(crate) enum OnConflict {
     /// Abort the migration.
     Fail,
     /// Keep the target's key (`--merge`).
@@ -126,7 +126,7 @@ pub(super) enum OnConflict {
 }
 
 /// Runs `kes migrate`.
-pub(super) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
     let plan = Plan::check(args)?;
     let from_config = config::load(plan.from).map_err(MigrateError::from)?;
     let to_config = config::load(plan.to).map_err(MigrateError::from)?;
@@ -232,16 +232,16 @@ impl<'a> Plan<'a> {
 }
 
 /// State of a running migration.
-pub(super) struct Migration<'a> {
-    pub(super) from: &'a dyn KeyStore,
+pub(crate) struct Migration<'a> {
+    pub(crate) from: &'a dyn KeyStore,
     to: &'a dyn KeyStore,
     glob: Glob,
-    pub(super) on_conflict: OnConflict,
+    pub(crate) on_conflict: OnConflict,
     /// Whether to only report what would be copied, without writing.
-    pub(super) dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Whether to wait for recently created keys to appear in the source's listing, and then list it again (`--wait`).
-    pub(super) waits: bool,
-    pub(super) counts: MigrationCounts,
+    pub(crate) waits: bool,
+    pub(crate) counts: MigrationCounts,
     /// Lowercased names of source keys that differ only in case. Empty if the target keystore is case-sensitive.
     same_names: RefCell<HashSet<String>>,
     /// Whether the migration has stopped starting new copies, after Ctrl-C or the first error.

@@ -3,48 +3,48 @@
 use std::cell::{Cell, RefCell};
 
 use super::{Migration, OnConflict};
-use crate::cli::terminal::output::Output;
+use crate::terminal::output::Output;
 
 /// Width of the progress bar on a terminal.
 const BAR_COLUMNS: u64 = 30;
 
 /// Progress and results of a migration.
 #[derive(Default)]
-pub(in crate::cli) struct MigrationCounts {
+pub(crate) struct MigrationCounts {
     /// Number of keys to process, or `None` until the source has been listed.
-    pub(in crate::cli) total: Cell<Option<u64>>,
+    pub(crate) total: Cell<Option<u64>>,
     /// Number of keys processed so far.
-    pub(in crate::cli) done: Cell<u64>,
+    pub(crate) done: Cell<u64>,
     /// Number of keys copied. With `--force`, this includes keys that were already identical at the target.
-    pub(in crate::cli) migrated: Cell<u64>,
+    pub(crate) migrated: Cell<u64>,
     /// Number of keys skipped because the target has an identical key.
-    pub(in crate::cli) same: Cell<u64>,
+    pub(crate) same: Cell<u64>,
     /// Names of keys that differ between source and target, including those that `--force` has replaced.
-    pub(in crate::cli) differing: RefCell<Vec<String>>,
+    pub(crate) differing: RefCell<Vec<String>>,
     /// Key names that appear in the source's listing but have no value.
-    pub(in crate::cli) absent: RefCell<Vec<String>>,
+    pub(crate) absent: RefCell<Vec<String>>,
     /// Names in the source that are not valid key names.
-    pub(in crate::cli) foreign: RefCell<Vec<String>>,
+    pub(crate) foreign: RefCell<Vec<String>>,
     /// Names whose source value is corrupted or unreadable, each with the reason.
-    pub(in crate::cli) damaged: RefCell<Vec<String>>,
+    pub(crate) damaged: RefCell<Vec<String>>,
     /// Number of entries in `damaged` that could not be read at all.
-    pub(in crate::cli) unreadable: Cell<usize>,
+    pub(crate) unreadable: Cell<usize>,
 }
 
 impl MigrationCounts {
     /// Returns whether any source key is missing from the target or differs there.
-    pub(in crate::cli) fn has_unmigrated_keys(&self, on_conflict: OnConflict) -> bool {
+    pub(crate) fn has_unmigrated_keys(&self, on_conflict: OnConflict) -> bool {
         let stay = on_conflict != OnConflict::Replace && !self.differing.borrow().is_empty();
         stay || !self.damaged.borrow().is_empty()
     }
 }
 
-pub(in crate::cli) fn add_one(count: &Cell<u64>) {
+pub(crate) fn add_one(count: &Cell<u64>) {
     count.set(count.get() + 1);
 }
 
 /// Returns the final summary for `--json`.
-pub(in crate::cli) fn summary_json(migration: &Migration<'_>) -> serde_json::Value {
+pub(crate) fn summary_json(migration: &Migration<'_>) -> serde_json::Value {
     let counts = &migration.counts;
     serde_json::json!({
         "complete": !counts.has_unmigrated_keys(migration.on_conflict),
@@ -59,7 +59,7 @@ pub(in crate::cli) fn summary_json(migration: &Migration<'_>) -> serde_json::Val
 }
 
 /// Formats the final summary. After a successful migration, scripts match its first line.
-pub(in crate::cli) fn summary(migration: &Migration<'_>) -> String {
+pub(crate) fn summary(migration: &Migration<'_>) -> String {
     let counts = &migration.counts;
     let (migrated, same) = (counts.migrated.get(), counts.same.get());
     let is_all = !counts.has_unmigrated_keys(migration.on_conflict);
@@ -120,7 +120,7 @@ pub(in crate::cli) fn summary(migration: &Migration<'_>) -> String {
 }
 
 /// Formats the progress: a bar that is redrawn in place on a terminal, otherwise a plain line.
-pub(in crate::cli) fn progress(output: &Output, counts: &MigrationCounts) -> String {
+pub(crate) fn progress(output: &Output, counts: &MigrationCounts) -> String {
     let count = counts.migrated.get();
     let noun = if count <= 1 { "key " } else { "keys" };
     if !output.terminal {

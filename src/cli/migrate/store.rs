@@ -8,9 +8,9 @@ use keswick_keystore::migration::{KeystoreUnusable, check_in_use};
 use keswick_keystore::quota::QuotaWaiter;
 
 use super::MigrateError;
-use crate::config::{Config, KeystoreConfig};
-use crate::node::NodeError;
-use crate::node::keystore::open;
+use keswick_config::{Config, KeystoreConfig};
+use keswick_node::NodeError;
+use keswick_node::keystore::open;
 
 /// Opens the source keystore, which must already exist. An incomplete keystore is accepted only with
 /// `allow_missing_keys`.
@@ -18,7 +18,7 @@ use crate::node::keystore::open;
 /// # Errors
 ///
 /// [`MigrateError`] if the keystore is missing, is incomplete or cannot be opened.
-pub(in crate::cli) async fn open_source(
+pub(crate) async fn open_source(
     path: &Path,
     config: Config,
 ) -> Result<Arc<dyn KeyStore>, MigrateError> {
@@ -46,7 +46,7 @@ pub(in crate::cli) async fn open_source(
 /// # Errors
 ///
 /// [`MigrateError`] if the keystore cannot be opened.
-pub(in crate::cli) async fn open_target(
+pub(crate) async fn open_target(
     path: &Path,
     config: Config,
 ) -> Result<Arc<dyn KeyStore>, MigrateError> {

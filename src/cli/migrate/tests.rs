@@ -12,13 +12,13 @@ use keswick_keystore::testing::memory::MemoryStore;
 use keswick_keystore::{Extension, KeystoreGuarantees, Page, StoreDescription, StoreFuture};
 
 use super::*;
-use crate::cli::args::Command;
-use crate::cli::terminal::output::ColorSupport;
+use crate::args::Command;
+use crate::terminal::output::ColorSupport;
 
 fn check_arguments(line: &str) -> Result<(), String> {
     let line = format!("kes migrate {line}");
     let words: Vec<_> = line.split_whitespace().map(Into::into).collect();
-    let command = crate::cli::args::usage::parse(&words)
+    let command = crate::args::usage::parse(&words)
         .expect("arguments")
         .command;
     let Some(Command::Migrate(args)) = command else {

@@ -2,11 +2,11 @@
 
 use clap::{Args, Subcommand};
 
-use crate::cli::args::flags::{ConnectionFlags, DescribeArgs, EnclaveFlag, ListArgs, NamesArgs};
+use crate::args::flags::{ConnectionFlags, DescribeArgs, EnclaveFlag, ListArgs, NamesArgs};
 
 /// The commands under `kes policy`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum PolicyCommand {
+pub(crate) enum PolicyCommand {
     /// Create or replace a policy from a JSON file or standard input (cluster only)
     #[command(
         override_usage = "kes policy create [options] <name> <file> | -",
@@ -51,34 +51,34 @@ pub(in crate::cli) enum PolicyCommand {
 
 /// Arguments of `kes policy info`.
 #[derive(Args)]
-pub(in crate::cli) struct PolicyInfoArgs {
+pub(crate) struct PolicyInfoArgs {
     /// List the identities that have the policy; the default at a terminal
     #[arg(long)]
-    pub(in crate::cli) identities: bool,
+    pub(crate) identities: bool,
     #[command(flatten)]
-    pub(in crate::cli) describe: DescribeArgs,
+    pub(crate) describe: DescribeArgs,
 }
 
 /// Arguments of `kes policy rm`.
 #[derive(Args)]
-pub(in crate::cli) struct PolicyRmArgs {
+pub(crate) struct PolicyRmArgs {
     #[command(flatten)]
-    pub(in crate::cli) names: NamesArgs,
+    pub(crate) names: NamesArgs,
     /// Delete policies even if they are assigned, and unassign them from all identities
     #[arg(short, long)]
-    pub(in crate::cli) force: bool,
+    pub(crate) force: bool,
 }
 
 /// Arguments of `kes policy show`.
 #[derive(Args)]
-pub(in crate::cli) struct PolicyShowArgs {
+pub(crate) struct PolicyShowArgs {
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) enclave: EnclaveFlag,
+    pub(crate) enclave: EnclaveFlag,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }

@@ -19,12 +19,12 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::cli::args::NamesArgs;
-use crate::cli::args::positional::Arguments;
-use crate::cli::connect;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::files::{self, FileError};
-use crate::cli::terminal::output::{print_labeled_error, quote};
+use crate::args::NamesArgs;
+use crate::args::positional::Arguments;
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::files::{self, FileError};
+use crate::terminal::output::{print_labeled_error, quote};
 
 /// JSON fields allowed in a policy file: the rules, plus the metadata that `kes policy show` and older clients write.
 ///
@@ -33,7 +33,7 @@ const POLICY_FILE_FIELDS: [&str; 6] = ["allow", "deny", "name", "created_at", "c
 
 /// Error while reading a policy file.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::cli) enum PolicyFileError {
+pub(crate) enum PolicyFileError {
     /// The file cannot be read.
     #[error("{0}")]
     File(#[from] FileError),
@@ -57,7 +57,7 @@ pub(in crate::cli) enum PolicyFileError {
 }
 
 /// Runs `kes policy create`. An existing policy with the same name is replaced.
-pub(in crate::cli) async fn create(args: &NamesArgs) -> Result<(), Failure> {
+pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes policy create", &args.rest);
     let name = arguments.required("policy name")?;
     let file = arguments.required("policy file")?;
@@ -82,7 +82,7 @@ pub(in crate::cli) async fn create(args: &NamesArgs) -> Result<(), Failure> {
 }
 
 /// Runs `kes policy assign`.
-pub(in crate::cli) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
+pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes policy assign", &args.rest);
     let policy = arguments.required("policy name")?;
     let first = arguments.required("identity")?;
@@ -112,7 +112,7 @@ pub(in crate::cli) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
 }
 
 /// Runs `kes policy rm`. With `only_unused`, a policy that is still assigned to identities is kept.
-pub(in crate::cli) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Failure> {
+pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Failure> {
     Arguments::new("kes policy rm", &args.rest).required("policy name")?;
     let client = connect::connect(&args.connection)?.client;
     for name in &args.rest {
@@ -136,7 +136,7 @@ pub(in crate::cli) async fn remove(args: &NamesArgs, only_unused: bool) -> Resul
 }
 
 /// Runs `kes identity rm`.
-pub(in crate::cli) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
+pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
     Arguments::new("kes identity rm", &args.rest).required("identity")?;
     let client = connect::connect(&args.connection)?.client;
     for identity in &args.rest {
@@ -209,11 +209,11 @@ impl<'de> Visitor<'de> for Members {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::args::{Command, IdentityCommand, PolicyCommand};
+    use crate::args::{Command, IdentityCommand, PolicyCommand};
 
     async fn usage_error_text(line: &str) -> String {
         let arguments: Vec<_> = line.split(' ').map(Into::into).collect();
-        let command = crate::cli::args::usage::parse(&arguments).map(|cli| cli.command);
+        let command = crate::args::usage::parse(&arguments).map(|cli| cli.command);
         let result = match command {
             Ok(Some(Command::Policy { command })) => match command {
                 PolicyCommand::Create(args) => create(&args).await,

@@ -1,7 +1,7 @@
 //! `kes policy`: shows and manages the policies that define what clients may do.
 
-pub(super) mod args;
-pub(super) mod change;
+pub(crate) mod args;
+pub(crate) mod change;
 
 use std::io::{self, IsTerminal as _};
 
@@ -28,7 +28,7 @@ const NAME: Style = Style::rgb(0x002e_42d1);
 const QUICK_IDENTITIES_MAX: usize = 200;
 
 /// Runs `kes policy`.
-pub(super) async fn run(command: &PolicyCommand) -> Result<(), Failure> {
+pub(crate) async fn run(command: &PolicyCommand) -> Result<(), Failure> {
     match command {
         PolicyCommand::Create(args) => change::create(args).await,
         PolicyCommand::Assign(args) => change::assign(args).await,
@@ -198,7 +198,7 @@ fn rules_text(output: &Output, rules: &PolicyRules) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::terminal::output::{ColorSupport, json};
+    use crate::terminal::output::{ColorSupport, json};
 
     fn rules(allow: &[&str], deny: &[&str]) -> PolicyRules {
         PolicyRules {

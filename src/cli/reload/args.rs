@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::cli::args::flags::ConnectionFlags;
+use crate::args::flags::ConnectionFlags;
 
 /// Make servers read their configuration files again
 #[derive(Args)]
@@ -15,12 +15,12 @@ use crate::cli::args::flags::ConnectionFlags;
                   Examples:\n    $ kes reload\n    \
                   $ kes reload --server node1:7373,node2:7373,node3:7373 --json"
 )]
-pub(in crate::cli) struct ReloadArgs {
+pub(crate) struct ReloadArgs {
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) connection: ConnectionFlags,
+    pub(crate) connection: ConnectionFlags,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }

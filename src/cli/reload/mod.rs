@@ -1,6 +1,6 @@
 //! `kes reload`: makes servers read their configuration files again, and prints the result of each.
 
-pub(super) mod args;
+pub(crate) mod args;
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,7 @@ enum Outcome {
 }
 
 /// Runs `kes reload`.
-pub(super) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     Arguments::new("kes reload", &args.rest).finish()?;
     let connection = connect::connect(&args.connection)?;
     let client = &connection.client;

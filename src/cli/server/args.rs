@@ -34,5 +34,5 @@ pub(crate) struct ServerArgs {
     #[arg(long, hide = true)]
     pub auth: Option<String>,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }

@@ -2,13 +2,13 @@
 
 use std::process::ExitCode;
 
-use crate::cli::args::ServerArgs;
-use crate::cli::terminal::output::{Output, print_labeled_error, print_note};
-use crate::node::{NodeError, check, harden, run_system};
+use crate::args::ServerArgs;
+use crate::terminal::output::{Output, print_labeled_error, print_note};
+use keswick_node::{NodeError, check, harden, run_system};
 
 /// Checks the configuration file given in `args`. Fails if a server would not start with it, and prints warnings for
 /// suspicious settings.
-pub(in crate::cli) fn run(args: &ServerArgs) -> ExitCode {
+pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     harden(false);
     let Some(path) = args.config.as_deref().filter(|_| !args.dev) else {
         print_labeled_error(

@@ -1,7 +1,7 @@
 //! `kes server`: starts a node, prints its startup banner, and handles signals until the node stops.
 
-pub(super) mod args;
-pub(super) mod check;
+pub(crate) mod args;
+pub(crate) mod check;
 mod reload;
 
 use std::io::Write as _;
@@ -17,6 +17,10 @@ use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::tasks::supervision;
 use keswick_base::text::redaction::redact_keys;
 use keswick_crypto::api_key::ApiKey;
+use keswick_node::{
+    DEFAULT_ADDRESS, DevCredentials, EnabledProtections, FatalFailure, Node, NodeError,
+    PreparedConfig, Telemetry, harden, listen_address, local_addresses, run_system,
+};
 use keswick_providers::rejected_credentials;
 use keswick_telemetry::console::Console;
 use keswick_telemetry::error_log::ErrorLog;
@@ -30,10 +34,6 @@ use super::args::ServerArgs;
 use super::connect::dev_trust;
 use super::terminal::output::{ColorSupport, Output, Style, print_labeled_error};
 use super::version;
-use crate::node::{
-    DEFAULT_ADDRESS, DevCredentials, EnabledProtections, FatalFailure, Node, NodeError,
-    PreparedConfig, Telemetry, harden, listen_address, local_addresses, run_system,
-};
 
 /// Lowest acceptable open file limit. Enough for the server's and the cluster's files, plus a few connections.
 const OPEN_FILES_MIN: u64 = 64;
@@ -50,7 +50,7 @@ const EXIT_STORAGE_FAILED: u8 = 75;
 const FILE_SIZE_LIMIT_SIGNAL: rustix::process::Signal = rustix::process::Signal::XFSZ;
 
 /// Runs the server until a signal stops it, an actor dies, a background task panics or its storage fails.
-pub(super) fn run(args: &ServerArgs) -> ExitCode {
+pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     #[cfg(debug_assertions)]
     apply_test_overrides();
     if args.check {

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind};
 
 use super::{Banner, OutputStreams, listen_for};
-use crate::node::{AppliedReload, Node, NodeError, PreparedConfig};
+use keswick_node::{AppliedReload, Node, NodeError, PreparedConfig};
 
 /// The events that start a reload.
 pub(super) struct ReloadTriggers {

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use clap::Args;
 
-use crate::cli::args::flags::{ColorFlag, ConnectionFlags, WaitFlag, WatchFlag};
+use crate::args::flags::{ColorFlag, ConnectionFlags, WaitFlag, WatchFlag};
 
 /// Show the status of one or more servers
 #[derive(Args)]
@@ -20,38 +20,38 @@ use crate::cli::args::flags::{ColorFlag, ConnectionFlags, WaitFlag, WatchFlag};
                   Examples:\n    $ kes status\n    $ kes status --check ready --wait\n    \
                   $ kes status --server node1:7373,node2:7373,node3:7373 --watch"
 )]
-pub(in crate::cli) struct StatusArgs {
+pub(crate) struct StatusArgs {
     /// Server or comma-separated servers; overrides KES_SERVER
     #[arg(long, value_name = "HOST[:PORT]")]
     server: Option<String>,
     #[command(flatten)]
-    pub(in crate::cli) watch: WatchFlag,
+    pub(crate) watch: WatchFlag,
     #[command(flatten)]
-    pub(in crate::cli) wait: WaitFlag,
+    pub(crate) wait: WaitFlag,
     /// Run a health check instead of printing the status: live or ready
     #[arg(long, value_name = "WHAT")]
-    pub(in crate::cli) check: Option<Check>,
+    pub(crate) check: Option<Check>,
     /// Print a one-line summary, or compact JSON with --json
     #[arg(short = 's', long)]
-    pub(in crate::cli) short: bool,
+    pub(crate) short: bool,
     /// Also list the API routes of the server
     #[arg(long)]
-    pub(in crate::cli) api: bool,
+    pub(crate) api: bool,
     /// Print JSON
     #[arg(long)]
-    pub(in crate::cli) json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
-    pub(in crate::cli) color: ColorFlag,
+    pub(crate) color: ColorFlag,
     /// Do not verify the certificate of the server
     #[arg(short = 'k', long)]
     insecure: bool,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }
 
 impl StatusArgs {
     /// Returns the connection flags. This command declares them itself, because its `-s` means `--short`.
-    pub(in crate::cli) fn connection(&self) -> ConnectionFlags {
+    pub(crate) fn connection(&self) -> ConnectionFlags {
         ConnectionFlags {
             server: self.server.clone(),
             insecure: self.insecure,
@@ -61,7 +61,7 @@ impl StatusArgs {
 
 /// The values of `--check`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::cli) enum Check {
+pub(crate) enum Check {
     /// The server responds.
     Live,
     /// The server can serve requests.

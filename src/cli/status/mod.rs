@@ -1,7 +1,7 @@
 //! `kes status`: shows whether a server is up and healthy.
 
-pub(super) mod args;
-pub(super) mod table;
+pub(crate) mod args;
+pub(crate) mod table;
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
@@ -11,8 +11,7 @@ use keswick_wire::status::{
 use serde::Serialize;
 
 use self::table::{Table, all_phases};
-use super::args::duration;
-use super::args::{Check, StatusArgs};
+use super::args::{Check, StatusArgs, duration};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style};
@@ -24,7 +23,7 @@ const DOT: Style = Style::rgb(0x0000_f700).bold();
 const ENDPOINT: Style = Style::rgb(0x0000_afaf).bold();
 
 /// Runs `kes status`. A server with an unreachable keystore counts as up, and the output shows the keystore's state.
-pub(super) async fn run(args: &StatusArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     if !args.rest.is_empty() {
         return Err(Failure::usage("kes status", "too many arguments"));
     }
@@ -348,7 +347,7 @@ fn api_table(output: &Output, apis: &[ApiRoute]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::terminal::output::{ColorSupport, json};
+    use crate::terminal::output::{ColorSupport, json};
 
     #[test]
     fn an_unreachable_keystore_is_shown_and_not_fatal() {

@@ -8,8 +8,8 @@ use keswick_client::{Client, ClientError};
 use keswick_wire::status::StatusResponse;
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
-use crate::cli::terminal::output::{Output, Style, json};
+use crate::failure::Failure;
+use crate::terminal::output::{Output, Style, json};
 
 /// Timeout for a status request. It exceeds the server's own timeout for reaching its cluster.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
@@ -22,7 +22,7 @@ const NONE: &str = "-";
 
 /// One table row: a server's status, or the error if the request failed.
 #[derive(Serialize)]
-pub(in crate::cli) struct Row {
+pub(crate) struct Row {
     endpoint: String,
     /// Whether the server is ready to serve keys.
     ok: bool,
@@ -41,14 +41,14 @@ pub(in crate::cli) struct Row {
 
 /// Status of all servers.
 #[derive(Serialize)]
-pub(in crate::cli) struct Table {
+pub(crate) struct Table {
     ok: bool,
     endpoints: Vec<Row>,
 }
 
 impl Table {
     /// Queries all servers of `client` concurrently.
-    pub(in crate::cli) async fn fetch(client: &Client) -> Self {
+    pub(crate) async fn fetch(client: &Client) -> Self {
         let answers = client.status_of_all(STATUS_TIMEOUT).await;
         let endpoints = client.endpoints().iter().map(String::as_str);
         Self::of(endpoints.zip(answers))
@@ -71,17 +71,17 @@ impl Table {
     }
 
     /// Returns whether every server is ready to serve keys.
-    pub(in crate::cli) fn is_ok(&self) -> bool {
+    pub(crate) fn is_ok(&self) -> bool {
         self.ok
     }
 
     /// Formats the table as JSON with a trailing newline, indented if `pretty` is set.
-    pub(in crate::cli) fn to_json(&self, pretty: bool) -> Result<String, Failure> {
+    pub(crate) fn to_json(&self, pretty: bool) -> Result<String, Failure> {
         Ok(json(self, pretty)? + "\n")
     }
 
     /// Formats the table as aligned text.
-    pub(in crate::cli) fn to_text(&self, output: &Output) -> String {
+    pub(crate) fn to_text(&self, output: &Output) -> String {
         const HEADER: [&str; 10] = [
             "Server", "State", "Phase", "Version", "Latency", "Role", "Term", "Lag", "Keystore",
             "Uptime",
@@ -166,7 +166,7 @@ impl Row {
 }
 
 /// Formats a server's phase (its readiness state), followed by any further reasons why it is not ready.
-pub(in crate::cli) fn all_phases(status: &StatusResponse) -> String {
+pub(crate) fn all_phases(status: &StatusResponse) -> String {
     let others = status.other_phases.iter().map(String::as_str);
     let phases = Vec::from_iter(std::iter::once(phase(status)).chain(others));
     escape_for_display(&phases.join(", ")).into_owned()
@@ -187,7 +187,7 @@ mod tests {
     use keswick_wire::status::NodeStatus;
 
     use super::*;
-    use crate::cli::terminal::output::ColorSupport;
+    use crate::terminal::output::ColorSupport;
 
     fn status(role: &str, phase: &str, applied: u64) -> StatusResponse {
         StatusResponse {

@@ -3,11 +3,11 @@
 use keswick_client::ClientError;
 use keswick_wire::error::NOT_ALLOWED;
 
-use crate::cli::connect::{ConnectError, used_identity};
-use crate::cli::failure::Failure;
+use crate::connect::{ConnectError, used_identity};
+use crate::failure::Failure;
 
 /// Returns what the user can do about `failure`, or `None` if there is nothing to add to its message.
-pub(in crate::cli) fn hint_for(failure: &Failure) -> Option<String> {
+pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
     // Many commands wrap the server's message in their own.
     if failure.to_string().contains(NOT_ALLOWED) {
         return denial_hint();

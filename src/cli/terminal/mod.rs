@@ -1,10 +1,10 @@
 //! Writes to terminals and pipes, and asks the user.
 
-pub(super) mod hints;
-pub(super) mod output;
-pub(super) mod password;
-pub(super) mod progress;
-pub(super) mod question;
-pub(super) mod time;
-pub(super) mod units;
-pub(super) mod watch;
+pub(crate) mod hints;
+pub(crate) mod output;
+pub(crate) mod password;
+pub(crate) mod progress;
+pub(crate) mod question;
+pub(crate) mod time;
+pub(crate) mod units;
+pub(crate) mod watch;

@@ -12,12 +12,12 @@ use keswick_base::text::redaction::redact_keys;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use crate::cli::args::When;
-use crate::cli::failure::Failure;
+use crate::args::When;
+use crate::failure::Failure;
 
 /// The range of colors that a terminal supports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(in crate::cli) enum ColorSupport {
+pub(crate) enum ColorSupport {
     /// No escape sequences at all, not even for bold.
     None,
     /// The 16 basic ANSI colors.
@@ -29,7 +29,7 @@ pub(in crate::cli) enum ColorSupport {
 }
 
 /// Looks up an environment variable. Tests substitute their own environment.
-pub(in crate::cli) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(crate) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 impl ColorSupport {
     /// Detects the color support of standard output from environment variables.
@@ -72,29 +72,29 @@ impl ColorSupport {
 
 /// Text attributes and foreground color.
 #[derive(Clone, Copy, Default)]
-pub(in crate::cli) struct Style {
-    pub(in crate::cli) bold: bool,
-    pub(in crate::cli) faint: bool,
-    pub(in crate::cli) underline: bool,
-    pub(in crate::cli) rgb: Option<[u8; 3]>,
+pub(crate) struct Style {
+    pub(crate) bold: bool,
+    pub(crate) faint: bool,
+    pub(crate) underline: bool,
+    pub(crate) rgb: Option<[u8; 3]>,
 }
 
 impl Style {
-    pub(in crate::cli) const BOLD: Self = Self {
+    pub(crate) const BOLD: Self = Self {
         bold: true,
         ..Self::PLAIN
     };
-    pub(in crate::cli) const FAINT: Self = Self {
+    pub(crate) const FAINT: Self = Self {
         faint: true,
         ..Self::PLAIN
     };
     /// Style of list headers.
-    pub(in crate::cli) const UNDERLINE: Self = Self {
+    pub(crate) const UNDERLINE: Self = Self {
         underline: true,
         ..Self::PLAIN
     };
     /// Style of table headings.
-    pub(in crate::cli) const HEADING: Self = Self {
+    pub(crate) const HEADING: Self = Self {
         bold: true,
         faint: true,
         ..Self::PLAIN
@@ -107,7 +107,7 @@ impl Style {
     };
 
     /// Creates a style with the foreground color `0xRRGGBB`.
-    pub(in crate::cli) const fn rgb(rgb: u32) -> Self {
+    pub(crate) const fn rgb(rgb: u32) -> Self {
         let [_, r, g, b] = rgb.to_be_bytes();
         Self {
             rgb: Some([r, g, b]),
@@ -116,12 +116,12 @@ impl Style {
     }
 
     /// Returns this style with bold added.
-    pub(in crate::cli) const fn bold(self) -> Self {
+    pub(crate) const fn bold(self) -> Self {
         Self { bold: true, ..self }
     }
 
     /// Wraps `text` in this style's escape sequences, using only those that `palette` supports.
-    pub(in crate::cli) fn paint(self, palette: ColorSupport, text: &str) -> String {
+    pub(crate) fn paint(self, palette: ColorSupport, text: &str) -> String {
         let mut codes: Vec<String> = Vec::new();
         if palette != ColorSupport::None && !text.is_empty() {
             let attributes = [(self.bold, "1"), (self.faint, "2"), (self.underline, "4")];
@@ -173,16 +173,16 @@ fn color_code(palette: ColorSupport, rgb: [u8; 3]) -> String {
 
 /// Layout and color settings for standard output.
 #[derive(Clone, Copy)]
-pub(in crate::cli) struct Output {
+pub(crate) struct Output {
     /// Whether to use the human-readable layout (terminal mode).
-    pub(in crate::cli) terminal: bool,
+    pub(crate) terminal: bool,
     /// Color support of standard output.
-    pub(in crate::cli) palette: ColorSupport,
+    pub(crate) palette: ColorSupport,
 }
 
 impl Output {
     /// Detects the output settings. Terminal mode is on if standard output *or* standard error is a terminal.
-    pub(in crate::cli) fn detect() -> Self {
+    pub(crate) fn detect() -> Self {
         let stdout = io::stdout().is_terminal();
         Self {
             terminal: stdout || io::stderr().is_terminal(),
@@ -193,7 +193,7 @@ impl Output {
     /// Detects the output settings, with terminal mode on only if standard output is a terminal.
     ///
     /// Use this for commands whose output is often captured with `$(...)` or a pipe in an interactive shell.
-    pub(in crate::cli) fn detect_captured() -> Self {
+    pub(crate) fn detect_captured() -> Self {
         Self {
             terminal: io::stdout().is_terminal(),
             ..Self::detect()
@@ -201,7 +201,7 @@ impl Output {
     }
 
     /// Applies the `--color` flag to these settings.
-    pub(in crate::cli) fn with_color(self, when: When) -> Self {
+    pub(crate) fn with_color(self, when: When) -> Self {
         let palette = match when {
             When::Auto => self.palette,
             When::Always => self.palette.max(ColorSupport::Ansi256),
@@ -211,7 +211,7 @@ impl Output {
     }
 
     /// Applies the `--json` flag of a command that prints JSON whenever it is not in terminal mode.
-    pub(in crate::cli) fn with_json(self, json: bool) -> Self {
+    pub(crate) fn with_json(self, json: bool) -> Self {
         let terminal = self.terminal && !json;
         Self { terminal, ..self }
     }
@@ -221,13 +221,13 @@ impl Output {
     /// # Errors
     ///
     /// Fails if standard output cannot be written.
-    pub(in crate::cli) fn print_fields(&self, fields: &[(&str, &str)]) -> Result<(), Failure> {
+    pub(crate) fn print_fields(&self, fields: &[(&str, &str)]) -> Result<(), Failure> {
         self.print(&Zeroizing::new(json_object(fields)?))?;
         self.print("\n")
     }
 
     /// Applies `style` to `text`, limited to what standard output supports.
-    pub(in crate::cli) fn paint(&self, style: Style, text: &str) -> String {
+    pub(crate) fn paint(&self, style: Style, text: &str) -> String {
         style.paint(self.palette, text)
     }
 
@@ -236,7 +236,7 @@ impl Output {
     /// # Errors
     ///
     /// [`Failure::Output`] if the write fails, for example on a closed pipe or a full disk.
-    pub(in crate::cli) fn print(&self, text: &str) -> Result<(), Failure> {
+    pub(crate) fn print(&self, text: &str) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         stdout
             .write_all(text.as_bytes())
@@ -249,7 +249,7 @@ impl Output {
     /// # Errors
     ///
     /// Fails if `value` cannot be serialized or standard output cannot be written.
-    pub(in crate::cli) fn print_json<T: Serialize>(
+    pub(crate) fn print_json<T: Serialize>(
         &self,
         value: &T,
         may_indent: bool,
@@ -264,31 +264,31 @@ impl Output {
 ///
 /// For compatibility, color support is detected on standard output. Control characters are escaped, because parts of
 /// the message may come from a server.
-pub(in crate::cli) fn print_labeled_error(label: &str, message: &str) {
+pub(crate) fn print_labeled_error(label: &str, message: &str) {
     const RED: Style = Style::rgb(0x00ac_0000);
     let label = RED.paint(Output::detect().palette, &format!("{label} "));
     print_stderr(&format!("{label}{}\n", escape_lines_for_display(message)));
 }
 
 /// Prints information on standard error, where it doesn't disturb scripts that read the output.
-pub(in crate::cli) fn print_note(message: &str) {
+pub(crate) fn print_note(message: &str) {
     print_stderr(&format!("Note: {}\n", escape_lines_for_display(message)));
 }
 
 /// Writes `text` to standard error and ignores write errors, which cannot be reported anywhere.
 ///
 /// API keys are redacted, so that a key that was passed as a name doesn't end up in the user's logs.
-pub(in crate::cli) fn print_stderr(text: &str) {
+pub(crate) fn print_stderr(text: &str) {
     let _ = io::stderr().lock().write_all(redact_keys(text).as_bytes());
 }
 
 /// Returns whether the session is interactive: standard input and standard error are terminals.
-pub(in crate::cli) fn is_interactive_session() -> bool {
+pub(crate) fn is_interactive_session() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
 /// Reports a successful change in an interactive session. For compatibility, scripts get no output.
-pub(in crate::cli) fn print_confirmation(line: &str) {
+pub(crate) fn print_confirmation(line: &str) {
     if is_interactive_session() {
         print_stderr(&format!("{line}\n"));
     }
@@ -300,7 +300,7 @@ pub(in crate::cli) fn print_confirmation(line: &str) {
 /// # Errors
 ///
 /// [`Failure::Json`] if `value` cannot be serialized.
-pub(in crate::cli) fn json<T: Serialize>(value: &T, indent: bool) -> Result<String, Failure> {
+pub(crate) fn json<T: Serialize>(value: &T, indent: bool) -> Result<String, Failure> {
     let text = if indent {
         serde_json::to_string_pretty(value)
     } else {
@@ -320,7 +320,7 @@ pub(in crate::cli) fn json<T: Serialize>(value: &T, indent: bool) -> Result<Stri
 /// # Errors
 ///
 /// Fails like [`json`].
-pub(in crate::cli) fn json_object(fields: &[(&str, &str)]) -> Result<String, Failure> {
+pub(crate) fn json_object(fields: &[(&str, &str)]) -> Result<String, Failure> {
     struct Fields<'a>(&'a [(&'a str, &'a str)]);
     impl Serialize for Fields<'_> {
         fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -331,7 +331,7 @@ pub(in crate::cli) fn json_object(fields: &[(&str, &str)]) -> Result<String, Fai
 }
 
 /// Quotes `text` for a POSIX shell, if it needs that.
-pub(in crate::cli) fn shell_word(text: &str) -> String {
+pub(crate) fn shell_word(text: &str) -> String {
     match text
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "/._-:,".contains(c))
@@ -342,7 +342,7 @@ pub(in crate::cli) fn shell_word(text: &str) -> String {
 }
 
 /// Quotes `text` like Go's `%q` does for printable text.
-pub(in crate::cli) fn quote(text: &str) -> String {
+pub(crate) fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
     for c in text.chars() {
@@ -362,7 +362,7 @@ pub(in crate::cli) fn quote(text: &str) -> String {
 }
 
 /// Formats a header followed by one name per line. Returns an empty string if there are no names.
-pub(in crate::cli) fn name_list(header: &str, names: &[String]) -> String {
+pub(crate) fn name_list(header: &str, names: &[String]) -> String {
     if names.is_empty() {
         return String::new();
     }

@@ -17,7 +17,7 @@ const PASSWORD_BYTES_MAX: usize = 4096;
 /// # Errors
 ///
 /// `inappropriate ioctl for device` if standard error is not a terminal, or the error from reading the terminal.
-pub(in crate::cli) fn prompt_for_secret(prompt: &str) -> io::Result<SecretString> {
+pub(crate) fn prompt_for_secret(prompt: &str) -> io::Result<SecretString> {
     let mut stderr = io::stderr();
     stderr.write_all(prompt.as_bytes())?;
     stderr.flush()?;

@@ -12,14 +12,14 @@ use super::output::print_stderr;
 use super::units::size;
 
 /// Escape sequence that erases the current line of a terminal, and returns to its start.
-pub(in crate::cli) const ERASE_LINE: &str = "\r\x1b[2K";
+pub(crate) const ERASE_LINE: &str = "\r\x1b[2K";
 
 /// Time until the progress line appears, and between its updates.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Awaits `request` of `client`. If standard error is a terminal, shows a line there with `activity`, the elapsed time and
 /// the transferred bytes of a snapshot, and erases it at the end.
-pub(in crate::cli) async fn with_progress<T>(
+pub(crate) async fn with_progress<T>(
     activity: &str,
     client: &Client,
     request: impl Future<Output = T>,
@@ -32,7 +32,7 @@ pub(in crate::cli) async fn with_progress<T>(
 }
 
 /// Awaits `request` like [`with_progress`], and ends the progress line with the text from `details`.
-pub(in crate::cli) async fn with_progress_details<T>(
+pub(crate) async fn with_progress_details<T>(
     activity: &str,
     details: impl Fn() -> String,
     request: impl Future<Output = T>,

@@ -5,10 +5,10 @@ use std::io;
 use tokio::sync::oneshot;
 
 use super::output::print_stderr;
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// Prints `question`, and returns whether the user answers with yes.
-pub(in crate::cli) async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
+pub(crate) async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
     print_stderr(&format!("{question} [y/N] "));
     // Read on a separate thread, so that the runtime can still handle Ctrl-C. The runtime would wait for a thread of its
     // blocking pool.

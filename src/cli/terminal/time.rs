@@ -11,23 +11,23 @@ use keswick_base::text::printable::escape_for_display;
 const UNKNOWN: &str = "0001-01-01T00:00:00Z";
 
 /// Returns whether a timestamp is set, meaning it is neither empty nor the "unknown time" placeholder.
-pub(in crate::cli) fn is_known(rfc3339: &str) -> bool {
+pub(crate) fn is_known(rfc3339: &str) -> bool {
     rfc3339 != UNKNOWN && !rfc3339.is_empty()
 }
 
 /// Formats the date and time in the server's time zone.
-pub(in crate::cli) fn format_in_server_zone(rfc3339: &str) -> String {
+pub(crate) fn format_in_server_zone(rfc3339: &str) -> String {
     let date = rfc3339.get(..10).unwrap_or_default();
     escape_for_display(&format!("{date} {}", time_of_day_in_server_zone(rfc3339))).into_owned()
 }
 
 /// Returns the time of day in the server's time zone.
-pub(in crate::cli) fn time_of_day_in_server_zone(rfc3339: &str) -> &str {
+pub(crate) fn time_of_day_in_server_zone(rfc3339: &str) -> &str {
     rfc3339.get(11..19).unwrap_or_default()
 }
 
 /// Formats date and time in the local time zone.
-pub(in crate::cli) fn format_in_local_zone(rfc3339: &str) -> String {
+pub(crate) fn format_in_local_zone(rfc3339: &str) -> String {
     format_in_zone(rfc3339, TimeZone::system())
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::Output;
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// Switches to the alternate screen, hides the cursor and disables line wrapping.
 const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l\x1b[H\x1b[2J";
@@ -24,7 +24,7 @@ const CLEAR_BELOW: &str = "\x1b[J";
 /// # Errors
 ///
 /// [`Failure::Output`] if standard output is closed.
-pub(in crate::cli) async fn watch<F: Future<Output = String>>(
+pub(crate) async fn watch<F: Future<Output = String>>(
     interval: Duration,
     output: &Output,
     frame: impl Fn() -> F,

@@ -12,25 +12,25 @@ use clap::Args;
                   has to trust the server that it downloads from; a key management server should do neither.\n\
                   Install new releases the way this one was installed: with the package manager or a new image."
 )]
-pub(in crate::cli) struct UpdateArgs {
+pub(crate) struct UpdateArgs {
     /// Ignored
     #[arg(short = 'k', long, hide = true)]
-    pub(in crate::cli) insecure: bool,
+    pub(crate) insecure: bool,
     /// Ignored
     #[arg(short = 'd', long, hide = true)]
-    pub(in crate::cli) downgrade: bool,
+    pub(crate) downgrade: bool,
     /// Ignored
     #[arg(short = 'o', long, hide = true)]
-    pub(in crate::cli) output: Option<PathBuf>,
+    pub(crate) output: Option<PathBuf>,
     /// Ignored
     #[arg(long, hide = true)]
-    pub(in crate::cli) os: Option<String>,
+    pub(crate) os: Option<String>,
     /// Ignored
     #[arg(long, hide = true)]
-    pub(in crate::cli) arch: Option<String>,
+    pub(crate) arch: Option<String>,
     /// Ignored
     #[arg(long, hide = true)]
-    pub(in crate::cli) minisign_key: Option<String>,
+    pub(crate) minisign_key: Option<String>,
     #[arg(hide = true, num_args = 0..)]
-    pub(in crate::cli) rest: Vec<String>,
+    pub(crate) rest: Vec<String>,
 }

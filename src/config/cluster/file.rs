@@ -5,11 +5,11 @@ use keswick_base::secret::SecretString;
 use keswick_base::text::duration::GoDuration;
 
 use super::snapshots::RawSnapshotsConfig;
-use crate::config::keystore::RawWrappingKeyConfig;
-use crate::config::reader::Reader;
-use crate::config::section::Section;
+use crate::keystore::RawWrappingKeyConfig;
+use crate::reader::Reader;
+use crate::section::Section;
 
-pub(in crate::config) struct RawClusterConfig {
+pub(crate) struct RawClusterConfig {
     pub(super) name: String,
     pub(super) address: String,
     pub(super) advertise: String,
@@ -42,7 +42,7 @@ pub(in crate::config) struct RawClusterConfig {
 
 impl RawClusterConfig {
     /// Reads the `cluster` section of `root`. Returns `None` if it is absent.
-    pub(in crate::config) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Option<Self> {
+    pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Option<Self> {
         let mut section = reader.subsection(root, "cluster")?;
         let (root_key_file, root_key_value, unseal) = read_root_key(reader, &mut section);
         let (heartbeat, election) = read_timing(reader, &mut section);

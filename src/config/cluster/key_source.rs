@@ -13,15 +13,15 @@ use keswick_base::secret::SecretString;
 use keswick_base::text::{decoding, user_input};
 use zeroize::Zeroizing;
 
-use crate::config::cluster::{KeySource, SharedSecretKind, SharedSecretLocation};
-use crate::config::error::ConfigError;
+use crate::cluster::{KeySource, SharedSecretKind, SharedSecretLocation};
+use crate::error::ConfigError;
 
 /// Maximum size of a key file. Enough for a hundred keys with a comment each.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 impl KeySource {
     /// Returns a source that reads root keys from the file at `path`.
-    pub(crate) fn root_keys_from_file(path: &Path) -> Self {
+    pub fn root_keys_from_file(path: &Path) -> Self {
         Self {
             kind: SharedSecretKind::RootKey,
             place: SharedSecretLocation::File(path.to_owned()),
@@ -29,7 +29,7 @@ impl KeySource {
     }
 
     /// Returns the file with the keys, or `None` if they are in the configuration itself.
-    pub(crate) fn file(&self) -> Option<&Path> {
+    pub fn file(&self) -> Option<&Path> {
         match &self.place {
             SharedSecretLocation::File(path) => Some(path),
             SharedSecretLocation::Value(_) => None,
@@ -41,7 +41,7 @@ impl KeySource {
     /// # Errors
     ///
     /// [`ConfigError::Cluster`] if there is no key, or the file cannot be read.
-    pub(crate) fn read(&self) -> Result<Vec<SecretString>, ConfigError> {
+    pub fn read(&self) -> Result<Vec<SecretString>, ConfigError> {
         let keys = match &self.place {
             SharedSecretLocation::File(path) => read_key_file(path)
                 .map_err(|error| self.invalid(format!("{}: {error}", path.display())))?,
@@ -56,7 +56,7 @@ impl KeySource {
     }
 
     /// Returns the path of the setting that defines this source, such as `cluster.root_key.file`.
-    pub(crate) fn setting_path(&self) -> &'static str {
+    pub fn setting_path(&self) -> &'static str {
         match (self.kind, &self.place) {
             (SharedSecretKind::RootKey, SharedSecretLocation::File(_)) => "cluster.root_key.file",
             (SharedSecretKind::RootKey, SharedSecretLocation::Value(_)) => "cluster.root_key.value",
@@ -79,7 +79,7 @@ impl KeySource {
 
 impl SharedSecretKind {
     /// Returns a human-readable name for this kind of secret.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::RootKey => "root key",
             Self::JoinSecret => "join secret",
@@ -88,7 +88,7 @@ impl SharedSecretKind {
 }
 
 /// Reads a file with one key per line, without validating the keys. The error is a message for the user.
-pub(crate) fn read_key_file(path: &Path) -> Result<Vec<SecretString>, String> {
+pub fn read_key_file(path: &Path) -> Result<Vec<SecretString>, String> {
     parse_key_lines(&decoding::utf8(&read_file(path)?)).map_err(|_| "not a text file".to_owned())
 }
 

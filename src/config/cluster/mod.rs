@@ -12,13 +12,13 @@ use std::time::Duration;
 use keswick_base::secret::SecretString;
 use keswick_crypto::at_rest::ClusterId;
 
-use crate::config::keystore::WrappingKeyConfig;
-pub(super) use file::RawClusterConfig;
-pub(crate) use key_source::read_key_file;
-pub(crate) use snapshots::{S3Config, S3Url, SnapshotPlace, SnapshotsConfig};
+use crate::keystore::WrappingKeyConfig;
+pub(crate) use file::RawClusterConfig;
+pub use key_source::read_key_file;
+pub use snapshots::{S3Config, S3Url, SnapshotPlace, SnapshotsConfig};
 
 /// Settings of the `cluster` section. Doesn't implement `Debug`, because it may hold a root key.
-pub(crate) struct ClusterConfig {
+pub struct ClusterConfig {
     /// Validated name of this node.
     pub name: String,
     /// Address on which to listen for other nodes, as `IP:PORT` or `:PORT`. Fully validated only when the node starts.
@@ -68,7 +68,7 @@ pub(crate) struct ClusterConfig {
 }
 
 /// Source of secrets that all nodes of a cluster share.
-pub(crate) struct KeySource {
+pub struct KeySource {
     /// Purpose of the secrets.
     pub kind: SharedSecretKind,
     /// Location of the secrets.
@@ -77,7 +77,7 @@ pub(crate) struct KeySource {
 
 /// Purpose of a secret that all nodes share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum SharedSecretKind {
+pub enum SharedSecretKind {
     /// `cluster.root_key`: encrypts the stored records.
     RootKey,
     /// `cluster.join_secret`: authenticates the nodes to each other.
@@ -85,7 +85,7 @@ pub(crate) enum SharedSecretKind {
 }
 
 /// Location of shared secrets.
-pub(crate) enum SharedSecretLocation {
+pub enum SharedSecretLocation {
     /// A file with one secret per line.
     File(PathBuf),
     /// A comma-separated list in the configuration itself.

@@ -9,12 +9,12 @@ use keswick_base::secret::SecretString;
 use keswick_base::text::duration::GoDuration;
 use keswick_crypto::at_rest::ClusterId;
 
-use crate::config::cluster::address::{https_origin, is_host_port, is_listen_address};
-use crate::config::cluster::{
+use crate::cluster::address::{https_origin, is_host_port, is_listen_address};
+use crate::cluster::{
     ClusterConfig, KeySource, RawClusterConfig, SharedSecretKind, SharedSecretLocation,
 };
-use crate::config::error::ConfigError;
-use crate::config::keystore::{RawWrappingKeyConfig, WrappingKeyConfig};
+use crate::error::ConfigError;
+use crate::keystore::{RawWrappingKeyConfig, WrappingKeyConfig};
 
 /// Default cluster port, on all IPv4 and IPv6 addresses of the host.
 const ADDRESS_DEFAULT: &str = ":7374";
@@ -44,7 +44,7 @@ impl RawClusterConfig {
     /// # Errors
     ///
     /// [`ConfigError::Cluster`] for the first invalid setting, in the order of the documentation.
-    pub(in crate::config) fn resolve(self) -> Result<ClusterConfig, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<ClusterConfig, ConfigError> {
         check_name(&self.name)?;
         let address = or_default(self.address, ADDRESS_DEFAULT);
         if !is_listen_address(&address) {

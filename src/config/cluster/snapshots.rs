@@ -6,16 +6,17 @@ use std::time::Duration;
 use keswick_base::text::duration::GoDuration;
 
 use super::resolve::{NOT_SPECIFIED, duration, invalid, invalid_value};
-use crate::config::error::ConfigError;
-use crate::config::keystore::{AwsConfig, read_aws_access};
-use crate::config::reader::Reader;
-use crate::config::section::Section;
+use crate::error::ConfigError;
+use crate::keystore::{AwsConfig, read_aws_access};
+use crate::reader::Reader;
+use crate::section::Section;
 
 const INTERVAL_DEFAULT: GoDuration = GoDuration::from_nanos(3_600_000_000_000);
 const KEEP_DEFAULT: usize = 24;
 
 /// Settings of the section.
-pub(crate) struct SnapshotsConfig {
+pub struct SnapshotsConfig {
+    /// Where the snapshots are stored.
     pub place: SnapshotPlace,
     /// Time between two files of the cluster.
     pub interval: Duration,
@@ -24,7 +25,8 @@ pub(crate) struct SnapshotsConfig {
 }
 
 /// Where scheduled snapshots are written.
-pub(crate) enum SnapshotPlace {
+pub enum SnapshotPlace {
+    /// A directory of each node.
     Directory(PathBuf),
     /// A folder in a bucket, and the object store that has the bucket.
     Bucket(S3Url, Box<S3Config>),
@@ -32,7 +34,7 @@ pub(crate) enum SnapshotPlace {
 
 /// How to reach an object store.
 #[derive(Clone, Default)]
-pub(crate) struct S3Config {
+pub struct S3Config {
     /// Endpoint, region and credentials. The endpoint or the region may be empty.
     pub access: AwsConfig,
     /// File with the CAs that verify the store. Empty for the default.
@@ -41,7 +43,8 @@ pub(crate) struct S3Config {
 
 /// A URL of the form `s3://BUCKET/PATH`. As in the AWS tools, the path is not percent-encoded.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct S3Url {
+pub struct S3Url {
+    /// Name of the bucket.
     pub bucket: String,
     /// The path up to its last slash. Empty at the top of the bucket.
     pub folder: String,
@@ -50,14 +53,15 @@ pub(crate) struct S3Url {
 }
 
 impl S3Url {
-    pub(crate) const SCHEME: &str = "s3://";
+    /// Beginning of the URL of a bucket.
+    pub const SCHEME: &str = "s3://";
 
     /// Parses `text`.
     ///
     /// # Errors
     ///
     /// What is wrong with `text`, as the predicate of a sentence.
-    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
         const FORM: &str = "is not of the form s3://BUCKET/PATH";
         let rest = text.strip_prefix(Self::SCHEME).ok_or(FORM)?;
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -83,7 +87,7 @@ impl S3Url {
     }
 
     /// Takes the whole path as a folder, even if it doesn't end with a slash.
-    pub(crate) fn into_folder(mut self) -> Self {
+    pub fn into_folder(mut self) -> Self {
         if !self.name.is_empty() {
             self.folder = format!("{}{}/", self.folder, std::mem::take(&mut self.name));
         }

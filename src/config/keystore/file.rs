@@ -6,17 +6,17 @@ use std::path::PathBuf;
 use keswick_base::secret::SecretString;
 use keswick_base::text::duration::GoDuration;
 
-use crate::config::keystore::{
+use crate::keystore::{
     AwsConfig, EntrustConfig, FortanixConfig, GcpConfig, KeySecureConfig, Pkcs11Settings,
     VaultTransit,
 };
-use crate::config::reader::Reader;
-use crate::config::section::Section;
+use crate::reader::Reader;
+use crate::section::Section;
 
 /// The subsections of `keystore`, in the order they are validated.
 #[derive(Default)]
-pub(in crate::config) struct RawKeystoreConfig {
-    pub(in crate::config) allow_missing_keys: bool,
+pub(crate) struct RawKeystoreConfig {
+    pub(crate) allow_missing_keys: bool,
     pub(super) fs: Option<String>,
     pub(super) encrypted_fs: Option<RawEncryptedFsConfig>,
     pub(super) vault: Option<RawVaultConfig>,
@@ -81,11 +81,7 @@ pub(super) struct RawAzureConfig {
 
 impl RawKeystoreConfig {
     /// Reads the keystore section named `key` from `parent`.
-    pub(in crate::config) fn read(
-        reader: &mut Reader<'_>,
-        parent: &mut Section,
-        key: &'static str,
-    ) -> Self {
+    pub(crate) fn read(reader: &mut Reader<'_>, parent: &mut Section, key: &'static str) -> Self {
         let Some(mut stores) = reader.subsection(parent, key) else {
             return Self::default();
         };
@@ -287,10 +283,7 @@ fn read_aws(reader: &mut Reader<'_>, section: &mut Section) -> AwsConfig {
     }
 }
 
-pub(in crate::config) fn read_aws_access(
-    reader: &mut Reader<'_>,
-    section: &mut Section,
-) -> AwsConfig {
+pub(crate) fn read_aws_access(reader: &mut Reader<'_>, section: &mut Section) -> AwsConfig {
     let credentials = read(reader, section, "credentials", |reader, credentials| {
         (
             reader.secret(credentials, "accesskey"),
@@ -380,7 +373,7 @@ fn read_kes_access(reader: &mut Reader<'_>, section: &mut Section) -> RawKesConf
 }
 
 /// Settings of a service that wraps root keys, as written in the file. Exactly one field should be set.
-pub(in crate::config) struct RawWrappingKeyConfig {
+pub(crate) struct RawWrappingKeyConfig {
     pub(super) vault: Option<RawVaultConfig>,
     pub(super) aws: Option<AwsConfig>,
     pub(super) gcp: Option<(GcpConfig, String)>,
@@ -391,7 +384,7 @@ pub(in crate::config) struct RawWrappingKeyConfig {
 
 impl RawWrappingKeyConfig {
     /// Reads the settings of one wrapping service.
-    pub(in crate::config) fn read(reader: &mut Reader<'_>, section: &mut Section) -> Self {
+    pub(crate) fn read(reader: &mut Reader<'_>, section: &mut Section) -> Self {
         Self {
             vault: read(reader, section, "vault", read_vault_access),
             aws: read(reader, section, "aws", |reader, section| AwsConfig {

@@ -8,20 +8,20 @@ mod resolve;
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::SecretString;
-pub(crate) use keswick_keystore::kes::{KesAuthMethod, KesConfig};
-pub(crate) use keswick_providers::azure::{AzureAuthMethod, AzureConfig};
-pub(crate) use keswick_providers::entrust::EntrustConfig;
-pub(crate) use keswick_providers::fortanix::FortanixConfig;
-pub(crate) use keswick_providers::keysecure::KeySecureConfig;
-pub(crate) use keswick_providers::vault::{
+pub use keswick_keystore::kes::{KesAuthMethod, KesConfig};
+pub use keswick_providers::azure::{AzureAuthMethod, AzureConfig};
+pub use keswick_providers::entrust::EntrustConfig;
+pub use keswick_providers::fortanix::FortanixConfig;
+pub use keswick_providers::keysecure::KeySecureConfig;
+pub use keswick_providers::vault::{
     KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit,
 };
 
-use crate::config::error::ConfigError;
-pub(super) use file::{RawKeystoreConfig, RawWrappingKeyConfig, read_aws_access};
+use crate::error::ConfigError;
+pub(crate) use file::{RawKeystoreConfig, RawWrappingKeyConfig, read_aws_access};
 
 /// The configured keystore.
-pub(crate) enum KeystoreConfig {
+pub enum KeystoreConfig {
     /// A directory with one file for each key.
     Fs(FsConfig),
     /// A directory with one encrypted file for each key.
@@ -48,7 +48,7 @@ pub(crate) enum KeystoreConfig {
 
 impl KeystoreConfig {
     /// Returns the directory of the key files, or `None` if the keystore is not a directory.
-    pub(crate) fn directory(&self) -> Option<&Path> {
+    pub fn directory(&self) -> Option<&Path> {
         match self {
             Self::Fs(fs) => Some(&fs.path),
             Self::EncryptedFs(fs) => Some(&fs.path),
@@ -57,7 +57,7 @@ impl KeystoreConfig {
     }
 
     /// Returns the path of this keystore's configuration section, such as `keystore.fs`.
-    pub(crate) fn section(&self) -> &'static str {
+    pub fn section(&self) -> &'static str {
         match self {
             Self::Fs(_) => "keystore.fs",
             Self::EncryptedFs(_) => "keystore.encryptedfs",
@@ -78,7 +78,7 @@ impl KeystoreConfig {
     /// # Errors
     ///
     /// [`ConfigError::KeystoreNotCompiledIn`] if the keystore needs a Cargo feature that is disabled.
-    pub(crate) fn check_supported(&self) -> Result<(), ConfigError> {
+    pub fn check_supported(&self) -> Result<(), ConfigError> {
         match self {
             Self::Fs(_)
             | Self::EncryptedFs(_)
@@ -107,7 +107,7 @@ impl KeystoreConfig {
 
 /// A key in an external service that is used to wrap root keys.
 #[derive(Clone)]
-pub(crate) enum WrappingKeyConfig {
+pub enum WrappingKeyConfig {
     /// A Vault transit key, configured in `transit`. The K/V settings are unused.
     Vault(Box<VaultConfig>),
     /// An AWS KMS key, configured in `kms_key`.
@@ -124,7 +124,7 @@ pub(crate) enum WrappingKeyConfig {
 
 /// Settings of the `pkcs11` section.
 #[derive(Clone)]
-pub(crate) struct Pkcs11Settings {
+pub struct Pkcs11Settings {
     /// Path of the HSM vendor's PKCS #11 library.
     pub module: PathBuf,
     /// Label of the token.
@@ -137,7 +137,7 @@ pub(crate) struct Pkcs11Settings {
 
 impl WrappingKeyConfig {
     /// Returns the name of this service's configuration subsection, such as `vault`.
-    pub(crate) fn section(&self) -> &'static str {
+    pub fn section(&self) -> &'static str {
         match self {
             Self::Vault(_) => "vault",
             Self::Aws(_) => "aws",
@@ -150,13 +150,13 @@ impl WrappingKeyConfig {
 }
 
 /// Settings of `keystore.fs`.
-pub(crate) struct FsConfig {
+pub struct FsConfig {
     /// Path of the key directory, as configured.
     pub path: PathBuf,
 }
 
 /// Settings of `keystore.encryptedfs`.
-pub(crate) struct EncryptedFsConfig {
+pub struct EncryptedFsConfig {
     /// File that contains the 32-byte master key.
     pub master_key_path: PathBuf,
     /// Cipher name: `AES256`, `ChaCha20` or an alias. It is validated when the keystore is opened.
@@ -167,7 +167,7 @@ pub(crate) struct EncryptedFsConfig {
 
 /// Settings of `keystore.gcp.secretmanager`.
 #[derive(Clone)]
-pub(crate) struct GcpConfig {
+pub struct GcpConfig {
     /// Project ID.
     pub project_id: String,
     /// Host, `host:port` or URL of the service. Empty for the public endpoint.
@@ -189,7 +189,7 @@ pub(crate) struct GcpConfig {
 
 /// Settings of an AWS service, such as `keystore.aws.secretsmanager`.
 #[derive(Clone, Default)]
-pub(crate) struct AwsConfig {
+pub struct AwsConfig {
     /// Host or URL of the service.
     pub endpoint: String,
     /// AWS region.

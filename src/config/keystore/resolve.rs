@@ -7,12 +7,12 @@ use keswick_base::text::user_input;
 use keswick_crypto::api_key::ApiKey;
 use zeroize::Zeroizing;
 
-use crate::config::error::ConfigError;
-use crate::config::keystore::file::{
+use crate::error::ConfigError;
+use crate::keystore::file::{
     RawAppRoleConfig, RawAzureConfig, RawEncryptedFsConfig, RawKesConfig, RawKeystoreConfig,
     RawKubernetesLoginConfig, RawVaultConfig, RawWrappingKeyConfig,
 };
-use crate::config::keystore::{
+use crate::keystore::{
     AwsConfig, AzureAuthMethod, AzureConfig, EncryptedFsConfig, EntrustConfig, FortanixConfig,
     FsConfig, GcpConfig, KesAuthMethod, KesConfig, KeySecureConfig, KeystoreConfig,
     KubernetesTokenSource, VaultAuthMethod, VaultConfig, VaultTransit, WrappingKeyConfig,
@@ -35,7 +35,7 @@ impl RawKeystoreConfig {
     ///
     /// Fails if there is more than one subsection, or if a subsection is invalid. Subsections are checked in order, and
     /// the first error is returned.
-    pub(in crate::config) fn resolve(self) -> Result<Option<KeystoreConfig>, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<Option<KeystoreConfig>, ConfigError> {
         let mut chosen = None;
         select_keystore(&mut chosen, self.fs, resolve_fs)?;
         select_keystore(&mut chosen, self.encrypted_fs, resolve_encrypted_fs)?;
@@ -366,7 +366,7 @@ impl RawWrappingKeyConfig {
     /// # Errors
     ///
     /// [`ConfigError::Cluster`] if the section doesn't have exactly one service, or if its settings are incomplete.
-    pub(in crate::config) fn resolve(self, key: &str) -> Result<WrappingKeyConfig, ConfigError> {
+    pub(crate) fn resolve(self, key: &str) -> Result<WrappingKeyConfig, ConfigError> {
         let below = |service: &str, error: ConfigError| match error {
             ConfigError::Keystore { problem, .. } => ConfigError::Cluster {
                 key: format!("{key}.{service}"),

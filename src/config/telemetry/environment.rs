@@ -2,7 +2,7 @@
 
 use keswick_base::secret::SecretString;
 
-use crate::config::env::Lookup;
+use crate::env::Lookup;
 
 /// The OpenTelemetry environment variables that are set. As the specification requires, an empty variable counts as
 /// unset.

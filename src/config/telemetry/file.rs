@@ -10,22 +10,22 @@ use keswick_telemetry::otlp::Protocol;
 
 use super::environment::Environment;
 use super::resolve::{parse_endpoint, parse_protocol, parse_ratio};
-use crate::config::env::Lookup;
-use crate::config::node::Node;
-use crate::config::reader::Reader;
-use crate::config::section::Section;
+use crate::env::Lookup;
+use crate::node::Node;
+use crate::reader::Reader;
+use crate::section::Section;
 
 /// Maximum number of keys that get per-key usage metrics. Each key adds a time series.
 const METRIC_KEYS_MAX: usize = 1000;
 
 #[derive(Default)]
-pub(in crate::config) struct RawTelemetryConfig {
+pub(crate) struct RawTelemetryConfig {
     pub(super) service: String,
     pub(super) attributes: Vec<(String, String)>,
     pub(super) traces: RawTracesConfig,
     pub(super) metrics: RawMetricsConfig,
     /// Value of `telemetry.metrics.keys`.
-    pub(in crate::config) metric_keys: usize,
+    pub(crate) metric_keys: usize,
     pub(super) environment: Environment,
 }
 
@@ -57,7 +57,7 @@ pub(super) const TRACES: &str = "telemetry.traces";
 pub(super) const METRICS: &str = "telemetry.metrics";
 
 impl RawTelemetryConfig {
-    pub(in crate::config) fn without_section(env: Lookup<'_>) -> Self {
+    pub(crate) fn without_section(env: Lookup<'_>) -> Self {
         Self {
             environment: Environment::read(env),
             ..Self::default()
@@ -65,7 +65,7 @@ impl RawTelemetryConfig {
     }
 
     /// Reads the optional `telemetry` section of `root`.
-    pub(in crate::config) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
+    pub(crate) fn read(reader: &mut Reader<'_>, root: &mut Section) -> Self {
         let mut file = Self::without_section(reader.environment());
         let Some(mut section) = reader.subsection(root, "telemetry") else {
             return file;

@@ -15,11 +15,11 @@ use keswick_base::secret::SecretString;
 use keswick_telemetry::otlp::Protocol;
 use keswick_telemetry::traces::Sampling;
 
-pub(super) use file::RawTelemetryConfig;
+pub(crate) use file::RawTelemetryConfig;
 
 /// Settings of the `telemetry` section. Environment variables supply missing values.
 #[derive(Default)]
-pub(crate) struct TelemetryConfig {
+pub struct TelemetryConfig {
     /// Trace export settings, or `None` if tracing is disabled.
     pub traces: Option<TracesConfig>,
     /// Metric export settings, or `None` if metrics are not exported.
@@ -31,7 +31,7 @@ pub(crate) struct TelemetryConfig {
 }
 
 /// Settings of `telemetry.traces`.
-pub(crate) struct TracesConfig {
+pub struct TracesConfig {
     /// Where and how traces are exported.
     pub export: ExportConfig,
     /// Selects the requests that are traced.
@@ -39,7 +39,7 @@ pub(crate) struct TracesConfig {
 }
 
 /// Settings of `telemetry.metrics`.
-pub(crate) struct MetricsConfig {
+pub struct MetricsConfig {
     /// Where and how metrics are exported.
     pub export: ExportConfig,
     /// Time between two exports.
@@ -47,7 +47,7 @@ pub(crate) struct MetricsConfig {
 }
 
 /// Settings of an OTLP exporter. Doesn't implement `Debug` because headers may contain a password.
-pub(crate) struct ExportConfig {
+pub struct ExportConfig {
     /// URL of the receiver. For HTTP, it includes the path.
     pub endpoint: String,
     /// Protocol of the receiver.
@@ -69,7 +69,7 @@ pub(crate) struct ExportConfig {
 /// Doesn't fail in practice, because only settings from a file can cause [`ConfigError::Telemetry`].
 ///
 /// [`ConfigError::Telemetry`]: super::ConfigError::Telemetry
-pub(crate) fn telemetry_from_environment(
+pub fn telemetry_from_environment(
     env: super::env::Lookup<'_>,
 ) -> Result<TelemetryConfig, super::ConfigError> {
     RawTelemetryConfig::without_section(env).resolve()

@@ -12,7 +12,7 @@ use percent_encoding::percent_decode_str;
 use super::environment::{Environment, ExportEnvironment, IgnoredVariables};
 use super::file::{self, RawExportConfig};
 use super::{ExportConfig, MetricsConfig, RawTelemetryConfig, TelemetryConfig, TracesConfig};
-use crate::config::error::ConfigError;
+use crate::error::ConfigError;
 
 /// Default timeout for one export of traces or metrics, as in the OpenTelemetry specification.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,7 +64,7 @@ impl RawTelemetryConfig {
     /// # Errors
     ///
     /// [`ConfigError::Telemetry`] if a setting of the file is inconsistent with another setting.
-    pub(in crate::config) fn resolve(self) -> Result<TelemetryConfig, ConfigError> {
+    pub(crate) fn resolve(self) -> Result<TelemetryConfig, ConfigError> {
         let (environment, mut ignored) = (self.environment, IgnoredVariables::default());
         let traces = self.traces.export;
         let traces = traces.resolve(&environment.traces, &TRACES, &mut ignored)?;

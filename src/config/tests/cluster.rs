@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{FS, HEAD, error, parsed, valid_file_with};
-use crate::config::{ClusterConfig, KeystoreConfig, SharedSecretLocation};
+use crate::{ClusterConfig, KeystoreConfig, SharedSecretLocation};
 
 /// The documented section with every key.
 const FULL: &str = "cluster:

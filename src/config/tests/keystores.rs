@@ -1,9 +1,9 @@
 //! Tests of each keystore's section: required settings, parsed values and support in this build.
 
 use super::{HEAD, error, parsed};
-use crate::config::KeystoreConfig;
-use crate::config::keystore::{AzureAuthMethod, KubernetesTokenSource, VaultAuthMethod};
-use crate::config::parse;
+use crate::KeystoreConfig;
+use crate::keystore::{AzureAuthMethod, KubernetesTokenSource, VaultAuthMethod};
+use crate::parse;
 
 #[test]
 fn each_keystore_reports_its_missing_settings() {

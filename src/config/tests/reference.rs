@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::config::section::{REQUESTED_PATHS, legacy_paths};
+use crate::section::{REQUESTED_PATHS, legacy_paths};
 
 const CONFIGURATION: &str = include_str!("../../docs/reference/configuration.md");
 const KEYSTORES: &str = include_str!("../../docs/deploy/keystores.md");

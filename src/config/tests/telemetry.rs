@@ -4,7 +4,7 @@ use keswick_base::trace::RequestTrace;
 use keswick_telemetry::otlp::Protocol;
 
 use super::*;
-use crate::config::telemetry::{MetricsConfig, TracesConfig};
+use crate::telemetry::{MetricsConfig, TracesConfig};
 
 fn telemetry(more: &str, variables: &[(&str, &str)]) -> Result<TelemetryConfig, String> {
     let env = |name: &str| {

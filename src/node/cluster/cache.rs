@@ -21,11 +21,7 @@ impl RunningCluster {
     /// node has had no contact with a quorum for too long, keys stored in the cluster are reloaded on every use.
     ///
     /// Also starts key maintenance, whose changes `recorder` writes to the audit log.
-    pub(in crate::node) fn cache(
-        &self,
-        gateway: KeystoreHandle,
-        recorder: OwnChangeRecorder,
-    ) -> KeyCache {
+    pub(crate) fn cache(&self, gateway: KeystoreHandle, recorder: OwnChangeRecorder) -> KeyCache {
         let raft = self.node.handle().clone();
         let known = raft.clone();
         // Keys from an external keystore need no quorum. Cache expiry limits how stale they can get.
@@ -55,7 +51,7 @@ impl RunningCluster {
     }
 
     /// Reports to the cluster when keys were last used on this node. Called at shutdown.
-    pub(in crate::node) async fn report_key_uses(&self, uses: &UnreportedKeyUses) {
+    pub(crate) async fn report_key_uses(&self, uses: &UnreportedKeyUses) {
         let records = self.raft_keystore();
         let told = records.record_key_uses(uses);
         // Ignore a timeout: the only consequence is that some uses are not recorded.

@@ -12,7 +12,7 @@ use keswick_crypto::at_rest::{Keyring, RootKeyId};
 use keswick_machine::State;
 use keswick_raft::{MemberRootKeys, NodeAuthorities, RaftHandle, StartError};
 
-use crate::node::secrets::join_secrets::JoinSecrets;
+use crate::secrets::join_secrets::JoinSecrets;
 
 /// How often the members that lack the first root key are asked again.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);

@@ -15,10 +15,10 @@ use keswick_raft::{SealedNodePeerClient, Settings};
 use keswick_storage::StorageHandle;
 
 use super::RunningCluster;
-use crate::node::listen::start_listening;
-use crate::node::secrets::join_secrets::JoinSecrets;
-use crate::node::secrets::node_key;
-use crate::node::secrets::root_keys::ConfiguredRootKeys;
+use crate::listen::start_listening;
+use crate::secrets::join_secrets::JoinSecrets;
+use crate::secrets::node_key;
+use crate::secrets::root_keys::ConfiguredRootKeys;
 
 /// How long a node keeps the key shares that unsealed it after the cluster has gained a quorum. The quorum could be
 /// lost again before all members are unsealed.

@@ -10,7 +10,7 @@ use keswick_machine::{KeyLocation, State};
 use tokio::runtime::Handle;
 
 use super::{ExternalKeystore, RunningCluster};
-use crate::node::error::NodeError;
+use crate::error::NodeError;
 
 impl RunningCluster {
     /// Wraps the external keystore with a check that all nodes use the same one.

@@ -10,20 +10,20 @@ use keswick_keystore::{KeyStore, StoreDescription};
 use keswick_raft::{Settings, last_active_root_key};
 
 use super::snapshots::schedule;
-use crate::config::{ClusterConfig, Config};
-use crate::node::error::NodeError;
-use crate::node::keystore::KeystoreOpening;
-use crate::node::listen::listen_address;
-use crate::node::secrets::join_secrets::JoinSecrets;
-use crate::node::secrets::root_keys::ConfiguredRootKeys;
-use crate::node::secrets::unseal::ConfigFile;
+use crate::error::NodeError;
+use crate::keystore::KeystoreOpening;
+use crate::listen::listen_address;
+use crate::secrets::join_secrets::JoinSecrets;
+use crate::secrets::root_keys::ConfiguredRootKeys;
+use crate::secrets::unseal::ConfigFile;
+use keswick_config::{ClusterConfig, Config};
 
 /// Cluster configuration whose secrets have been loaded. The data directory and the cluster port are not open yet.
-pub(in crate::node) struct PreparedCluster {
+pub(crate) struct PreparedCluster {
     pub(super) settings: Settings,
     pub(super) listen: SocketAddr,
-    pub(in crate::node) path: PathBuf,
-    pub(in crate::node) root_keys: ConfiguredRootKeys,
+    pub(crate) path: PathBuf,
+    pub(crate) root_keys: ConfiguredRootKeys,
     pub(super) join_secrets: JoinSecrets,
     /// External keystore behind the cluster, or `None` if the cluster stores the keys itself.
     pub(super) external: Option<ExternalKeystore>,
@@ -34,18 +34,18 @@ pub(in crate::node) struct PreparedCluster {
 }
 
 /// An open external keystore and its related settings.
-pub(in crate::node) struct ExternalKeystore {
-    pub(in crate::node) store: Arc<dyn KeyStore>,
+pub(crate) struct ExternalKeystore {
+    pub(crate) store: Arc<dyn KeyStore>,
     /// Names of the predefined keys, which probably exist in the keystore.
-    pub(in crate::node) predefined_keys: Vec<String>,
+    pub(crate) predefined_keys: Vec<String>,
     /// Whether this keystore may replace the current one even if keys would be missing.
-    pub(in crate::node) allow_missing_keys: bool,
-    pub(in crate::node) opening: KeystoreOpening,
+    pub(crate) allow_missing_keys: bool,
+    pub(crate) opening: KeystoreOpening,
 }
 
 /// Settings of the `cluster` section that apply only at startup, not on reload.
 #[derive(PartialEq, Eq)]
-pub(in crate::node) struct ClusterStartupSettings {
+pub(crate) struct ClusterStartupSettings {
     settings: Settings,
     listen: SocketAddr,
     path: PathBuf,
@@ -55,7 +55,7 @@ pub(in crate::node) struct ClusterStartupSettings {
 impl ClusterStartupSettings {
     /// Returns whether `other` differs at most in `cluster.members` and `cluster.id`. These settings decide whether a cluster
     /// is founded, so a member needs no restart for them.
-    pub(in crate::node) fn is_same_for_member(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_for_member(&self, other: &Self) -> bool {
         let settings = Settings {
             founders: self.settings.founders.clone(),
             cluster_id: self.settings.cluster_id,
@@ -71,7 +71,7 @@ impl ClusterStartupSettings {
 }
 
 impl PreparedCluster {
-    pub(in crate::node) fn startup_settings(&self) -> ClusterStartupSettings {
+    pub(crate) fn startup_settings(&self) -> ClusterStartupSettings {
         ClusterStartupSettings {
             settings: self.settings.clone(),
             listen: self.listen,
@@ -85,7 +85,7 @@ impl PreparedCluster {
     /// # Errors
     ///
     /// [`NodeError`] if a root key or join secret can't be read, or an address or the bucket is invalid.
-    pub(in crate::node) fn load(config: &Config) -> Result<Option<Self>, NodeError> {
+    pub(crate) fn load(config: &Config) -> Result<Option<Self>, NodeError> {
         let Some(cluster) = &config.cluster else {
             return Ok(None);
         };
@@ -110,7 +110,7 @@ impl PreparedCluster {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] instead of the warning if the node is new, and would found or join a cluster with other nodes.
-    pub(in crate::node) fn check_advertised_address(&self) -> Result<Option<String>, NodeError> {
+    pub(crate) fn check_advertised_address(&self) -> Result<Option<String>, NodeError> {
         let Err(wildcard) = self.settings.check_advertised_address() else {
             return Ok(None);
         };
@@ -123,13 +123,13 @@ impl PreparedCluster {
     }
 
     /// Lets the node take corrected unseal services from the configuration `file` while it waits for its root key.
-    pub(in crate::node) fn with_config_file(mut self, file: ConfigFile) -> Self {
+    pub(crate) fn with_config_file(mut self, file: ConfigFile) -> Self {
         self.root_keys.set_config_file(file);
         self
     }
 
     /// Sets the external keystore that stores the cluster's keys.
-    pub(in crate::node) fn with_external_keystore(self, external: ExternalKeystore) -> Self {
+    pub(crate) fn with_external_keystore(self, external: ExternalKeystore) -> Self {
         Self {
             external: Some(external),
             ..self
@@ -137,12 +137,12 @@ impl PreparedCluster {
     }
 
     /// Returns where scheduled snapshots are written, or `None` without a schedule.
-    pub(in crate::node) fn snapshot_destination(&self) -> Option<SnapshotDestination> {
+    pub(crate) fn snapshot_destination(&self) -> Option<SnapshotDestination> {
         Some(self.snapshots.as_ref()?.destination.clone())
     }
 
     /// Returns the data directory, the root keys, the join secrets and the Raft settings.
-    pub(in crate::node) fn into_recovery_parts(
+    pub(crate) fn into_recovery_parts(
         self,
     ) -> (PathBuf, ConfiguredRootKeys, JoinSecrets, Settings) {
         (self.path, self.root_keys, self.join_secrets, self.settings)
@@ -154,9 +154,7 @@ impl PreparedCluster {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if there is no root key, or one can't be unwrapped.
-    pub(in crate::node) async fn check_root_keys(
-        self,
-    ) -> Result<(PathBuf, Vec<String>), NodeError> {
+    pub(crate) async fn check_root_keys(self) -> Result<(PathBuf, Vec<String>), NodeError> {
         let mut warnings = self.root_keys.check().await?;
         // Only warn, because the record lags behind a rotation by some seconds.
         let missing =
@@ -168,7 +166,7 @@ impl PreparedCluster {
     }
 
     /// Describes the keystore for the startup banner.
-    pub(in crate::node) fn describe(&self) -> StoreDescription {
+    pub(crate) fn describe(&self) -> StoreDescription {
         if let Some(external) = &self.external {
             return external.store.describe();
         }

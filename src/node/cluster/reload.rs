@@ -11,10 +11,10 @@ use keswick_raft::{StartError, Withdrawal};
 use super::certificate_issuer::AuthorityPlan;
 use super::keystore::check_key_location;
 use super::{ExternalKeystore, PreparedCluster, RunningCluster, ids};
-use crate::node::error::NodeError;
-use crate::node::keystore::{KeystoreOpening, ensure_has_keys_of};
-use crate::node::secrets::root_key_file::IN_MEMORY;
-use crate::node::secrets::unseal::UnwrapRetry;
+use crate::error::NodeError;
+use crate::keystore::{KeystoreOpening, ensure_has_keys_of};
+use crate::secrets::root_key_file::IN_MEMORY;
+use crate::secrets::unseal::UnwrapRetry;
 
 impl RunningCluster {
     /// Prepares the keystore and secrets for a configuration reload. The new configuration must include every root key
@@ -23,7 +23,7 @@ impl RunningCluster {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if a root key is missing, or if the cluster's keys are not in the configured keystore.
-    pub(in crate::node) async fn prepare_reload(
+    pub(crate) async fn prepare_reload(
         &self,
         prepared: PreparedCluster,
     ) -> Result<(Arc<dyn KeyStore>, ReloadedClusterSecrets), NodeError> {
@@ -160,10 +160,7 @@ impl RunningCluster {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if TLS can't use the new secrets. The former ones stay in use in that case.
-    pub(in crate::node) fn use_secrets(
-        &self,
-        next: &ReloadedClusterSecrets,
-    ) -> Result<(), NodeError> {
+    pub(crate) fn use_secrets(&self, next: &ReloadedClusterSecrets) -> Result<(), NodeError> {
         let proven = self
             .node
             .handle()
@@ -184,7 +181,7 @@ impl RunningCluster {
 }
 
 /// Root keys and join secrets that a reload installs.
-pub(in crate::node) struct ReloadedClusterSecrets {
+pub(crate) struct ReloadedClusterSecrets {
     seals: RecordSealer,
     /// IDs of the root keys that key shares can open.
     with_shares: Vec<RootKeyId>,

@@ -12,9 +12,9 @@ use keswick_raft::RaftHandle;
 use keswick_wire::diagnosis::{FormerData, ScheduledSnapshots};
 use tokio::task::JoinHandle;
 
-use crate::config::cluster::{S3Config, SnapshotPlace, SnapshotsConfig};
-use crate::node::error::NodeError;
-use crate::node::keystore::open;
+use crate::error::NodeError;
+use crate::keystore::open;
+use keswick_config::cluster::{S3Config, SnapshotPlace, SnapshotsConfig};
 
 /// Builds the schedule of `cluster.snapshots`, without a request to the bucket.
 pub(super) fn schedule(config: &SnapshotsConfig) -> Result<SnapshotSchedule, NodeError> {

@@ -6,7 +6,7 @@ use keswick_raft::{MemberAccess, Settings, confirm_takeover, recover_node};
 use keswick_storage::{DataDirCopy, PreparedTakeover, Storage};
 
 use super::open_storage;
-use crate::node::error::NodeError;
+use crate::error::NodeError;
 
 /// Returns the storage with which the node starts. It is unchanged unless a takeover is prepared and still safe.
 pub(super) async fn take_over_if_prepared(

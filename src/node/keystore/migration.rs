@@ -8,8 +8,8 @@ use keswick_keystore::KeyStore;
 use keswick_keystore::migration::{CutOverError, LiveMigration, ensure_distinct, ensure_pair};
 use tokio::runtime::Handle;
 
-use crate::config::{Config, YamlSubtreeFingerprint};
-use crate::node::error::NodeError;
+use crate::error::NodeError;
+use keswick_config::{Config, YamlSubtreeFingerprint};
 
 /// Time limit at shutdown for a migration to write the markers that say that both keystores match. Azure takes two
 /// seconds for each of the three changes.
@@ -17,7 +17,7 @@ const LIVE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Fingerprints of the configured keystores, used to recognize them after a reload.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(in crate::node) struct StoreFingerprints {
+pub(crate) struct StoreFingerprints {
     /// Fingerprint of the authoritative keystore.
     counting: Option<YamlSubtreeFingerprint>,
     /// Fingerprint of the migration's target keystore. Equal to `counting` if there is no migration.
@@ -28,7 +28,7 @@ pub(in crate::node) struct StoreFingerprints {
 
 impl StoreFingerprints {
     /// Returns the fingerprints of the keystores in `config`.
-    pub(in crate::node) fn of(config: &Config) -> Self {
+    pub(crate) fn of(config: &Config) -> Self {
         Self {
             counting: match &config.migrate {
                 Some(migrate) => migrate.from_fingerprint,
@@ -40,7 +40,7 @@ impl StoreFingerprints {
     }
 
     /// Returns whether `other` is known to have the same authoritative keystore.
-    pub(in crate::node) fn has_same_authoritative_store(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_authoritative_store(&self, other: &Self) -> bool {
         self.counting.is_some() && self.counting == other.counting
     }
 
@@ -53,7 +53,7 @@ impl StoreFingerprints {
 }
 
 /// The currently configured migration, if any.
-pub(in crate::node) struct CurrentMigration(Published<Option<RunningMigration>>);
+pub(crate) struct CurrentMigration(Published<Option<RunningMigration>>);
 
 struct RunningMigration {
     store: Arc<LiveMigration>,
@@ -62,12 +62,12 @@ struct RunningMigration {
 
 impl CurrentMigration {
     /// Returns the initial state, without a migration.
-    pub(in crate::node) fn none() -> Self {
+    pub(crate) fn none() -> Self {
         Self(Published::new(None))
     }
 
     /// Returns whether there is a migration that has not been cut over yet.
-    pub(in crate::node) fn is_in_progress(&self) -> bool {
+    pub(crate) fn is_in_progress(&self) -> bool {
         let running = self.0.load_full();
         (*running)
             .as_ref()
@@ -79,7 +79,7 @@ impl CurrentMigration {
     /// # Errors
     ///
     /// [`NodeError`] if keys can't migrate between these keystores.
-    pub(in crate::node) async fn resume_or_start(
+    pub(crate) async fn resume_or_start(
         &self,
         from: Arc<dyn KeyStore>,
         to: Arc<dyn KeyStore>,
@@ -104,7 +104,7 @@ impl CurrentMigration {
     /// # Errors
     ///
     /// [`NodeError::NotCutOver`] if keys would be missing.
-    pub(in crate::node) async fn cut_over_to(
+    pub(crate) async fn cut_over_to(
         &self,
         next: Arc<dyn KeyStore>,
         prints: &StoreFingerprints,
@@ -132,7 +132,7 @@ impl CurrentMigration {
     }
 
     /// Makes `migration` the current one. If it replaces another migration, that one stops copying.
-    pub(in crate::node) fn set_current(
+    pub(crate) fn set_current(
         &self,
         migration: Option<Arc<LiveMigration>>,
         prints: StoreFingerprints,
@@ -150,7 +150,7 @@ impl CurrentMigration {
     }
 
     /// Stops the running migration at shutdown.
-    pub(in crate::node) async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         if let Some(running) = &*self.0.load_full() {
             let _ = tokio::time::timeout(LIVE_STOP_TIMEOUT, running.store.stop()).await;
         }

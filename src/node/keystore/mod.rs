@@ -1,7 +1,7 @@
 //! Sets up a node's keystore: a single keystore, two keystores in a migration, or the cluster.
 
-pub(super) mod migration;
-pub(crate) mod open;
+pub(crate) mod migration;
+pub mod open;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use futures_util::TryFutureExt as _;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_cluster::KeyShareCollector;
+use keswick_config::{KeystoreConfig, MigrateConfig};
 use keswick_keys::gateway::{KeyCreationSettings, ensure_keys, parse_key_names};
 use keswick_keystore::connecting::ConnectingKeyStore;
 use keswick_keystore::migration::{
@@ -30,14 +31,13 @@ use super::cluster::{
 };
 use super::error::NodeError;
 use super::startup::waiting::{connect_in_background, retry_while_unavailable};
-use crate::config::{KeystoreConfig, MigrateConfig};
 
 /// Name of the configuration section with the old keystore of a migration.
-pub(super) const MIGRATE_FROM: &str = "migrate.from";
+pub(crate) const MIGRATE_FROM: &str = "migrate.from";
 
 /// The occasion for opening a keystore.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum KeystoreOpening {
+pub(crate) enum KeystoreOpening {
     /// The node starts, and waits for a keystore that is unavailable.
     Start,
     /// The node reloads its configuration, in which the settings of the keystore in use are unchanged.
@@ -47,16 +47,16 @@ pub(super) enum KeystoreOpening {
 }
 
 /// The configured keystore and its related settings.
-pub(super) struct PreparedKeystore {
-    pub(super) store: PreparedKeyLocation,
-    pub(super) prints: StoreFingerprints,
-    pub(super) opening: KeystoreOpening,
+pub(crate) struct PreparedKeystore {
+    pub(crate) store: PreparedKeyLocation,
+    pub(crate) prints: StoreFingerprints,
+    pub(crate) opening: KeystoreOpening,
     /// Whether this keystore may replace the current one even if keys would be missing.
-    pub(super) allow_missing_keys: bool,
+    pub(crate) allow_missing_keys: bool,
 }
 
 /// Where a prepared configuration stores its keys. For a reload, the keystores are already connected.
-pub(super) enum PreparedKeyLocation {
+pub(crate) enum PreparedKeyLocation {
     /// A single keystore.
     Open(UnconnectedKeystore),
     /// The source and target keystores of a migration.
@@ -73,12 +73,12 @@ pub(super) enum PreparedKeyLocation {
 }
 
 /// The keystore to use after a reload.
-pub(super) struct NextKeystore {
-    pub(super) store: Arc<dyn KeyStore>,
+pub(crate) struct NextKeystore {
+    pub(crate) store: Arc<dyn KeyStore>,
     /// New root keys and join secrets, if the node is in a cluster.
-    pub(super) secrets: Option<ReloadedClusterSecrets>,
+    pub(crate) secrets: Option<ReloadedClusterSecrets>,
     /// Set if `store` is a migration between two keystores.
-    pub(super) migration: Option<Arc<LiveMigration>>,
+    pub(crate) migration: Option<Arc<LiveMigration>>,
 }
 
 impl PreparedKeyLocation {
@@ -88,7 +88,7 @@ impl PreparedKeyLocation {
     /// # Errors
     ///
     /// [`NodeError`] if the keystore can't be opened or must not be served.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         cluster: Option<PreparedCluster>,
         keystore: KeystoreConfig,
         migrate: Option<MigrateConfig>,
@@ -126,7 +126,7 @@ impl PreparedKeyLocation {
     }
 
     /// Returns the data directory, or `None` without a cluster.
-    pub(super) fn data_directory(&self) -> Option<PathBuf> {
+    pub(crate) fn data_directory(&self) -> Option<PathBuf> {
         match self {
             Self::Cluster(cluster) => Some(cluster.path.clone()),
             Self::Open(_) | Self::Migrating { .. } | Self::Unavailable(_) => None,
@@ -134,7 +134,7 @@ impl PreparedKeyLocation {
     }
 
     /// Returns the cluster settings that a reload can't change, or `None` without a cluster.
-    pub(super) fn startup_settings(&self) -> Option<ClusterStartupSettings> {
+    pub(crate) fn startup_settings(&self) -> Option<ClusterStartupSettings> {
         match self {
             Self::Cluster(cluster) => Some(cluster.startup_settings()),
             Self::Open(_) | Self::Migrating { .. } | Self::Unavailable(_) => None,
@@ -142,7 +142,7 @@ impl PreparedKeyLocation {
     }
 
     /// Returns the authoritative keystore of a server without a cluster.
-    pub(super) fn standalone_keystore(&self) -> Option<&Arc<dyn KeyStore>> {
+    pub(crate) fn standalone_keystore(&self) -> Option<&Arc<dyn KeyStore>> {
         match self {
             Self::Open(keystore) | Self::Migrating { from: keystore, .. } => Some(&keystore.store),
             Self::Cluster(_) | Self::Unavailable(_) => None,
@@ -150,7 +150,7 @@ impl PreparedKeyLocation {
     }
 
     /// Returns the kind and location of the keystore, for the startup banner.
-    pub(super) fn describe(&self) -> StoreDescription {
+    pub(crate) fn describe(&self) -> StoreDescription {
         match self {
             Self::Open(keystore) | Self::Migrating { from: keystore, .. } => {
                 keystore.store.describe()
@@ -245,7 +245,7 @@ async fn connect_pair(
 }
 
 /// Checks that no key would be lost if `next` replaced the keystore `current`. `names` lists the predefined keys.
-pub(super) async fn ensure_has_keys_of(
+pub(crate) async fn ensure_has_keys_of(
     current: &dyn KeyStore,
     next: &Arc<dyn KeyStore>,
     names: &[String],
@@ -259,11 +259,11 @@ pub(super) async fn ensure_has_keys_of(
 }
 
 /// A keystore that is ready for use.
-pub(super) struct StartedKeystore {
-    pub(super) store: Arc<dyn KeyStore>,
-    pub(super) cluster: Option<RunningCluster>,
+pub(crate) struct StartedKeystore {
+    pub(crate) store: Arc<dyn KeyStore>,
+    pub(crate) cluster: Option<RunningCluster>,
     /// Whether all predefined keys are known to exist.
-    pub(super) has_predefined_keys: bool,
+    pub(crate) has_predefined_keys: bool,
 }
 
 impl PreparedKeystore {
@@ -276,7 +276,7 @@ impl PreparedKeystore {
     /// # Errors
     ///
     /// [`NodeError`] if the keystore must not be served, the cluster can't start, or a key can't be created.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         self,
         migration: &CurrentMigration,
         names: &[String],
@@ -328,7 +328,7 @@ impl PreparedKeystore {
     /// # Errors
     ///
     /// [`NodeError::LosesKeys`] if keys are missing and the configuration doesn't allow that.
-    pub(super) async fn ensure_no_keys_lost(
+    pub(crate) async fn ensure_no_keys_lost(
         &self,
         current: &dyn KeyStore,
         migration: &CurrentMigration,
@@ -359,7 +359,7 @@ impl PreparedKeystore {
     /// # Errors
     ///
     /// [`NodeError`] if keys would be missing, or the node would enter or leave a cluster.
-    pub(super) async fn prepare_reload(
+    pub(crate) async fn prepare_reload(
         self,
         migration: &CurrentMigration,
         cluster: Option<&RunningCluster>,
@@ -409,7 +409,7 @@ impl PreparedKeystore {
 /// # Errors
 ///
 /// [`NodeError::PredefinedKey`] for the first key that can't be created.
-pub(super) async fn create_predefined_keys(
+pub(crate) async fn create_predefined_keys(
     store: &dyn KeyStore,
     names: &[String],
     creator: &KeyCreationSettings,

@@ -27,26 +27,26 @@ use keswick_providers::keysecure::KeySecureStore;
 use keswick_providers::pkcs11::{Pkcs11Config, Pkcs11WrappingKey};
 use keswick_providers::vault::{VaultStore, VaultWrappingKey};
 
-use crate::config::KeystoreConfig;
-use crate::config::cluster::{S3Config, S3Url};
-use crate::config::env::process_variable;
-use crate::config::keystore::WrappingKeyConfig;
-use crate::node::error::NodeError;
+use crate::error::NodeError;
+use keswick_config::KeystoreConfig;
+use keswick_config::cluster::{S3Config, S3Url};
+use keswick_config::env::process_variable;
+use keswick_config::keystore::WrappingKeyConfig;
 
 /// Logs in to the service of a keystore, and checks its settings.
 type Connect = dyn Fn() -> BoxFuture<'static, Result<(), RestOpenError>> + Send + Sync;
 
 /// A keystore whose service may not have been contacted yet. Clones share the keystore.
 #[derive(Clone)]
-pub(in crate::node) struct UnconnectedKeystore {
+pub(crate) struct UnconnectedKeystore {
     /// The keystore. It must not be used before [`Self::connect`] has succeeded.
-    pub(in crate::node) store: Arc<dyn KeyStore>,
+    pub(crate) store: Arc<dyn KeyStore>,
     connect: Option<Arc<Connect>>,
 }
 
 impl UnconnectedKeystore {
     /// Wraps a keystore that is ready for use.
-    pub(in crate::node) fn ready(store: impl KeyStore) -> Self {
+    pub(crate) fn ready(store: impl KeyStore) -> Self {
         Self {
             store: Arc::new(store),
             connect: None,
@@ -73,7 +73,7 @@ impl UnconnectedKeystore {
     /// # Errors
     ///
     /// [`NodeError`] if the directory doesn't exist or [`Self::new`] fails.
-    pub(in crate::node) async fn existing(config: KeystoreConfig) -> Result<Self, NodeError> {
+    pub(crate) async fn existing(config: KeystoreConfig) -> Result<Self, NodeError> {
         match config.directory().filter(|directory| !directory.exists()) {
             Some(missing) => Err(NodeError::OpenStore(format!(
                 "open {}: no such file or directory",
@@ -88,7 +88,7 @@ impl UnconnectedKeystore {
     /// # Errors
     ///
     /// [`NodeError`] if this build doesn't include the keystore, or a setting is wrong.
-    pub(in crate::node) async fn new(config: KeystoreConfig) -> Result<Self, NodeError> {
+    pub(crate) async fn new(config: KeystoreConfig) -> Result<Self, NodeError> {
         config.check_supported()?;
         match config {
             KeystoreConfig::Fs(fs) => FsStore::open(&fs.path).map(Self::ready).map_err(open_error),
@@ -148,7 +148,7 @@ impl UnconnectedKeystore {
     /// # Errors
     ///
     /// [`NodeError::KeystoreUnavailable`] if a retry may succeed, and [`NodeError::OpenStore`] otherwise.
-    pub(in crate::node) async fn connect(&self) -> Result<(), NodeError> {
+    pub(crate) async fn connect(&self) -> Result<(), NodeError> {
         let Some(connect) = &self.connect else {
             return Ok(());
         };
@@ -168,7 +168,7 @@ impl UnconnectedKeystore {
 /// # Errors
 ///
 /// [`NodeError`] if the directory doesn't exist or [`open`] fails.
-pub(crate) async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
+pub async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
     UnconnectedKeystore::existing(config)
         .await?
         .into_connected()
@@ -180,7 +180,7 @@ pub(crate) async fn open_existing(config: KeystoreConfig) -> Result<Arc<dyn KeyS
 /// # Errors
 ///
 /// [`NodeError`] if this build doesn't include the keystore, or it can't be opened.
-pub(crate) async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
+pub async fn open(config: KeystoreConfig) -> Result<Arc<dyn KeyStore>, NodeError> {
     UnconnectedKeystore::new(config)
         .await?
         .into_connected()
@@ -239,7 +239,7 @@ pub(crate) fn wrapping_key(
 /// # Errors
 ///
 /// [`RestOpenError`] if a setting is invalid, or this build doesn't include S3.
-pub(crate) fn bucket(url: &S3Url, store: S3Config) -> Result<Arc<dyn Bucket>, RestOpenError> {
+pub fn bucket(url: &S3Url, store: S3Config) -> Result<Arc<dyn Bucket>, RestOpenError> {
     #[cfg(feature = "aws")]
     return Ok(Arc::new(aws::bucket(url, store)?));
     #[cfg(not(feature = "aws"))]

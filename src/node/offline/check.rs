@@ -16,21 +16,21 @@ use keswick_keystore::migration::{check_in_use, check_pair};
 use keswick_keystore::{Extension, KeyStore, StoreError};
 use keswick_storage::{DataDir, DirError};
 
-use crate::config::{self, Config, KeystoreConfig};
-use crate::node::error::NodeError;
-use crate::node::keystore::{MIGRATE_FROM, open};
-use crate::node::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
-use crate::node::startup::prepare::{NonKeystoreConfig, key_creator};
-use crate::node::startup::writable::{check_created_directory, check_directory};
-use crate::node::tls::TlsSettings;
-use crate::node::{audit_log, export, listen_address, routes};
+use crate::error::NodeError;
+use crate::keystore::{MIGRATE_FROM, open};
+use crate::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
+use crate::startup::prepare::{NonKeystoreConfig, key_creator};
+use crate::startup::writable::{check_created_directory, check_directory};
+use crate::tls::TlsSettings;
+use crate::{audit_log, export, listen_address, routes};
+use keswick_config::{self as config, Config, KeystoreConfig};
 
 /// Key name used to test read permission. This key is never written.
 const ABSENT_KEY: &str = "kes-server-check";
 
 /// Findings from a configuration check that passed.
 #[derive(Default)]
-pub(crate) struct Findings {
+pub struct Findings {
     /// Problems that the operator should look at.
     pub warnings: Vec<String>,
     /// What opens each root key.
@@ -44,7 +44,7 @@ pub(crate) struct Findings {
 /// # Errors
 ///
 /// [`NodeError`] if a server would fail to start with this configuration.
-pub(crate) async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeError> {
+pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeError> {
     let config = config::load(path)?;
     let files = WrittenFiles {
         data: config.cluster.as_ref().map(|cluster| cluster.path.clone()),
@@ -75,7 +75,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
     findings.warnings.extend(validity);
     findings
         .warnings
-        .extend(crate::node::resources::of(&config).warnings());
+        .extend(crate::resources::of(&config).warnings());
     parts.logins.probe().await;
     findings.warnings.extend(parts.logins.issuer_problems());
     let missing = parts.policies.missing_login_policies();

@@ -1,6 +1,6 @@
 //! Work on the configuration and the data of a node that is not running.
 
-pub(super) mod check;
-pub(super) mod recover;
-pub(super) mod root_keys;
-pub(super) mod snapshot_file;
+pub(crate) mod check;
+pub(crate) mod recover;
+pub(crate) mod root_keys;
+pub(crate) mod snapshot_file;

@@ -16,14 +16,14 @@ use keswick_raft::{
 };
 use keswick_storage::{DataDirCopy, NodeId, OpenError, Storage};
 
-use crate::config;
-use crate::node::cluster::PreparedCluster;
-use crate::node::error::NodeError;
-use crate::node::secrets::unseal::UnwrapRetry;
+use crate::cluster::PreparedCluster;
+use crate::error::NodeError;
+use crate::secrets::unseal::UnwrapRetry;
+use keswick_config as config;
 
 /// What to do with a stopped node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum RecoveryMode {
+pub enum RecoveryMode {
     /// Inspect the node without changing it.
     Inspect,
     /// Make the node the only member of its cluster. Fails if a majority of the cluster still responds, or if a
@@ -38,6 +38,7 @@ pub(crate) enum RecoveryMode {
     Takeover {
         /// IDs of the other members of the node's site.
         site: BTreeSet<NodeId>,
+        /// Whether `--force` was given.
         force: bool,
         /// Whether to stop after the checks.
         is_dry_run: bool,
@@ -45,7 +46,7 @@ pub(crate) enum RecoveryMode {
 }
 
 /// A stopped node and the state that it has (or would have) after being recovered as the only member.
-pub(crate) struct RecoveryPreview {
+pub struct RecoveryPreview {
     /// ID of the node.
     pub id: u64,
     /// What the node knows about its former cluster.
@@ -69,7 +70,7 @@ impl RecoveryPreview {
     /// # Errors
     ///
     /// [`NodeError`] if the file exists or can't be written. No partial file is left behind.
-    pub(crate) fn save(&self, path: &Path) -> Result<(), NodeError> {
+    pub fn save(&self, path: &Path) -> Result<(), NodeError> {
         let named =
             |error: &dyn std::fmt::Display| recovery_error(format!("{}: {error}", path.display()));
         let keyring = self.keyring.clone();
@@ -91,7 +92,7 @@ impl RecoveryPreview {
 ///
 /// [`NodeError`] if the data can't be read, or other members are still running the cluster. Nothing is changed in that
 /// case.
-pub(crate) async fn recover(
+pub async fn recover(
     path: &Path,
     data: Option<&Path>,
     recovery: RecoveryMode,

@@ -5,16 +5,18 @@ use std::path::Path;
 
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
 
-use crate::config::{self, KeySource};
-use crate::node::error::NodeError;
-use crate::node::secrets::protection::{KeyProtection, service_list};
-use crate::node::secrets::root_key_file::{self, RootKeyFile, RootKeyLine};
-use crate::node::secrets::unseal::UnsealServices;
+use crate::error::NodeError;
+use crate::secrets::protection::{KeyProtection, service_list};
+use crate::secrets::root_key_file::{self, RootKeyFile, RootKeyLine};
+use crate::secrets::unseal::UnsealServices;
+use keswick_config::{self as config, KeySource};
 
 /// A root key, and its protection in the file that it came from.
-pub(crate) struct OpenedRootKey {
-    pub(crate) key: RootKey,
-    pub(crate) protection: KeyProtection,
+pub struct OpenedRootKey {
+    /// The key itself.
+    pub key: RootKey,
+    /// The form in which the key was stored.
+    pub protection: KeyProtection,
 }
 
 impl From<RootKey> for OpenedRootKey {
@@ -27,7 +29,7 @@ impl From<RootKey> for OpenedRootKey {
 }
 
 /// The section `cluster.root_key` of a node's configuration.
-pub(crate) struct RootKeySettings {
+pub struct RootKeySettings {
     /// Place of the node's root keys, or `None` without a configuration.
     source: Option<KeySource>,
     services: UnsealServices,
@@ -39,7 +41,7 @@ impl RootKeySettings {
     /// # Errors
     ///
     /// [`NodeError`] if the configuration is invalid, or has no cluster.
-    pub(crate) fn load(path: Option<&Path>) -> Result<Self, NodeError> {
+    pub fn load(path: Option<&Path>) -> Result<Self, NodeError> {
         let Some(path) = path else {
             return Ok(Self {
                 source: None,
@@ -61,7 +63,7 @@ impl RootKeySettings {
     /// # Errors
     ///
     /// [`NodeError`] if the node's keys can't be read, or there are none.
-    pub(crate) async fn open(
+    pub async fn open(
         &self,
         file: Option<RootKeyFile>,
     ) -> Result<Vec<Result<OpenedRootKey, NodeError>>, NodeError> {
@@ -108,7 +110,7 @@ impl RootKeySettings {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if there is no service, or a service fails.
-    pub(crate) async fn wrap(
+    pub async fn wrap(
         &self,
         OpenedRootKey { key, protection }: &OpenedRootKey,
         chosen: &[String],

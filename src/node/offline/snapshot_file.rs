@@ -13,7 +13,7 @@ use keswick_machine::State;
 /// # Errors
 ///
 /// A message for the operator if the file cannot be read, decrypted or restored.
-pub(crate) fn open_snapshot_file(path: &Path, keyring: Keyring) -> Result<State, String> {
+pub fn open_snapshot_file(path: &Path, keyring: Keyring) -> Result<State, String> {
     let file = input_file::open(path).map_err(|error| os_error::reason(&error))?;
     open_snapshot(&mut BufReader::new(file), keyring)
 }
@@ -23,7 +23,7 @@ pub(crate) fn open_snapshot_file(path: &Path, keyring: Keyring) -> Result<State,
 /// # Errors
 ///
 /// A message for the operator if the snapshot cannot be read, decrypted or restored.
-pub(crate) fn open_snapshot(input: &mut dyn Read, keyring: Keyring) -> Result<State, String> {
+pub fn open_snapshot(input: &mut dyn Read, keyring: Keyring) -> Result<State, String> {
     read_snapshot(input, keyring).map_err(|error| match error {
         OpenSnapshotError::UnknownRootKey { key_id, .. } => {
             format!("it needs root key {key_id}; name a file with that key in '--key'")

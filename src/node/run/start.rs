@@ -29,19 +29,19 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use super::{Node, StartupSettings};
-use crate::node::cluster::RunningCluster;
-use crate::node::error::NodeError;
-use crate::node::keystore::StartedKeystore;
-use crate::node::keystore::migration::CurrentMigration;
-use crate::node::listen::{self, listen_address};
-use crate::node::logins::monitor_issuers;
-use crate::node::logs::Telemetry;
-use crate::node::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
-use crate::node::startup::prepare::{AppliedSettings, PreparedConfig};
-use crate::node::startup::restart_check;
-use crate::node::startup::restarts::RestartRecord;
-use crate::node::startup::server::{BlockedStartup, StartupServer};
-use crate::node::{audit_log, pulse};
+use crate::cluster::RunningCluster;
+use crate::error::NodeError;
+use crate::keystore::StartedKeystore;
+use crate::keystore::migration::CurrentMigration;
+use crate::listen::{self, listen_address};
+use crate::logins::monitor_issuers;
+use crate::logs::Telemetry;
+use crate::startup::inaccessible_files::{WrittenFiles, unreadable_keys_warning};
+use crate::startup::prepare::{AppliedSettings, PreparedConfig};
+use crate::startup::restart_check;
+use crate::startup::restarts::RestartRecord;
+use crate::startup::server::{BlockedStartup, StartupServer};
+use crate::{audit_log, pulse};
 
 /// The parts of a node that need no keystore. A node whose startup is blocked has them too.
 struct CommonParts {
@@ -93,7 +93,7 @@ impl Node {
     /// # Errors
     ///
     /// [`NodeError`] if an address can't be bound, or the keystore, the cluster or another component can't start.
-    pub(crate) async fn start(
+    pub async fn start(
         prepared: PreparedConfig,
         address: SocketAddr,
         telemetry: Telemetry,
@@ -228,7 +228,7 @@ impl Node {
             health
         });
         let resources = Arc::default();
-        drop(task::spawn(crate::node::resources::monitor(
+        drop(task::spawn(crate::resources::monitor(
             common.summary.clone(),
             Arc::clone(&resources),
         )));
@@ -341,7 +341,7 @@ fn export_metrics(
     )?)
 }
 
-pub(in crate::node) fn serve(
+pub(crate) fn serve(
     listeners: Listeners,
     api: Api,
     tls: Published<TlsState>,

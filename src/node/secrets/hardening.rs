@@ -7,7 +7,7 @@ use rustix::process::{
 
 /// The protections that the platform allowed the process to enable.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct EnabledProtections {
+pub struct EnabledProtections {
     /// Whether memory is locked, so that it is never written to swap.
     pub memory_locked: bool,
     /// Maximum number of open files, or `None` if unlimited.
@@ -16,7 +16,7 @@ pub(crate) struct EnabledProtections {
 
 impl EnabledProtections {
     /// Returns a warning if keys may be written to swap.
-    pub(crate) fn warning(self) -> Option<String> {
+    pub fn warning(self) -> Option<String> {
         self.warning_with(&std::fs::read_to_string("/proc/swaps").unwrap_or_default())
     }
 
@@ -34,7 +34,7 @@ impl EnabledProtections {
 
 /// Enables all process protections that the platform allows. Memory is only locked if `lock_memory` is set. Development
 /// servers don't set it.
-pub(crate) fn harden(lock_memory: bool) -> EnabledProtections {
+pub fn harden(lock_memory: bool) -> EnabledProtections {
     let no_core = Rlimit {
         current: Some(0),
         maximum: Some(0),

@@ -12,14 +12,14 @@ use keswick_cluster::RootKeyAvailability;
 use keswick_crypto::at_rest::{JoinSecret, Keyring, RootKey};
 use keswick_wire::diagnosis::ROOT_KEY_AS_JOIN_SECRET;
 
-use crate::config::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
-use crate::node::error::NodeError;
+use crate::error::NodeError;
+use keswick_config::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 
 /// The configured join secrets, with the preferred one first.
-pub(in crate::node) struct JoinSecrets {
+pub(crate) struct JoinSecrets {
     entries: Vec<Entry>,
     /// File from which the secrets were read, or `None` if they are in the configuration itself.
-    pub(in crate::node) file: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
 }
 
 /// One line in a join secret file.
@@ -34,7 +34,7 @@ impl JoinSecrets {
     /// # Errors
     ///
     /// [`NodeError`] if the configured source has no join secrets, or one is invalid.
-    pub(in crate::node) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
+    pub(crate) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
         match &cluster.join_secrets {
             Some(source) => Self::read(source),
             None => Ok(Self {
@@ -65,7 +65,7 @@ impl JoinSecrets {
     }
 
     /// Returns the certificate authority seeds that come from join secrets, and so are available without a root key.
-    pub(in crate::node) fn seeds_without_root_key(&self) -> Vec<Key256> {
+    pub(crate) fn seeds_without_root_key(&self) -> Vec<Key256> {
         let seeds = self.entries.iter().filter_map(|entry| match entry {
             Entry::Secret(secret) => Some(secret.authority_seed()),
             Entry::RootKeys => None,
@@ -74,7 +74,7 @@ impl JoinSecrets {
     }
 
     /// Returns an ID for each line, which reveals nothing about the secret.
-    pub(in crate::node) fn ids(&self) -> Vec<String> {
+    pub(crate) fn ids(&self) -> Vec<String> {
         let ids = self.entries.iter().map(|entry| match entry {
             Entry::Secret(secret) => secret.id(),
             Entry::RootKeys => ROOT_KEY_AS_JOIN_SECRET.to_owned(),
@@ -83,12 +83,12 @@ impl JoinSecrets {
     }
 
     /// Returns whether the first certificate authority is derived from a root key.
-    pub(in crate::node) fn prefers_root_key(&self) -> bool {
+    pub(crate) fn prefers_root_key(&self) -> bool {
         matches!(self.entries.first(), Some(Entry::RootKeys))
     }
 
     /// Returns the seeds for the cluster's certificate authorities (CAs). The first CA issues this node's certificate.
-    pub(in crate::node) fn authority_seeds(&self, keyring: &Keyring) -> Vec<Key256> {
+    pub(crate) fn authority_seeds(&self, keyring: &Keyring) -> Vec<Key256> {
         let mut seeds = Vec::new();
         for entry in &self.entries {
             match entry {
@@ -101,7 +101,7 @@ impl JoinSecrets {
 }
 
 /// Checks periodically that the join secrets could be read from `file` if this node restarted now.
-pub(in crate::node) async fn monitor(
+pub(crate) async fn monitor(
     file: Published<Option<PathBuf>>,
     availability: Arc<RootKeyAvailability>,
 ) {

@@ -34,7 +34,7 @@ const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The file `node.key` can't be written.
 #[derive(thiserror::Error, Debug)]
-pub(in crate::node) enum NodeKeyWriteError {
+pub(crate) enum NodeKeyWriteError {
     #[error(transparent)]
     Key(#[from] NodeKeyError),
     #[error(transparent)]
@@ -42,7 +42,7 @@ pub(in crate::node) enum NodeKeyWriteError {
 }
 
 /// Content of the file `node.key`.
-pub(in crate::node) struct NodeKeyFile {
+pub(crate) struct NodeKeyFile {
     key: NodeKey,
     root_keys: Vec<RootKeyEntry>,
 }
@@ -65,7 +65,7 @@ fn path(data: &Path) -> PathBuf {
 /// # Errors
 ///
 /// [`NodeKeyWriteError`] if the file can't be written.
-pub(in crate::node) fn write_file(
+pub(crate) fn write_file(
     data: &Path,
     node: NodeId,
     keyring: &Keyring,
@@ -92,7 +92,7 @@ pub(in crate::node) fn write_file(
 }
 
 /// Removes the file written by [`write_file`], so that the disk alone can't be used to obtain a root key. Blocks.
-pub(in crate::node) fn remove_file(data: &Path) {
+pub(crate) fn remove_file(data: &Path) {
     let path = path(data);
     if let Err(error) = std::fs::remove_file(&path)
         && error.kind() != std::io::ErrorKind::NotFound
@@ -102,7 +102,7 @@ pub(in crate::node) fn remove_file(data: &Path) {
 }
 
 /// Reads `node.key` from the data directory. Returns `None` if the file is missing or invalid.
-pub(in crate::node) fn read(data: &Path) -> Option<NodeKeyFile> {
+pub(crate) fn read(data: &Path) -> Option<NodeKeyFile> {
     let text = Zeroizing::new(std::fs::read_to_string(path(data)).ok()?);
     let mut lines = text.lines();
     let key = NodeKey::parse(lines.next()?).ok()?;
@@ -127,7 +127,7 @@ pub(in crate::node) fn read(data: &Path) -> Option<NodeKeyFile> {
 
 /// Asks the other members for missing root keys or their key shares. Meanwhile, serves the key shares entered on this
 /// node to members that connect to `listener`. Never returns.
-pub(in crate::node) async fn request_root_keys(
+pub(crate) async fn request_root_keys(
     kept: NodeKeyFile,
     node: NodeId,
     others: &SealedNodePeerClient,
@@ -150,7 +150,7 @@ pub(in crate::node) async fn request_root_keys(
 
 /// Returns a handler that sends locally entered key shares to sealed members. `relay` looks up the secret that encrypts
 /// a root key's shares in transit.
-pub(in crate::node) fn key_share_handler(
+pub(crate) fn key_share_handler(
     holders: KeyShareCollector,
     relay: impl Fn(RootKeyId) -> Option<ShareTransportKey> + Send + Sync + 'static,
 ) -> KeyShareRequestHandler {
@@ -234,7 +234,7 @@ async fn collect_shares(
 
 /// Handles another member's request for a root key. Returns the key encrypted for that member, or `None` if the key is
 /// unknown or the request is invalid.
-pub(in crate::node) fn handle_root_key_request(
+pub(crate) fn handle_root_key_request(
     keyring: &Keyring,
     node: NodeId,
     request: &RootKeyRequest,

@@ -6,14 +6,16 @@ use keswick_crypto::at_rest::{RootKeyId, ShareSetMetadata, WrappedRootKey};
 
 /// A line of a root key file, without any secret. It displays the ways to open the key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum KeyProtection {
+pub enum KeyProtection {
     /// The line is the root key itself.
     Plain(RootKeyId),
+    /// Wrapped by services, split into key shares, or both.
     Wrapped(WrappedRootKey),
 }
 
 impl KeyProtection {
-    pub(crate) fn id(&self) -> RootKeyId {
+    /// Returns the ID of the root key.
+    pub fn id(&self) -> RootKeyId {
         match self {
             Self::Plain(id) => *id,
             Self::Wrapped(wrapped) => wrapped.id(),
@@ -21,7 +23,7 @@ impl KeyProtection {
     }
 
     /// Returns the wrapped key, or `None` for a plain one.
-    pub(crate) fn wrapped(&self) -> Option<&WrappedRootKey> {
+    pub fn wrapped(&self) -> Option<&WrappedRootKey> {
         match self {
             Self::Plain(_) => None,
             Self::Wrapped(wrapped) => Some(wrapped),
@@ -29,26 +31,26 @@ impl KeyProtection {
     }
 
     /// Returns the set of key shares, or `None` if the key has none.
-    pub(crate) fn shares(&self) -> Option<&ShareSetMetadata> {
+    pub fn shares(&self) -> Option<&ShareSetMetadata> {
         self.wrapped()?.shares()
     }
 
     /// Returns the names of the services that have wrapped the key.
-    pub(crate) fn services(&self) -> impl Iterator<Item = &str> {
+    pub fn services(&self) -> impl Iterator<Item = &str> {
         self.wrapped()
             .into_iter()
             .flat_map(WrappedRootKey::services)
     }
 
     /// Returns the services that have wrapped the key, but are not among the `configured` ones.
-    pub(crate) fn unconfigured_services(&self, configured: &[String]) -> Vec<&str> {
+    pub fn unconfigured_services(&self, configured: &[String]) -> Vec<&str> {
         self.services()
             .filter(|name| !configured.iter().any(|known| known == name))
             .collect()
     }
 
     /// Returns whether a node with the `configured` services has any way to open the key.
-    pub(crate) fn can_open_with(&self, configured: &[String]) -> bool {
+    pub fn can_open_with(&self, configured: &[String]) -> bool {
         self.wrapped().is_none_or(|key| {
             key.shares().is_some()
                 || configured
@@ -58,7 +60,7 @@ impl KeyProtection {
     }
 
     /// Names the `configured` services that have not wrapped the key. Returns `None` if all have.
-    pub(crate) fn unable_services(&self, configured: &[String]) -> Option<String> {
+    pub fn unable_services(&self, configured: &[String]) -> Option<String> {
         let unable = configured
             .iter()
             .map(String::as_str)
@@ -82,7 +84,7 @@ impl KeyProtection {
 }
 
 /// Returns a warning if a root key has several lines in `keys`.
-pub(in crate::node) fn repetition(keys: &[KeyProtection]) -> Option<String> {
+pub(crate) fn repetition(keys: &[KeyProtection]) -> Option<String> {
     let (_, key) = keys.iter().enumerate().find(|(index, key)| {
         keys[..*index]
             .iter()
@@ -96,7 +98,7 @@ pub(in crate::node) fn repetition(keys: &[KeyProtection]) -> Option<String> {
 }
 
 /// Formats `names` like "services 'a' and 'b'". Returns `None` if there are none.
-pub(crate) fn service_list<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<String> {
+pub fn service_list<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<String> {
     match &Vec::from_iter(names)[..] {
         [] => None,
         [name] => Some(format!("service '{name}'")),

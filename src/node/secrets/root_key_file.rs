@@ -9,15 +9,15 @@ use keswick_crypto::at_rest::{
 };
 
 use super::protection::KeyProtection;
-use crate::config::KeySource;
-use crate::config::cluster::read_key_file;
-use crate::node::error::NodeError;
+use crate::error::NodeError;
+use keswick_config::KeySource;
+use keswick_config::cluster::read_key_file;
 
 /// Placeholder in the root key list for lost keys that the running node still has in memory.
-pub(in crate::node) const IN_MEMORY: &str = "in-memory";
+pub(crate) const IN_MEMORY: &str = "in-memory";
 
 /// One line in a root key file.
-pub(in crate::node) enum RootKeyLine {
+pub(crate) enum RootKeyLine {
     Plain(RootKey),
     Wrapped(WrappedRootKey),
     /// Placeholder for the root keys that exist only in this node's memory.
@@ -56,7 +56,7 @@ impl RootKeyLine {
 }
 
 /// Reads and parses the root keys from `source`, preserving their order.
-pub(in crate::node) fn read(source: &KeySource) -> Result<Vec<RootKeyLine>, NodeError> {
+pub(crate) fn read(source: &KeySource) -> Result<Vec<RootKeyLine>, NodeError> {
     parse(&source.read()?, source.setting_path())
 }
 
@@ -69,9 +69,7 @@ fn parse(texts: &[SecretString], place: &str) -> Result<Vec<RootKeyLine>, NodeEr
 }
 
 /// Returns what opens each root key in `source`.
-pub(in crate::node) fn read_protections(
-    source: &KeySource,
-) -> Result<Vec<KeyProtection>, NodeError> {
+pub(crate) fn read_protections(source: &KeySource) -> Result<Vec<KeyProtection>, NodeError> {
     Ok(read(source)?
         .iter()
         .filter_map(RootKeyLine::protection)
@@ -83,10 +81,10 @@ pub(super) fn invalid(place: &str, number: usize, error: impl Display) -> NodeEr
 }
 
 /// A root key file that a command has read. It has at least one key.
-pub(crate) struct RootKeyFile {
-    pub(in crate::node) lines: Vec<RootKeyLine>,
+pub struct RootKeyFile {
+    pub(crate) lines: Vec<RootKeyLine>,
     /// The lines of the file, without comments.
-    pub(crate) text: SecretString,
+    pub text: SecretString,
 }
 
 impl RootKeyFile {
@@ -95,7 +93,7 @@ impl RootKeyFile {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if the file can't be read, has an invalid line, or has no key.
-    pub(crate) fn read(origin: &str, path: &Path) -> Result<Self, NodeError> {
+    pub fn read(origin: &str, path: &Path) -> Result<Self, NodeError> {
         let place = format!("{origin}: {}", path.display());
         let texts =
             read_key_file(path).map_err(|error| NodeError::Cluster(format!("{place}: {error}")))?;
@@ -114,7 +112,7 @@ impl RootKeyFile {
     }
 
     /// Returns what opens each key.
-    pub(crate) fn protections(&self) -> Vec<KeyProtection> {
+    pub fn protections(&self) -> Vec<KeyProtection> {
         self.lines
             .iter()
             .filter_map(RootKeyLine::protection)

@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep};
 use super::protection::KeyProtection;
 use super::root_key_file::read_protections;
 use super::unseal::UnsealServices;
-use crate::config::{ConfigError, KeySource};
-use crate::node::error::NodeError;
+use crate::error::NodeError;
+use keswick_config::{ConfigError, KeySource};
 
 /// How often a running node test-unwraps its root keys, to check that it could restart.
 const UNSEAL_TEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -28,7 +28,7 @@ const UNSEAL_TEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const UNSEAL_TEST_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(60);
 
 /// Where a running node would get its root keys from at a restart.
-pub(in crate::node) struct RootKeySource {
+pub(crate) struct RootKeySource {
     /// File with the root keys. `None` if they are in the configuration itself.
     pub(super) file: Option<PathBuf>,
     /// The root keys at the start or at the last reload.
@@ -56,17 +56,17 @@ impl RootKeySource {
 }
 
 /// The periodic checks of a node's root keys.
-pub(in crate::node) struct RootKeyMonitor {
-    pub(in crate::node) raft: RaftHandle,
-    pub(in crate::node) source: Published<RootKeySource>,
-    pub(in crate::node) seals: Arc<RecordSealer>,
-    pub(in crate::node) shares: KeyShareCollector,
-    pub(in crate::node) results: Arc<RootKeyAvailability>,
+pub(crate) struct RootKeyMonitor {
+    pub(crate) raft: RaftHandle,
+    pub(crate) source: Published<RootKeySource>,
+    pub(crate) seals: Arc<RecordSealer>,
+    pub(crate) shares: KeyShareCollector,
+    pub(crate) results: Arc<RootKeyAvailability>,
 }
 
 impl RootKeyMonitor {
     /// Runs the checks. Never returns.
-    pub(in crate::node) async fn run(self) {
+    pub(crate) async fn run(self) {
         tokio::join!(self.watch_file(), self.watch_services());
     }
 

@@ -12,11 +12,11 @@ use super::protection::KeyProtection;
 use super::root_key_file::{RootKeyLine, invalid, read};
 use super::root_key_monitor::RootKeySource;
 use super::unseal::{ConfigFile, UnsealServices, UnwrapRetry};
-use crate::config::ClusterConfig;
-use crate::node::error::NodeError;
+use crate::error::NodeError;
+use keswick_config::ClusterConfig;
 
 /// The root keys in configuration order, not yet unwrapped.
-pub(in crate::node) struct ConfiguredRootKeys {
+pub(crate) struct ConfiguredRootKeys {
     keys: Vec<RootKeyLine>,
     /// Name of the setting that provides the keys, for error messages.
     key_path: &'static str,
@@ -30,7 +30,7 @@ impl ConfiguredRootKeys {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if there is no root key, or one is invalid.
-    pub(in crate::node) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
+    pub(crate) fn load(cluster: &ClusterConfig) -> Result<Self, NodeError> {
         let source = &cluster.root_keys;
         Ok(Self {
             keys: read(source)?,
@@ -41,7 +41,7 @@ impl ConfiguredRootKeys {
     }
 
     /// Sets the file from which corrected unseal services are taken while the node waits for a root key.
-    pub(in crate::node) fn set_config_file(&mut self, file: ConfigFile) {
+    pub(crate) fn set_config_file(&mut self, file: ConfigFile) {
         self.services.config_file = Some(file);
     }
 
@@ -54,7 +54,7 @@ impl ConfiguredRootKeys {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if the keyring would be empty, or a required key can't be unwrapped.
-    pub(in crate::node) async fn keyring(
+    pub(crate) async fn keyring(
         &self,
         in_memory: Option<&Keyring>,
         used: &[RootKeyId],
@@ -116,7 +116,7 @@ impl ConfiguredRootKeys {
     }
 
     /// Returns whether any root key can be unlocked with key shares.
-    pub(in crate::node) fn have_shares(&self) -> bool {
+    pub(crate) fn have_shares(&self) -> bool {
         self.with_shares().next().is_some()
     }
 
@@ -175,11 +175,11 @@ impl ConfiguredRootKeys {
         }
     }
 
-    pub(in crate::node) fn ids(&self) -> Vec<RootKeyId> {
+    pub(crate) fn ids(&self) -> Vec<RootKeyId> {
         self.keys.iter().filter_map(RootKeyLine::id).collect()
     }
 
-    pub(in crate::node) fn protections(&self) -> Vec<KeyProtection> {
+    pub(crate) fn protections(&self) -> Vec<KeyProtection> {
         self.keys
             .iter()
             .filter_map(RootKeyLine::protection)
@@ -187,12 +187,12 @@ impl ConfiguredRootKeys {
     }
 
     /// Returns the IDs of the root keys that key shares can open.
-    pub(in crate::node) fn ids_with_shares(&self) -> Vec<RootKeyId> {
+    pub(crate) fn ids_with_shares(&self) -> Vec<RootKeyId> {
         self.with_shares().map(|(key, _)| key.id()).collect()
     }
 
     /// Describes what opens each root key on this node.
-    pub(in crate::node) fn describe(&self) -> Vec<String> {
+    pub(crate) fn describe(&self) -> Vec<String> {
         let services = self.services.names();
         self.protections()
             .iter()
@@ -206,7 +206,7 @@ impl ConfiguredRootKeys {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if there is no root key, or one can't be unwrapped in any way.
-    pub(in crate::node) async fn check(&self) -> Result<Vec<String>, NodeError> {
+    pub(crate) async fn check(&self) -> Result<Vec<String>, NodeError> {
         if self.keys.iter().all(|key| key.id().is_none()) {
             return Err(invalid(self.key_path, 1, RootKeyError::Missing));
         }
@@ -236,7 +236,7 @@ impl ConfiguredRootKeys {
     }
 
     /// Returns the sources of the root keys, for the periodic check that they would be available at a restart.
-    pub(in crate::node) fn restart_source(&self) -> RootKeySource {
+    pub(crate) fn restart_source(&self) -> RootKeySource {
         RootKeySource {
             file: self.file.clone(),
             keys: self.protections(),
@@ -248,9 +248,9 @@ impl ConfiguredRootKeys {
 #[cfg(test)]
 mod tests {
     use keswick_base::secret::SecretString;
+    use keswick_config::{KeySource, SharedSecretKind, SharedSecretLocation};
 
     use super::*;
-    use crate::config::{KeySource, SharedSecretKind, SharedSecretLocation};
 
     fn given(text: &str) -> Result<ConfiguredRootKeys, String> {
         let source = KeySource {

@@ -13,25 +13,25 @@ use keswick_keystore::StoreError;
 use keswick_keystore::wrapping::WrappingKey;
 use tokio::time::sleep;
 
-use crate::config;
-use crate::config::keystore::WrappingKeyConfig;
-use crate::node::error::NodeError;
-use crate::node::keystore::open::wrapping_key;
-use crate::node::startup::waiting::{NODE_WAITS, WaitLog};
+use crate::error::NodeError;
+use crate::keystore::open::wrapping_key;
+use crate::startup::waiting::{NODE_WAITS, WaitLog};
+use keswick_config as config;
+use keswick_config::keystore::WrappingKeyConfig;
 
 /// Maximum pause before a node retries unwrapping its root key. The first pause is `UNSEAL_PAUSE_MIN`.
 const UNSEAL_PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// The configuration file of a starting node.
 #[derive(Clone)]
-pub(in crate::node) struct ConfigFile {
+pub(crate) struct ConfigFile {
     path: PathBuf,
     watched: WatchedFiles,
 }
 
 impl ConfigFile {
     /// Starts watching the file at `path`. Must be called before the file is read.
-    pub(in crate::node) fn watch(path: &Path) -> Self {
+    pub(crate) fn watch(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
             watched: WatchedFiles::new(vec![path.to_owned()]),
@@ -41,7 +41,7 @@ impl ConfigFile {
 
 /// Whether to retry when a root key can't be unwrapped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::node) enum UnwrapRetry {
+pub(crate) enum UnwrapRetry {
     /// Retry until it succeeds. Used at startup, when the node can do nothing else.
     UntilSuccess,
     /// Try once. Used for reloads, which can keep the old configuration, and for interactive commands.
@@ -50,10 +50,10 @@ pub(in crate::node) enum UnwrapRetry {
 
 /// The configured unseal services by name. Clones share the clients.
 #[derive(Clone)]
-pub(in crate::node) struct UnsealServices {
+pub(crate) struct UnsealServices {
     services: Published<Vec<NamedService>>,
     /// The file from which corrected services are taken while the node waits for a root key.
-    pub(in crate::node) config_file: Option<ConfigFile>,
+    pub(crate) config_file: Option<ConfigFile>,
 }
 
 type NamedService = (String, Box<dyn WrappingKey>);
@@ -73,7 +73,7 @@ impl UnsealServices {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if a setting is invalid.
-    pub(in crate::node) fn new(configs: &[(String, WrappingKeyConfig)]) -> Result<Self, NodeError> {
+    pub(crate) fn new(configs: &[(String, WrappingKeyConfig)]) -> Result<Self, NodeError> {
         Ok(Self {
             services: Published::new(clients(configs)?),
             config_file: None,
@@ -85,17 +85,17 @@ impl UnsealServices {
     }
 
     /// Returns the names of the services.
-    pub(in crate::node) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.all().iter().map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns whether no service is configured.
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all().is_empty()
     }
 
     /// Returns whether this root key was wrapped by one of the configured unseal services.
-    pub(in crate::node) fn has_service_for(&self, wrapped: &WrappedRootKey) -> bool {
+    pub(crate) fn has_service_for(&self, wrapped: &WrappedRootKey) -> bool {
         let has_copy = |(name, _): &(String, _)| wrapped.ciphertext_for(name).is_some();
         self.all().iter().any(has_copy)
     }
@@ -105,7 +105,7 @@ impl UnsealServices {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if no service is configured, a chosen one is unknown, or a service fails.
-    pub(in crate::node) async fn wrap(
+    pub(crate) async fn wrap(
         &self,
         key: &RootKey,
         chosen: &[String],
@@ -137,10 +137,7 @@ impl UnsealServices {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] with the error of each service.
-    pub(in crate::node) async fn unwrap(
-        &self,
-        wrapped: &WrappedRootKey,
-    ) -> Result<RootKey, NodeError> {
+    pub(crate) async fn unwrap(&self, wrapped: &WrappedRootKey) -> Result<RootKey, NodeError> {
         let mut problems = Vec::new();
         for (name, service) in &*self.all() {
             match unwrap(name, &**service, wrapped).await {
@@ -164,7 +161,7 @@ impl UnsealServices {
     /// # Errors
     ///
     /// [`NodeError::Cluster`] if no configured service has wrapped the key.
-    pub(in crate::node) async fn unwrap_with_retries(
+    pub(crate) async fn unwrap_with_retries(
         &self,
         wrapped: &WrappedRootKey,
         on_wait: impl Fn(),
@@ -223,7 +220,7 @@ impl UnsealServices {
 
     /// Returns a warning for each service that can't start without one of the root keys `own`. After a power failure, the
     /// service and this cluster would wait for each other. Only covers services that have unwrapped a key.
-    pub(in crate::node) fn cycle_warnings(&self, own: &[RootKeyId]) -> Vec<String> {
+    pub(crate) fn cycle_warnings(&self, own: &[RootKeyId]) -> Vec<String> {
         let warning = |(name, service): &NamedService| {
             let id = service
                 .required_root_keys()
@@ -240,7 +237,7 @@ impl UnsealServices {
 
     /// Returns the IDs of the root keys without which no service can unwrap `wrapped`, as far as the services have
     /// reported them.
-    pub(in crate::node) fn required_root_keys(&self, wrapped: &WrappedRootKey) -> Vec<RootKeyId> {
+    pub(crate) fn required_root_keys(&self, wrapped: &WrappedRootKey) -> Vec<RootKeyId> {
         let services = self.all();
         let usable = services
             .iter()
@@ -259,7 +256,7 @@ impl UnsealServices {
 
     /// Tries to unwrap a root key with every unseal service. Returns whether a service or key shares can unlock the
     /// key, along with the errors from any failing services.
-    pub(in crate::node) async fn test(&self, wrapped: &WrappedRootKey) -> (bool, Vec<String>) {
+    pub(crate) async fn test(&self, wrapped: &WrappedRootKey) -> (bool, Vec<String>) {
         let (mut can_open, mut problems) = (wrapped.shares().is_some(), Vec::new());
         for (name, service) in &*self.all() {
             match unwrap(name, &**service, wrapped).await {

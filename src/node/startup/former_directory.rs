@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 /// Logs a warning if there is a former data directory next to `data_directory`.
-pub(in crate::node) fn warn_if_present(data_directory: &Path) {
+pub(crate) fn warn_if_present(data_directory: &Path) {
     if let Some(former) = find(data_directory) {
         tracing::warn!(
             "the former data directory '{0}' may have keys that the cluster lacks. Save them with \
@@ -18,12 +18,12 @@ pub(in crate::node) fn warn_if_present(data_directory: &Path) {
 }
 
 /// Returns a former data directory next to `data_directory`, including those that `kes cluster reset` has moved aside.
-pub(in crate::node) fn find_any(data_directory: &Path) -> Option<PathBuf> {
+pub(crate) fn find_any(data_directory: &Path) -> Option<PathBuf> {
     all(data_directory).into_iter().next()
 }
 
 /// Returns the former data directories next to `data_directory` that a node has used.
-pub(crate) fn with_data(data_directory: &Path) -> Vec<PathBuf> {
+pub fn with_data(data_directory: &Path) -> Vec<PathBuf> {
     let mut found = all(data_directory);
     found.retain(|directory| directory.join("node.json").try_exists().unwrap_or(true));
     found
@@ -42,12 +42,12 @@ fn all(data_directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the path for a snapshot of the former data directory in which the node `name` had the ID `id`.
-pub(crate) fn snapshot_path(data_directory: &Path, name: &str, id: u64) -> PathBuf {
+pub fn snapshot_path(data_directory: &Path, name: &str, id: u64) -> PathBuf {
     absolute(data_directory).with_file_name(format!("{name}-{id:016x}.snapshot"))
 }
 
 /// Returns the existing files that have a [`snapshot_path`].
-pub(crate) fn snapshots(data_directory: &Path, name: &str) -> Vec<PathBuf> {
+pub fn snapshots(data_directory: &Path, name: &str) -> Vec<PathBuf> {
     siblings(data_directory, |file| {
         let parts = file
             .strip_suffix(".snapshot")

@@ -9,22 +9,22 @@ use rustix::fs::{Access, access};
 use rustix::process::{getegid, geteuid};
 
 use super::writable::parent_of;
-use crate::node::error::NodeError;
+use crate::error::NodeError;
 
 /// Maximum duration of a search. A large directory on a network file system is checked only in part.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The files that a server opens for writing when it starts.
-pub(in crate::node) struct WrittenFiles {
+pub(crate) struct WrittenFiles {
     /// The data directory of a cluster node.
-    pub(in crate::node) data: Option<PathBuf>,
+    pub(crate) data: Option<PathBuf>,
     /// The current file of the audit log. The names of its other files begin with the name of this file.
-    pub(in crate::node) audit_log: Option<PathBuf>,
+    pub(crate) audit_log: Option<PathBuf>,
 }
 
 impl WrittenFiles {
     /// Returns a warning for each place with files that this user cannot write. Blocks.
-    pub(in crate::node) fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let needed = Access::READ_OK | Access::WRITE_OK;
         let data = self.data.as_deref();
         let data = data.and_then(|path| warning(path, &denied_files(path, needed, 2), "write"));
@@ -32,7 +32,7 @@ impl WrittenFiles {
     }
 
     /// Adds the [warnings](Self::warnings) to the `error` of a start, because they are its likely cause. Blocks.
-    pub(in crate::node) fn explain(&self, error: NodeError) -> NodeError {
+    pub(crate) fn explain(&self, error: NodeError) -> NodeError {
         match self.warnings() {
             warnings if warnings.is_empty() => error,
             warnings => NodeError::InaccessibleFiles(Box::new(error), warnings.join("; ")),
@@ -56,7 +56,7 @@ impl WrittenFiles {
 }
 
 /// Returns a warning if this user cannot read all key files in `directory`. Blocks.
-pub(in crate::node) fn unreadable_keys_warning(directory: &Path) -> Option<String> {
+pub(crate) fn unreadable_keys_warning(directory: &Path) -> Option<String> {
     warning(
         directory,
         &denied_files(directory, Access::READ_OK, 0),

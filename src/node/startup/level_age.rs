@@ -30,7 +30,7 @@ struct DirectoryState {
 /// Returns zero if the file that tracks this is missing or can't be written, or if the node was downgraded since its
 /// last start. Returns [`Duration::MAX`] if the node founded the cluster with this feature level, because it then has
 /// no upgrade that could be rolled back.
-pub(in crate::node) fn read(storage: &StorageHandle) -> Duration {
+pub(crate) fn read(storage: &StorageHandle) -> Duration {
     let path = storage.directory().join(FILE);
     let directory = DirectoryState {
         is_empty: storage.applied().load().last_applied.is_none(),

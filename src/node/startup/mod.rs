@@ -1,11 +1,11 @@
 //! What a node checks, records and waits for before it serves. Start with [`prepare`].
 
-pub(crate) mod former_directory;
-pub(super) mod inaccessible_files;
-pub(super) mod level_age;
-pub(super) mod prepare;
-pub(super) mod restart_check;
-pub(super) mod restarts;
-pub(super) mod server;
-pub(super) mod waiting;
-pub(super) mod writable;
+pub mod former_directory;
+pub(crate) mod inaccessible_files;
+pub(crate) mod level_age;
+pub(crate) mod prepare;
+pub(crate) mod restart_check;
+pub(crate) mod restarts;
+pub(crate) mod server;
+pub(crate) mod waiting;
+pub(crate) mod writable;

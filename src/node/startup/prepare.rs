@@ -19,24 +19,24 @@ use keswick_login::Logins;
 use keswick_telemetry::levels::Levels;
 use keswick_telemetry::slog::{Format, Severity};
 
-use crate::config::env::process_variable;
-use crate::config::telemetry::telemetry_from_environment;
-use crate::config::{self, Config, KeystoreConfig};
-use crate::node::cluster::PreparedCluster;
-use crate::node::dev::DevCredentials;
-use crate::node::error::NodeError;
-use crate::node::export::{self, TelemetryExportSettings};
-use crate::node::keystore::migration::StoreFingerprints;
-use crate::node::keystore::open::UnconnectedKeystore;
-use crate::node::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
-use crate::node::logs::{Telemetry, error_levels, format};
-use crate::node::secrets::protection::repetition;
-use crate::node::secrets::unseal::ConfigFile;
-use crate::node::tls::TlsSettings;
-use crate::node::{audit_log, config_summary, logins, policies, routes};
+use crate::cluster::PreparedCluster;
+use crate::dev::DevCredentials;
+use crate::error::NodeError;
+use crate::export::{self, TelemetryExportSettings};
+use crate::keystore::migration::StoreFingerprints;
+use crate::keystore::open::UnconnectedKeystore;
+use crate::keystore::{KeystoreOpening, PreparedKeyLocation, PreparedKeystore};
+use crate::logs::{Telemetry, error_levels, format};
+use crate::secrets::protection::repetition;
+use crate::secrets::unseal::ConfigFile;
+use crate::tls::TlsSettings;
+use crate::{audit_log, config_summary, logins, policies, routes};
+use keswick_config::env::process_variable;
+use keswick_config::telemetry::telemetry_from_environment;
+use keswick_config::{self as config, Config, KeystoreConfig};
 
 /// A validated configuration that is ready to be applied.
-pub(crate) struct PreparedConfig {
+pub struct PreparedConfig {
     /// The configured listen address, if any.
     pub address: Option<String>,
     /// The admin's identity, for the banner.
@@ -49,50 +49,50 @@ pub(crate) struct PreparedConfig {
     pub format: Format,
     /// Warnings about the configuration.
     pub warnings: Vec<String>,
-    pub(in crate::node) keystore: PreparedKeystore,
+    pub(crate) keystore: PreparedKeystore,
     /// The keystore of a development server, whose keys this node must rotate and purge.
-    pub(in crate::node) in_memory: Option<InMemoryKeyStore>,
+    pub(crate) in_memory: Option<InMemoryKeyStore>,
     /// Settings of the audit log, if it is enabled.
-    pub(in crate::node) audit: Option<AuditLogSettings>,
-    pub(in crate::node) tls: TlsState,
+    pub(crate) audit: Option<AuditLogSettings>,
+    pub(crate) tls: TlsState,
     /// The settings from which `tls` was loaded. `None` for a development server, which has no TLS files.
-    pub(in crate::node) tls_settings: Option<TlsSettings>,
-    pub(in crate::node) policies: PolicySet,
-    pub(in crate::node) routes: RouteSettingsTable,
+    pub(crate) tls_settings: Option<TlsSettings>,
+    pub(crate) policies: PolicySet,
+    pub(crate) routes: RouteSettingsTable,
     /// Additional listen addresses, for the Vault transit and AWS KMS APIs.
-    pub(in crate::node) other_addresses: Vec<(String, PortApis)>,
-    pub(in crate::node) expiry: ExpirySettings,
-    pub(in crate::node) predefined_keys: Vec<String>,
+    pub(crate) other_addresses: Vec<(String, PortApis)>,
+    pub(crate) expiry: ExpirySettings,
+    pub(crate) predefined_keys: Vec<String>,
     /// The creator to record for predefined keys.
-    pub(in crate::node) creator: KeyCreationSettings,
-    pub(in crate::node) exports: TelemetryExportSettings,
+    pub(crate) creator: KeyCreationSettings,
+    pub(crate) exports: TelemetryExportSettings,
     /// Maximum number of keys that get their own usage metrics.
-    pub(in crate::node) metric_keys: usize,
-    pub(in crate::node) summary: ConfigSummary,
+    pub(crate) metric_keys: usize,
+    pub(crate) summary: ConfigSummary,
     /// Path of the configuration file. `None` for a development server, and for a reload.
-    pub(in crate::node) path: Option<PathBuf>,
+    pub(crate) path: Option<PathBuf>,
 }
 
 /// The settings of a running node on which the preparation of its next configuration depends.
 #[derive(Clone)]
-pub(crate) struct AppliedSettings {
+pub struct AppliedSettings {
     /// Start of the process, which is the creation time of the configured policies.
-    pub(in crate::node) started_at: Timestamp,
-    pub(in crate::node) keystore: StoreFingerprints,
+    pub(crate) started_at: Timestamp,
+    pub(crate) keystore: StoreFingerprints,
     /// `None` for a development server, which has no TLS files.
-    pub(in crate::node) tls: Option<TlsSettings>,
+    pub(crate) tls: Option<TlsSettings>,
     /// The additional addresses that the node listens on.
-    pub(in crate::node) other_addresses: Vec<(String, PortApis)>,
+    pub(crate) other_addresses: Vec<(String, PortApis)>,
 }
 
 /// The parts of a configuration other than the keystore. Building them reads files, but opens no keystore or socket.
-pub(in crate::node) struct NonKeystoreConfig {
-    pub(in crate::node) tls: TlsState,
-    pub(in crate::node) policies: PolicySet,
-    pub(in crate::node) cluster: Option<PreparedCluster>,
-    pub(in crate::node) logins: Logins,
+pub(crate) struct NonKeystoreConfig {
+    pub(crate) tls: TlsState,
+    pub(crate) policies: PolicySet,
+    pub(crate) cluster: Option<PreparedCluster>,
+    pub(crate) logins: Logins,
     /// Warnings about the configuration.
-    pub(in crate::node) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl NonKeystoreConfig {
@@ -101,7 +101,7 @@ impl NonKeystoreConfig {
     /// # Errors
     ///
     /// [`NodeError`] if the TLS files, policies, logins, predefined key names or cluster settings are invalid.
-    pub(in crate::node) fn of(
+    pub(crate) fn of(
         config: &Config,
         tls: &TlsSettings,
         started_at: Timestamp,
@@ -159,10 +159,7 @@ impl PreparedConfig {
     /// # Errors
     ///
     /// [`NodeError`] if the configuration is invalid or the keystore can't be opened.
-    pub(crate) async fn load_to_start(
-        path: &Path,
-        telemetry: &Telemetry,
-    ) -> Result<Self, NodeError> {
+    pub async fn load_to_start(path: &Path, telemetry: &Telemetry) -> Result<Self, NodeError> {
         let file = ConfigFile::watch(path);
         let config = config::load(path)?;
         telemetry.configure(error_levels(&config), format(&config));
@@ -182,7 +179,7 @@ impl PreparedConfig {
     ///
     /// [`NodeError`] if the configuration is invalid, or has another keystore that can't be opened. Nothing is changed
     /// in that case.
-    pub(crate) async fn load(path: &Path, applied: &AppliedSettings) -> Result<Self, NodeError> {
+    pub async fn load(path: &Path, applied: &AppliedSettings) -> Result<Self, NodeError> {
         let file = ConfigFile::watch(path);
         Self::of(config::load(path)?, file, applied.started_at, Some(applied)).await
     }
@@ -280,10 +277,7 @@ impl PreparedConfig {
     /// # Errors
     ///
     /// [`NodeError`] if the certificate is not usable.
-    pub(crate) fn development(
-        dev: DevCredentials,
-        started_at: Timestamp,
-    ) -> Result<Self, NodeError> {
+    pub fn development(dev: DevCredentials, started_at: Timestamp) -> Result<Self, NodeError> {
         let admin = dev.api_key.identity();
         let telemetry = telemetry_from_environment(&process_variable)?;
         let store = InMemoryKeyStore::new(KeyLifecycleSettings::default())
@@ -327,7 +321,7 @@ impl PreparedConfig {
     }
 
     /// Returns the kind and location of the keystore, for the startup banner.
-    pub(crate) fn store_description(&self) -> StoreDescription {
+    pub fn store_description(&self) -> StoreDescription {
         self.keystore.store.describe()
     }
 }
@@ -356,7 +350,7 @@ fn skipped_pem_warnings(config: &Config) -> Vec<String> {
 }
 
 /// Returns the creator to record for predefined keys.
-pub(in crate::node) fn key_creator(config: &Config) -> KeyCreationSettings {
+pub(crate) fn key_creator(config: &Config) -> KeyCreationSettings {
     KeyCreationSettings {
         admin: config.admin.to_string(),
         clients_key: config.aws_kms.clients_key.clone(),

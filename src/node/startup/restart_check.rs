@@ -16,12 +16,12 @@ use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_raft::RaftHandle;
 use keswick_wire::diagnosis::ConfiguredSecrets;
 
-use crate::config::{self, Config, KeystoreConfig, SharedSecretLocation};
-use crate::node::secrets::join_secrets::JoinSecrets;
-use crate::node::secrets::protection::{KeyProtection, repetition};
-use crate::node::secrets::root_key_file::read_protections;
-use crate::node::tls::TlsSettings;
-use crate::node::{logins, policies, routes};
+use crate::secrets::join_secrets::JoinSecrets;
+use crate::secrets::protection::{KeyProtection, repetition};
+use crate::secrets::root_key_file::read_protections;
+use crate::tls::TlsSettings;
+use crate::{logins, policies, routes};
+use keswick_config::{self as config, Config, KeystoreConfig, SharedSecretLocation};
 
 /// How often a server looks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,11 +43,7 @@ struct FileCheck {
 }
 
 /// Keeps `health` up to date for the configuration file at `path`. `raft` is `None` for a standalone server.
-pub(in crate::node) async fn monitor(
-    path: PathBuf,
-    raft: Option<RaftHandle>,
-    health: Arc<ConfigHealth>,
-) {
+pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc<ConfigHealth>) {
     let mut last: Option<FileCheck> = None;
     loop {
         let _ = tokio::time::timeout(CHECK_INTERVAL, health.until_check_is_requested()).await;

@@ -16,14 +16,14 @@ const FILE: &str = "restarts";
 const RESTARTS_MAX: usize = 20;
 
 /// The restart history of a running node.
-pub(in crate::node) struct RestartRecord {
+pub(crate) struct RestartRecord {
     path: PathBuf,
-    pub(in crate::node) history: RestartHistory,
+    pub(crate) history: RestartHistory,
 }
 
 impl RestartRecord {
     /// Records that the node with the data directory `data` has started. Logs if its previous run had no shutdown.
-    pub(in crate::node) async fn record_start(data: &Path) -> Self {
+    pub(crate) async fn record_start(data: &Path) -> Self {
         let path = data.join(FILE);
         let stored = tokio::fs::read(&path).await.unwrap_or_default();
         let history = serde_json::from_slice(&stored).map(|mut history: RestartHistory| {
@@ -54,7 +54,7 @@ impl RestartRecord {
     }
 
     /// Records that the node was shut down on request.
-    pub(in crate::node) async fn record_shutdown(&self) {
+    pub(crate) async fn record_shutdown(&self) {
         self.write(false).await;
     }
 

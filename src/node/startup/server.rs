@@ -31,11 +31,11 @@ use keswick_keystore::{
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::node::error::NodeError;
-use crate::node::run::serve;
+use crate::error::NodeError;
+use crate::run::serve;
 
 /// What blocks the startup of a node.
-pub(in crate::node) enum BlockedStartup {
+pub(crate) enum BlockedStartup {
     /// The node of a cluster lacks its root key or disk space. The collector has the details.
     Cluster(KeyShareCollector),
     /// The keystore of a single server is unavailable.
@@ -43,7 +43,7 @@ pub(in crate::node) enum BlockedStartup {
 }
 
 /// HTTPS server of a node whose startup is blocked. Stops when dropped, or gracefully with [`Self::stop`].
-pub(in crate::node) struct StartupServer {
+pub(crate) struct StartupServer {
     ingress: Addr<IngressActor>,
     draining: DrainSignal,
 }
@@ -55,7 +55,7 @@ impl StartupServer {
     /// # Errors
     ///
     /// [`NodeError::System`] if the socket can't be used.
-    pub(in crate::node) fn start(
+    pub(crate) fn start(
         listener: &TcpListener,
         tls: Published<TlsState>,
         policies: &PolicySet,
@@ -89,7 +89,7 @@ impl StartupServer {
     }
 
     /// Drains the requests in flight and stops accepting connections. New clients are then served by the started node.
-    pub(in crate::node) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.draining.begin();
         let (reply, drained) = oneshot::channel();
         if self.ingress.try_send(Drain { reply }).is_ok() {

@@ -10,7 +10,7 @@ use keswick_keystore::KeyStore;
 use keswick_keystore::connecting::ConnectingKeyStore;
 use tokio::time::{Instant, sleep};
 
-use crate::node::error::NodeError;
+use crate::error::NodeError;
 
 /// Pause between two attempts to use something that is unavailable.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -20,13 +20,13 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Logs why a node is waiting: the first error, and then one error in each `REMINDER_INTERVAL`.
 #[derive(Default)]
-pub(in crate::node) struct WaitLog {
+pub(crate) struct WaitLog {
     logged_at: Option<Instant>,
 }
 
 impl WaitLog {
     /// Logs `error` and what the node does about it, unless an error was logged recently.
-    pub(in crate::node) fn record(&mut self, error: &NodeError, consequence: &str) {
+    pub(crate) fn record(&mut self, error: &NodeError, consequence: &str) {
         if self
             .logged_at
             .is_none_or(|at| at.elapsed() >= REMINDER_INTERVAL)
@@ -38,14 +38,14 @@ impl WaitLog {
 }
 
 /// Text for the log of a node that can't finish its start.
-pub(in crate::node) const NODE_WAITS: &str = "the node waits, and serves nothing until then";
+pub(crate) const NODE_WAITS: &str = "the node waits, and serves nothing until then";
 
 /// Repeats `attempt` for as long as it fails with a transient error, and passes each of these errors to `on_wait`.
 ///
 /// # Errors
 ///
 /// The first error that is not transient.
-pub(in crate::node) async fn retry_while_unavailable<T>(
+pub(crate) async fn retry_while_unavailable<T>(
     attempt: impl AsyncFn() -> Result<T, NodeError>,
     on_wait: impl Fn(&NodeError),
 ) -> Result<T, NodeError> {
@@ -67,7 +67,7 @@ pub(in crate::node) async fn retry_while_unavailable<T>(
 ///
 /// A task repeats `connect` after any error, until the returned keystore is dropped. The node is running by then, and may
 /// be needed for other work.
-pub(in crate::node) fn connect_in_background<F>(
+pub(crate) fn connect_in_background<F>(
     store: Arc<dyn KeyStore>,
     mut error: NodeError,
     connect: impl Fn() -> F + Send + 'static,

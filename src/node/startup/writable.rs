@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::fs::{Access, access};
 
 /// Checks that files can be created in `directory`. Fails with the error that creating a file would cause.
-pub(in crate::node) fn check_directory(directory: &Path) -> io::Result<()> {
+pub(crate) fn check_directory(directory: &Path) -> io::Result<()> {
     match directory.metadata()?.is_dir() {
         true => Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?),
         false => Err(io::ErrorKind::NotADirectory.into()),
@@ -14,7 +14,7 @@ pub(in crate::node) fn check_directory(directory: &Path) -> io::Result<()> {
 }
 
 /// Checks that files can be created in `directory`. If it doesn't exist, checks its nearest existing ancestor instead.
-pub(in crate::node) fn check_created_directory(directory: &Path) -> io::Result<()> {
+pub(crate) fn check_created_directory(directory: &Path) -> io::Result<()> {
     let mut place = directory;
     loop {
         match check_directory(place) {
@@ -27,7 +27,7 @@ pub(in crate::node) fn check_created_directory(directory: &Path) -> io::Result<(
 }
 
 /// Returns the directory that contains `path`, or `.` if `path` has no parent.
-pub(in crate::node) fn parent_of(path: &Path) -> &Path {
+pub(crate) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),

@@ -1,7 +1,7 @@
 //! Tests of the usage error messages and the flag syntax.
 
 use super::*;
-use crate::cli::args::{Command, IdentityCommand, KeyCommand, When};
+use crate::args::{Command, IdentityCommand, KeyCommand, When};
 
 fn read(line: &str) -> Result<Cli, Failure> {
     let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::args::ConnectionFlags;
+use crate::args::ConnectionFlags;
 
 /// The commands under `kes cluster site`.
 #[derive(Subcommand)]
-pub(in crate::cli) enum SiteCommand {
+pub(crate) enum SiteCommand {
     Switch(SwitchArgs),
     TakeOver(TakeOverArgs),
     Rejoin(RejoinArgs),
@@ -17,7 +17,7 @@ pub(in crate::cli) enum SiteCommand {
 
 /// The flags that decide whether a plan is carried out.
 #[derive(Args)]
-pub(in crate::cli) struct PlanFlags {
+pub(crate) struct PlanFlags {
     /// Only show the plan
     #[arg(long, conflicts_with = "yes")]
     pub(super) dry_run: bool,
@@ -36,7 +36,7 @@ pub(in crate::cli) struct PlanFlags {
                   can keep using every node.\n\n\
                   Examples:\n    $ kes cluster site switch west"
 )]
-pub(in crate::cli) struct SwitchArgs {
+pub(crate) struct SwitchArgs {
     #[command(flatten)]
     pub(super) plan: PlanFlags,
     #[command(flatten)]
@@ -52,7 +52,7 @@ pub(in crate::cli) struct SwitchArgs {
                   keep running. Changes that have not reached this site are missing until you merge them.\n\n\
                   Examples:\n    $ kes cluster site take-over --config /etc/kes/config.yml"
 )]
-pub(in crate::cli) struct TakeOverArgs {
+pub(crate) struct TakeOverArgs {
     /// Configuration file of the stopped node
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
@@ -75,7 +75,7 @@ pub(in crate::cli) struct TakeOverArgs {
                   Then it lists the keys, policies and identities that differ, but merges nothing.\n\n\
                   Examples:\n    $ kes cluster site rejoin --server node4.example.org:7373 --config /etc/kes/config.yml"
 )]
-pub(in crate::cli) struct RejoinArgs {
+pub(crate) struct RejoinArgs {
     /// Configuration file of the stopped node
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
@@ -93,7 +93,7 @@ pub(in crate::cli) struct RejoinArgs {
                   keys, creates and rotations get 503, so that no name or version number is used twice.\n\n\
                   Examples:\n    $ kes cluster site end-takeover"
 )]
-pub(in crate::cli) struct EndTakeoverArgs {
+pub(crate) struct EndTakeoverArgs {
     /// End the takeover even if old data has keys that the cluster lacks, or was not compared
     #[arg(short, long)]
     pub(super) force: bool,

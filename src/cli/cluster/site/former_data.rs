@@ -9,9 +9,9 @@ use keswick_wire::cluster::ClusterStatus;
 use keswick_wire::diagnosis::{FormerSnapshot, MemberFacts};
 
 use super::print_line;
-use crate::cli::failure::Failure;
-use crate::cli::terminal::output::shell_word;
-use crate::cli::wait::{NotYet, wait_until};
+use crate::failure::Failure;
+use crate::terminal::output::shell_word;
+use crate::wait::{NotYet, wait_until};
 
 /// Time within which the members must catch up, and compare their old data.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(120);

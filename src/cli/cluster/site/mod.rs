@@ -2,7 +2,7 @@
 //!
 //! Each command derives its steps from the current state, so it can be repeated after an interruption.
 
-pub(in crate::cli) mod args;
+pub(crate) mod args;
 mod former_data;
 mod rejoin;
 mod switch;
@@ -12,13 +12,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use keswick_client::Client;
+use keswick_config::{self as config, ClusterConfig};
 use keswick_wire::cluster::{ClusterHealth, ClusterStatus, MemberStatus};
 
 use self::args::{PlanFlags, SiteCommand};
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{Output, is_interactive_session};
-use crate::cli::terminal::question::prompt_yes_no;
-use crate::config::{self, ClusterConfig};
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{Output, is_interactive_session};
+use crate::terminal::question::prompt_yes_no;
 
 /// Runs `kes cluster site`.
 pub(super) async fn run(command: &SiteCommand) -> Result<(), Failure> {

@@ -13,14 +13,14 @@ use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus, MergeSumma
 use super::args::RejoinArgs;
 use super::former_data::{compared_facts, print_differences};
 use super::{config_with_site, current_status, print_line, rejected_leader};
-use crate::cli::args::positional::Arguments;
-use crate::cli::cluster::{required_config, reset, snapshot};
-use crate::cli::connect;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{Output, print_labeled_error, shell_word};
-use crate::cli::wait::{NotYet, wait_until};
-use crate::config::ClusterConfig;
-use crate::node::{RecoveryMode, former_directory, recover};
+use crate::args::positional::Arguments;
+use crate::cluster::{required_config, reset, snapshot};
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{Output, print_labeled_error, shell_word};
+use crate::wait::{NotYet, wait_until};
+use keswick_config::ClusterConfig;
+use keswick_node::{RecoveryMode, former_directory, recover};
 
 /// Time within which the operator must start the node.
 const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -144,7 +144,7 @@ async fn set_data_aside(client: &Client, node: &ClusterConfig) -> Result<bool, F
 async fn save_former_data(config: &Path, node: &ClusterConfig) -> Result<(), Failure> {
     // The search below finds nothing in a directory that can't be listed.
     let parent = parent_of(&node.path);
-    std::fs::read_dir(parent).map_err(crate::cli::files::failed("list", parent))?;
+    std::fs::read_dir(parent).map_err(crate::files::failed("list", parent))?;
     let mut result = Ok(());
     for directory in former_directory::with_data(&node.path) {
         // One unreadable directory must not keep the others from being saved.

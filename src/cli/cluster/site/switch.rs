@@ -9,12 +9,12 @@ use keswick_wire::cluster::{ClusterStatus, MemberStatus};
 
 use super::args::SwitchArgs;
 use super::{current_status, has_quorum, print_line};
-use crate::cli::args::positional::Arguments;
-use crate::cli::cluster::warn_about_voters;
-use crate::cli::connect;
-use crate::cli::failure::Failure;
-use crate::cli::terminal::output::quote;
-use crate::cli::wait::{NotYet, wait_until};
+use crate::args::positional::Arguments;
+use crate::cluster::warn_about_voters;
+use crate::connect;
+use crate::failure::Failure;
+use crate::terminal::output::quote;
+use crate::wait::{NotYet, wait_until};
 
 /// Time within which each step must succeed. A step is repeated during an election or another membership change.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3 * 60);

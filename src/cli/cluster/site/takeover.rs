@@ -10,13 +10,13 @@ use keswick_wire::cluster::ClusterStatus;
 use super::args::{EndTakeoverArgs, TakeOverArgs};
 use super::former_data::{compared_facts, print_differences};
 use super::{config_with_site, current_status, print_line};
-use crate::cli::args::positional::Arguments;
-use crate::cli::cluster::required_config;
-use crate::cli::connect;
-use crate::cli::failure::{Failure, OrFailure};
-use crate::cli::terminal::output::{print_labeled_error, shell_word};
-use crate::config::ClusterConfig;
-use crate::node::{RecoveryMode, RecoveryPreview, recover};
+use crate::args::positional::Arguments;
+use crate::cluster::required_config;
+use crate::connect;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{print_labeled_error, shell_word};
+use keswick_config::ClusterConfig;
+use keswick_node::{RecoveryMode, RecoveryPreview, recover};
 
 pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site take-over";

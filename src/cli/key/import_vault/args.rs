@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::cli::args::flags::ConnectionFlags;
+use crate::args::flags::ConnectionFlags;
 
 /// Arguments of `kes key import-vault`.
 #[derive(Args)]
-pub(in crate::cli) struct ImportVaultArgs {
+pub(crate) struct ImportVaultArgs {
     /// Address of Vault or OpenBao
     #[arg(long, value_name = "URL")]
     pub(super) from: Option<String>,

@@ -18,10 +18,10 @@ use keswick_providers::vault::TransitSource;
 
 use self::args::ImportVaultArgs;
 use self::copy::{Copier, CopyError};
-use crate::cli::failure::Failure;
-use crate::cli::glob::Glob;
-use crate::cli::terminal::output::{Output, print_note, quote};
-use crate::cli::{connect, files};
+use crate::failure::Failure;
+use crate::glob::Glob;
+use crate::terminal::output::{Output, print_note, quote};
+use crate::{connect, files};
 
 const COMMAND: &str = "kes key import-vault";
 

@@ -6,7 +6,7 @@ use keswick_base::limits::METADATA_STARTUP_TIMEOUT;
 use keswick_providers::gcp::{AmbientCredentials, GcpSettings, ServiceAccount};
 
 use super::env_variable;
-use crate::config::keystore::GcpConfig;
+use keswick_config::keystore::GcpConfig;
 
 pub(super) fn settings(config: GcpConfig) -> GcpSettings {
     let account = ServiceAccount {
@@ -42,10 +42,10 @@ mod tests {
     use aws_lc_rs::encoding::AsDer as _;
     use aws_lc_rs::rsa::{KeyPair, KeySize};
     use keswick_base::text::base64;
+    use keswick_config as config;
     use keswick_test_services::server::{FakeResponse, FakeServer};
 
-    use crate::config;
-    use crate::node::keystore::open::open;
+    use crate::keystore::open::open;
 
     const DOCUMENT: &str = include_str!("../../../docs/deploy/keystores.md");
 

@@ -1,4 +1,4 @@
-//! The command-line interface, with one folder for each command. No other module depends on this one.
+//! The command-line interface, with one folder for each command. Start with [`run`].
 //!
 //! * `args` lists the commands, and parses them by the rules of MinIO KES.
 //! * `connect` builds a client from the environment.
@@ -42,11 +42,11 @@ use std::future::Future;
 use std::process::ExitCode;
 
 pub(crate) use args::ServerArgs;
+use keswick_node::harden;
+
 use args::{Cli, Command};
 use failure::Failure;
 use terminal::output::Output;
-
-use crate::node::harden;
 
 /// Runs the command given in the process arguments and returns the exit code: 0 for success, 1 for an error, 2 for
 /// help, 3 for a migration that left out keys.

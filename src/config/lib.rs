@@ -3,23 +3,23 @@
 //! `node` parses YAML into a tree that keeps line numbers and spelling, and `reader` provides typed access to that
 //! tree. `file` holds the settings as written, and `resolve` validates them and builds the `Config`.
 //!
-//! This module opens no connections. Parsing opens no other files, except to check that the token file of
+//! This crate opens no connections. Parsing opens no other files, except to check that the token file of
 //! `keystore.vault.kubernetes` is readable. The root keys of a cluster are read later, through [`KeySource::read`],
 //! when the node starts.
 
-pub(crate) mod audit;
+pub mod audit;
 mod aws_kms;
 mod cache;
-pub(crate) mod cluster;
-pub(crate) mod edit;
-pub(crate) mod env;
-pub(crate) mod error;
+pub mod cluster;
+pub mod edit;
+pub mod env;
+pub mod error;
 mod file;
 mod identities;
 mod ineffective;
-pub(crate) mod keystore;
+pub mod keystore;
 mod lenient_yaml;
-pub(crate) mod level;
+pub mod level;
 mod listing;
 mod login;
 mod look_alikes;
@@ -28,7 +28,7 @@ mod reader;
 mod resolve;
 mod secret_files;
 mod section;
-pub(crate) mod telemetry;
+pub mod telemetry;
 #[cfg(test)]
 mod tests;
 mod transit;
@@ -43,22 +43,22 @@ use keswick_base::text::decoding;
 use keswick_telemetry::levels::Module;
 use zeroize::Zeroizing;
 
-pub(crate) use audit::AuditConfig;
-pub(crate) use aws_kms::AwsKmsConfig;
-pub(crate) use cache::CacheConfig;
-pub(crate) use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
-pub(crate) use error::ConfigError;
-pub(crate) use keystore::KeystoreConfig;
-pub(crate) use level::LogLevel;
-pub(crate) use node::YamlSubtreeFingerprint;
-pub(crate) use telemetry::{ExportConfig, TelemetryConfig};
-pub(crate) use transit::TransitConfig;
+pub use audit::AuditConfig;
+pub use aws_kms::AwsKmsConfig;
+pub use cache::CacheConfig;
+pub use cluster::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
+pub use error::ConfigError;
+pub use keystore::KeystoreConfig;
+pub use level::LogLevel;
+pub use node::YamlSubtreeFingerprint;
+pub use telemetry::{ExportConfig, TelemetryConfig};
+pub use transit::TransitConfig;
 
 /// Maximum size of a configuration file. Enough for tens of thousands of policies.
-pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
+pub const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// The validated configuration. Doesn't implement `Debug` because it contains secrets.
-pub(crate) struct Config {
+pub struct Config {
     /// Listen address as `IP:PORT`. Validated only at server startup, because the command line can override it.
     pub address: Option<String>,
     /// Identity of the admin, who is allowed to do everything.
@@ -103,7 +103,7 @@ pub(crate) struct Config {
 }
 
 /// Settings of the `migrate` section.
-pub(crate) struct MigrateConfig {
+pub struct MigrateConfig {
     /// The keystore that keys are migrated from.
     pub from: KeystoreConfig,
     /// Fingerprint of the `migrate.from` section.
@@ -111,7 +111,7 @@ pub(crate) struct MigrateConfig {
 }
 
 /// Settings of the `tls` section.
-pub(crate) struct TlsConfig {
+pub struct TlsConfig {
     /// File with the private key.
     pub key: PathBuf,
     /// File with the certificate and its chain.
@@ -132,7 +132,7 @@ pub(crate) struct TlsConfig {
 }
 
 /// A policy from the `policy` section.
-pub(crate) struct PolicyConfig {
+pub struct PolicyConfig {
     /// Name of the policy.
     pub name: String,
     /// Allow rules.
@@ -144,7 +144,7 @@ pub(crate) struct PolicyConfig {
 }
 
 /// Settings for one route, from the `api` section.
-pub(crate) struct RouteConfig {
+pub struct RouteConfig {
     /// Path of the route. Ends with a slash if the route takes an argument.
     pub path: String,
     /// Whether the route is accessible without authentication. Ignored for routes that could reveal a key.
@@ -154,7 +154,7 @@ pub(crate) struct RouteConfig {
 }
 
 /// Settings of the `log` section.
-pub(crate) struct LogConfig {
+pub struct LogConfig {
     /// Minimum level for the error log.
     pub error: LogLevel,
     /// Per-module overrides of the error log level.
@@ -167,7 +167,7 @@ pub(crate) struct LogConfig {
 
 /// Console format of log records. MinIO KES only supports text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum LogFormat {
+pub enum LogFormat {
     /// `time=... level=INFO msg="..."`.
     #[default]
     Text,
@@ -180,7 +180,7 @@ pub(crate) enum LogFormat {
 /// # Errors
 ///
 /// Fails if the file can't be read or [`parse`] rejects it.
-pub(crate) fn load(path: &Path) -> Result<Config, ConfigError> {
+pub fn load(path: &Path) -> Result<Config, ConfigError> {
     let failed = |verb| {
         move |source| ConfigError::Read {
             verb,
@@ -203,7 +203,7 @@ pub(crate) fn load(path: &Path) -> Result<Config, ConfigError> {
 ///
 /// Returns the first error in this order: YAML syntax, `version`, a missing variable, type errors (reported together),
 /// and invalid sections. Sections are checked in the same order as in MinIO KES.
-pub(crate) fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
+pub fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
     if yaml.len() > FILE_BYTES_MAX {
         return Err(ConfigError::TooLarge {
             limit: FILE_BYTES_MAX,

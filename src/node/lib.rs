@@ -1,0 +1,42 @@
+//! Builds a node from its configuration, layer by layer, reloads it, and shuts it down.
+//!
+//! Start with [`PreparedConfig`], which checks and loads all sections of the configuration, and [`Node`], which starts and
+//! reloads them in order. `offline` has the commands that work on the files of a stopped node.
+
+mod actor_reply;
+mod audit_log;
+mod cluster;
+mod config_summary;
+mod dev;
+mod error;
+mod export;
+pub mod keystore;
+mod listen;
+mod logins;
+mod logs;
+mod offline;
+mod policies;
+mod pulse;
+mod resources;
+mod routes;
+mod run;
+mod runtime;
+mod secrets;
+mod startup;
+mod tls;
+
+pub use self::startup::former_directory;
+pub use dev::{DevCredentials, local_addresses};
+pub use error::NodeError;
+pub use listen::{DEFAULT_ADDRESS, listen_address};
+pub use logs::Telemetry;
+pub use offline::check::check;
+pub use offline::recover::{RecoveryMode, RecoveryPreview, recover};
+pub use offline::root_keys::{OpenedRootKey, RootKeySettings};
+pub use offline::snapshot_file::{open_snapshot, open_snapshot_file};
+pub use run::{AppliedReload, FatalFailure, Node};
+pub use runtime::run_system;
+pub use secrets::hardening::{EnabledProtections, harden};
+pub use secrets::protection::{KeyProtection, service_list};
+pub use secrets::root_key_file::RootKeyFile;
+pub use startup::prepare::PreparedConfig;
