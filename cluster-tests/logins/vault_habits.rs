@@ -144,5 +144,6 @@ async fn messages_name_the_mistake_and_no_secret() {
     proxy
         .write_all(b"PROXY TCP4 127.0.0.1 127.0.0.1 1 2\r\n")
         .expect("sent");
+    std::io::copy(&mut proxy, &mut std::io::sink()).expect("an orderly close");
     server.until_logged(&["PROXY protocol"]);
 }

@@ -27,6 +27,8 @@ const REQUEST_PREFIXES: [&[u8; 5]; 6] =
 /// For plain HTTP, responds to the client and returns a TLS error with [`REASON`]. Also returns I/O errors.
 pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<TcpStream> {
     if matches!(&first, b"PROXY" | b"\r\n\r\n\0") {
+        // Read the header, because closing a socket with unread data would reset the connection.
+        let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await?;
         return Err(io::Error::other(rustls::Error::General(
             PROXY_REASON.to_owned(),
         )));
