@@ -100,7 +100,7 @@ const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
 /// The only places that may read environment variables.
 const ENVIRONMENT: &[&str] = &[
     "base/build.rs",
-    "base/os/http_proxy.rs",
+    "http_client/http_proxy.rs",
     "config/env.rs",
     "cli/",
     "telemetry/",

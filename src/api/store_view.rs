@@ -192,9 +192,9 @@ fn timestamp_from_now(seconds: i64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use keswick_http_client::{CircuitPhase, CircuitView};
     use keswick_keys::gateway::{CallOutcome, Failure, HealthView};
     use keswick_keystore::StoreDescription;
-    use keswick_keystore::remote::{CircuitPhase, CircuitView};
 
     use super::*;
 

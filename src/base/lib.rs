@@ -4,6 +4,7 @@
 //! through which actors share their state. Start with [`name`].
 
 pub mod clock;
+pub mod cluster_error;
 pub mod identity;
 pub mod limits;
 pub mod log_throttle;

@@ -78,12 +78,6 @@ pub enum ClientError {
         /// Why the address is invalid.
         reason: String,
     },
-    /// The private key doesn't match the certificate.
-    #[error("tls: private key does not match public key")]
-    KeyMismatch,
-    /// The credentials cannot be used.
-    #[error("tls: {0}")]
-    InvalidCredentials(String),
     /// The call needs exactly one server, but several are configured.
     #[error("kes: the operation requires a single server, but {count} are configured")]
     SeveralServers {
@@ -124,9 +118,9 @@ pub enum ClientError {
     /// The client cannot be set up.
     #[error("kes: failed to set up the client: {0}")]
     Setup(String),
-    /// A file with certificates or a private key is unreadable or invalid.
-    #[error("{0}")]
-    TlsFile(String),
+    /// The credentials or the trusted certificates cannot be used.
+    #[error(transparent)]
+    TlsSetup(#[from] keswick_http_client::tls::TlsError),
 }
 
 impl ClientError {

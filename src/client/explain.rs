@@ -4,8 +4,8 @@ use std::error::Error as StdError;
 use std::io;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::os::http_proxy;
 use keswick_crypto::tls::system_roots;
+use keswick_http_client::http_proxy;
 use reqwest::Method;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 

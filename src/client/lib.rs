@@ -1,31 +1,24 @@
-//! KES API client. Used by the command line, and by edge servers, whose keystore is another KES server.
+//! Client of the KES API, for the command line and the provider for Kubernetes.
 //!
 //! Requests, retries and server selection follow the official client, with two differences: a request is never resent
 //! without its body, and a name can't change the route of a request.
 //!
-//! Start with [`Client`]. Two commands build on it: [`diagnosis`] has the rules of `kes diagnose`, and [`kubernetes_kms`] is
-//! the KMS plugin for Kubernetes.
+//! Start with [`Client`].
 
-pub mod diagnosis;
-pub mod kubernetes_kms;
 mod limits;
 mod survey;
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_server;
 
-use crate::transport::{CONNECT_TIMEOUT, FAILOVER_CONNECT_TIMEOUT};
-
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use keswick_base::clock::{Clock, SystemClock};
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::redaction::has_key_prefix;
-use keswick_crypto::api_key::ApiKey;
+use keswick_http_client::tls::TlsConfigs;
 use keswick_wire::aws_secrets::{
     AWS_SECRETS_PATH, AwsSecretsRequest, AwsSecretsResponse, CLIENTS_KEY_QUERY, parse_aws_secrets,
 };
@@ -42,9 +35,10 @@ use keswick_wire::response::{self, DataKey};
 use keswick_wire::status::{self, ApiRoute, StatusResponse, VersionResponse};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::OnceCell;
 use zeroize::Zeroizing;
+
+use crate::transport::{CONNECT_TIMEOUT, FAILOVER_CONNECT_TIMEOUT};
 
 mod balance;
 mod cluster;
@@ -59,19 +53,18 @@ mod retry;
 mod snapshot;
 mod snapshot_target;
 mod stream;
-pub mod tls;
 mod transport;
 mod vault_keys;
 
 pub use endpoint::without_scheme;
 pub use error::ClientError;
+pub use keswick_http_client::tls::{Credentials, TrustedServerCertificates};
 pub use snapshot::SavedSnapshot;
 pub use stream::LogStream;
 
 use balance::Balancer;
 use endpoint::Endpoint;
 use retry::RetrySleep;
-use tls::TlsConfigs;
 use transport::{Call, ServerResponse, Transport};
 
 /// Characters that are percent-encoded in a path segment. This includes `/`.
@@ -96,39 +89,6 @@ pub struct ClientConfig {
     pub credentials: Credentials,
     /// Which servers are trusted.
     pub trust: TrustedServerCertificates,
-}
-
-/// Credentials that the client presents in the TLS handshake.
-pub enum Credentials {
-    /// An API key. The client generates a certificate for it, from which the server derives the identity.
-    ApiKey(ApiKey),
-    /// An existing certificate with its private key.
-    Certificate {
-        /// The client certificate, followed by any intermediate certificates.
-        chain: Vec<CertificateDer<'static>>,
-        /// Private key of the client certificate.
-        key: PrivateKeyDer<'static>,
-    },
-    /// PEM files, which a new connection reads again if they have changed.
-    Files {
-        /// File with the client certificate, followed by any intermediate certificates.
-        chain: PathBuf,
-        /// File with the unencrypted private key.
-        key: PathBuf,
-    },
-    /// No client certificate. Most servers reject the connection.
-    None,
-}
-
-/// Which server certificates the client trusts.
-pub enum TrustedServerCertificates {
-    /// Trust any certificate, without verification.
-    Insecure,
-    /// Trust the system's root certificates or, if they are set, `SSL_CERT_FILE` and `SSL_CERT_DIR`. For loopback
-    /// addresses, also trust the given development server certificates.
-    Pinned(Vec<CertificateDer<'static>>),
-    /// Trust only the certificates in this file or directory.
-    File(PathBuf),
 }
 
 /// Client of one server, or of several interchangeable servers. Must be used within a tokio runtime.

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use keswick_base::tasks::task;
+use keswick_crypto::api_key::ApiKey;
 use keswick_wire::error::{self, error_body};
 
 use super::*;

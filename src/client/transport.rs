@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keswick_base::clock::Timestamp;
-use keswick_base::os::http_proxy;
 use keswick_base::secret;
+use keswick_http_client::http_proxy;
+use keswick_http_client::tls::TlsConfigs;
 use keswick_wire::cluster::is_cluster_only_path;
 use keswick_wire::error::{NOT_ALLOWED, ROUTE_NOT_FOUND, error_message};
 use keswick_wire::key::DOTTED_NAMES_HEADER;
@@ -17,7 +18,6 @@ use zeroize::Zeroizing;
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
 use crate::explain::{go_method, to_client_error};
-use crate::tls::TlsConfigs;
 
 /// Timeout for establishing a connection, including the TLS handshake. It is below [`ATTEMPT_TIMEOUT`], so that the error shows
 /// that nothing was sent.

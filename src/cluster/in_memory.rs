@@ -10,10 +10,10 @@ use keswick_access::audit::OwnChangeRecorder;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyError};
+use keswick_http_client::CircuitView;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
 use keswick_keystore::recent_uses::UnreportedKeyUses;
-use keswick_keystore::remote::CircuitView;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
 use keswick_keystore::{
     Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture,

@@ -1,6 +1,6 @@
-//! Cryptography as pure, synchronous functions over bytes.
+//! Cryptography as synchronous functions over bytes, and the handling of certificates ([`tls`]).
 //!
-//! The only I/O is access to the system's random number generator and trusted certificates. This crate never logs, and
+//! The only I/O is access to the system's random number generator and to certificate files. This crate never logs, and
 //! its errors contain no secrets.
 //!
 //! The main types are [`versioned_key::VersionedKey`], [`api_key::ApiKey`] and [`at_rest::RootKey`]. Start with [`cipher`],

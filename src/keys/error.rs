@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use keswick_access::audit::{AuditLogUnwritable, Overloaded};
 use keswick_access::{Failure, Refusal};
+use keswick_base::cluster_error::ClusterError;
 use keswick_keystore::StoreError;
 use keswick_keystore::unavailable::{CLUSTER_STORE, NodeOutdated, NotConnected, Unconfirmed};
-use keswick_raft::ClusterError;
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::error::{
     DECRYPT_FAILED, DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, invalid_name,

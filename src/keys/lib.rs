@@ -1,4 +1,5 @@
-//! Key operations, independent of the API front end. This crate contains no HTTP or JSON.
+//! Key operations, independent of the API front end. This crate parses no requests. Its errors have the status and
+//! message of the KES API, because the audit records of all APIs show those.
 //!
 //! Each operation is a type, such as [`Encrypt`], that holds the request's arguments. Running it requires a
 //! [`Permission`] for that operation, which only an [authorized request](keswick_access) can obtain. Policies match the

@@ -1,10 +1,9 @@
 //! Trait for a folder in an object store, and streams that read and write its objects in parts.
 
 use futures_util::future::BoxFuture;
+use keswick_http_client::RemoteError;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
-
-use crate::remote::RemoteError;
 
 /// Size of the parts in which an object is read and written. S3 requires at least 5 MiB.
 pub const PART_BYTES: usize = 8 << 20;

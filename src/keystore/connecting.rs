@@ -6,10 +6,10 @@ use std::time::Duration;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::published::Published;
+use keswick_http_client::CircuitView;
 
 use crate::command::{Change, ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
-use crate::remote::CircuitView;
 use crate::unavailable::not_connected;
 use crate::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,

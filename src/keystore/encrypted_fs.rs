@@ -18,9 +18,10 @@ use keswick_crypto::random;
 use crate::Extension;
 use crate::command::{ChangeOutcome, KeyCommand};
 pub use crate::directory::OpenError;
+use keswick_http_client::CircuitView;
+
 use crate::directory::{Directory, FileError};
 use crate::fs::AsyncDirectory;
-use crate::remote::CircuitView;
 use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
 /// Keystore of encrypted files.

@@ -16,7 +16,8 @@ use crate::Extension;
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::directory::Directory;
 pub use crate::directory::OpenError;
-use crate::remote::CircuitView;
+use keswick_http_client::CircuitView;
+
 use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 
 /// Maximum number of queued operations per kind in a file keystore. It equals `KEY_LOADS_MAX`, so that a burst of

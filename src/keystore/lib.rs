@@ -42,7 +42,7 @@ use keswick_base::text::redaction::redact_urls;
 
 use self::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
 pub use self::extension::{Extension, PermissionCheck, VersionedStore};
-use self::remote::{CircuitView, RemoteError};
+use keswick_http_client::{CircuitView, RemoteError};
 
 /// Future of a keystore operation. Boxing is acceptable because keystores are not on the hot path.
 pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;

@@ -4,10 +4,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::tasks::backoff::with_jitter;
+use keswick_http_client::RemoteError;
 use tokio::time::{Instant, sleep};
 
 use crate::StoreError;
-use crate::remote::RemoteError;
 
 /// Pause before the first retry. Each further pause is twice as long, up to [`QUOTA_PAUSE_MAX`].
 const QUOTA_PAUSE_FIRST: Duration = Duration::from_secs(1);
@@ -114,6 +114,7 @@ mod tests {
     use std::future::ready;
 
     use super::*;
+    use crate::remote::IntoStoreError as _;
     use crate::unavailable::cluster_unavailable;
 
     fn refused(status: u16) -> StoreError {

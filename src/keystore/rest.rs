@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use http::Method;
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::base64;
+use keswick_http_client::{
+    ClientSettings, HttpClient, RemoteError, RemoteResponse, Request, Roots, SecretText, TlsOptions,
+};
 use reqwest::Url;
 
 use crate::StoreError;
-use crate::remote::{
-    ClientSettings, HttpClient, RemoteError, RemoteResponse, Request, Roots, SecretText,
-    TlsOptions, resolve_uncertain_create,
-};
+use crate::remote::{IntoStoreError as _, resolve_uncertain_create};
 
 /// Parts of the error messages of rustls that indicate wrong TLS settings. The HTTP client reports these errors only as text.
 const TLS_MISMATCHES: [&str; 4] = [

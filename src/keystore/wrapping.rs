@@ -5,10 +5,10 @@ use http::HeaderName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
+use keswick_http_client::{RemoteError, RemoteResponse, Request};
 use keswick_wire::cluster::REQUIRED_ROOT_KEYS_HEADER;
 
 use crate::StoreFuture;
-use crate::remote::{RemoteError, RemoteResponse, Request};
 
 /// Maximum number of root key IDs that are taken from an unseal service's list of the root keys that it needs.
 const REQUIRED_ROOT_KEYS_MAX: usize = 32;

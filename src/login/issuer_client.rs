@@ -10,9 +10,7 @@ use keswick_base::os::os_error;
 use keswick_base::os::watched_files::Reloaded;
 use keswick_base::secret::SecretString;
 use keswick_base::text::decoding;
-use keswick_keystore::remote::{
-    ClientSettings, HttpClient, Redirects, RemoteError, Request, Roots,
-};
+use keswick_http_client::{ClientSettings, HttpClient, Redirects, RemoteError, Request, Roots};
 use reqwest::Url;
 use reqwest::header::AUTHORIZATION;
 use serde::de::DeserializeOwned;

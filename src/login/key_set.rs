@@ -6,7 +6,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use keswick_base::tasks::task;
 use keswick_base::text::printable::truncate;
-use keswick_keystore::remote::{RemoteError, Request};
+use keswick_http_client::{RemoteError, Request};
 use reqwest::{Method, Url};
 use serde_json::Value;
 use tokio::sync::Mutex;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use keswick_base::text::printable::truncate;
-use keswick_keystore::remote::{RemoteError, Request};
+use keswick_http_client::{RemoteError, Request};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -6,11 +6,10 @@ use keswick_api::ConfigSummary;
 use keswick_api::resources::Folder;
 use keswick_base::os::host_name::host_name;
 use keswick_base::text::redaction::redact_keys;
+use keswick_config::{ClusterConfig, Config, PolicyConfig};
 use keswick_login::Logins;
 use keswick_wire::diagnosis::FolderFacts;
 use sha2::{Digest as _, Sha256};
-
-use keswick_config::{ClusterConfig, Config, PolicyConfig};
 
 /// Names and values of settings.
 type Settings = Vec<(&'static str, String)>;

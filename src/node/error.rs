@@ -7,6 +7,7 @@ use keswick_access::authz::policy_set::PolicySetError;
 use keswick_api::ingress::tls::TlsError;
 use keswick_base::os::os_error;
 use keswick_base::text::redaction::{redact_keys, redact_urls};
+use keswick_config::ConfigError;
 use keswick_crypto::api_key::ApiKeyError;
 use keswick_crypto::random::RandomError;
 use keswick_crypto::tls::certificate::CertificateError;
@@ -15,8 +16,6 @@ use keswick_keystore::StoreError;
 use keswick_keystore::migration::{CutOverError, KeystoreUnusable, MigrationStartError};
 use keswick_keystore::replacement::KeystoreMismatch;
 use keswick_telemetry::otlp::ExportSettingsError;
-
-use keswick_config::ConfigError;
 
 /// Reason why a node can't start or can't reload its configuration.
 #[derive(Debug, thiserror::Error)]

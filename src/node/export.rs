@@ -1,12 +1,12 @@
 //! Builds the settings for exporting traces and metrics from the `telemetry` section, adding the node's name and
 //! version.
 
+use keswick_config::{ExportConfig, TelemetryConfig};
 use keswick_telemetry::metrics::{MetricExport, MetricExportSettings};
 use keswick_telemetry::otlp::ExportSettings;
 use keswick_telemetry::traces::{TraceSettings, TracingState};
 
 use super::error::NodeError;
-use keswick_config::{ExportConfig, TelemetryConfig};
 
 /// Settings for exporting a node's traces and metrics.
 #[derive(Default)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 use keswick_api::RouteSettingsTable;
 use keswick_base::tasks::published::Published;
 use keswick_base::text::redaction::redact_keys;
+use keswick_config::Config;
+use keswick_config::cluster::read_key_file;
 use keswick_crypto::at_rest::{RootKey, RootKeyId};
 use keswick_login::Logins;
 
 use super::error::NodeError;
-use keswick_config::Config;
-use keswick_config::cluster::read_key_file;
 
 /// How often a server contacts each issuer. A key that an issuer has withdrawn is accepted for about this long.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,14 +1,13 @@
 //! Log outputs of a node and their format (configuration section `log`).
 
 use keswick_base::clock::Timestamp;
+use keswick_config::{self as config, Config};
 use keswick_telemetry::console::Console;
 use keswick_telemetry::error_log::ErrorLog;
 use keswick_telemetry::levels::Levels;
 use keswick_telemetry::process::Uptime;
 use keswick_telemetry::slog::{Format, Severity};
 use keswick_telemetry::traces::TracingState;
-
-use keswick_config::{self as config, Config};
 
 /// A node's log and trace outputs, along with the process start time.
 pub struct Telemetry {

@@ -12,6 +12,7 @@ use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::task;
 use keswick_cluster::{replicated_policies, replicated_update};
+use keswick_config::Config;
 use keswick_raft::{ClusterError, RaftHandle};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,7 +20,6 @@ use tokio::time::Instant;
 use super::actor_reply::send_with_reply;
 use super::error::NodeError;
 use super::logins;
-use keswick_config::Config;
 
 /// Builds the configured policies, with `started_at` as their creation time. An admin is only set if `admin.identity`
 /// is a valid identity (public key hash).

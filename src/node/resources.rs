@@ -10,11 +10,11 @@ use keswick_base::clock::Timestamp;
 use keswick_base::os::atomic_file::parent_of;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
+use keswick_config::Config;
+use keswick_config::cluster::SnapshotPlace;
 use keswick_wire::diagnosis::FolderFacts;
 
 use super::audit_log::is_on_same_device;
-use keswick_config::Config;
-use keswick_config::cluster::SnapshotPlace;
 
 /// Time between two checks, unless a diagnosis requests one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

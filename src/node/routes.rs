@@ -1,10 +1,10 @@
 //! The routes that a node serves (configuration sections `api`, `transit` and `aws_kms`).
 
 use keswick_api::{AwsSettings, PortApis, RouteOverride, RouteSettingsTable, TransitSettings};
+use keswick_config::Config;
 
 use super::error::NodeError;
 use super::listen::listen_address;
-use keswick_config::Config;
 
 /// Builds the route table with the overrides from `config`.
 pub(crate) fn table(config: &Config) -> RouteSettingsTable {

@@ -1,10 +1,10 @@
 //! The server certificate and client authentication (configuration section `tls`).
 
 use keswick_api::ingress::tls::{ClientAuth, ProxySettings, TlsFiles, TlsState};
+use keswick_config::Config;
 
 use super::error::NodeError;
 use super::routes;
-use keswick_config::Config;
 
 /// The TLS settings of a configuration.
 #[derive(Clone)]

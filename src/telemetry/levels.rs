@@ -36,9 +36,9 @@ fn module_of<'a>(name: &'a str, folder: &'a str) -> &'a str {
         ("access" | "keys", _) => "api",
         ("cluster", _) | ("keystore", "migration") => "gateway",
         ("login", _) => "authz",
-        ("providers", _) => "keystore",
-        // These folders implement commands and log nothing.
-        ("client", "diagnosis" | "kubernetes_kms") => "cli",
+        ("http_client" | "providers", _) => "keystore",
+        // These crates implement commands and log nothing.
+        ("diagnosis" | "kubernetes_kms", _) => "cli",
         _ => name,
     }
 }

@@ -11,6 +11,7 @@ pub mod fortanix;
 pub mod gcp;
 pub mod keysecure;
 pub mod limits;
+pub mod pki;
 pub mod server;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

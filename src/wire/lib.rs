@@ -1,7 +1,7 @@
-//! JSON wire formats. The server and client share the KES formats; the Vault transit and AWS KMS formats are
-//! server-only.
+//! JSON wire formats. The server and client share the KES formats. Those of Vault transit and AWS KMS are
+//! mostly for the server.
 //!
-//! This crate only describes the wire format. It knows nothing about HTTP, keys or policies.
+//! This crate only describes bodies, paths and error texts. It performs no I/O and no cryptography.
 //!
 //! Each module has the bodies of one group of routes, such as [`key::KeyDescription`]. Start with [`request`] and
 //! [`response`], which have the bodies for encryption and decryption.

@@ -19,6 +19,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::os::os_error;
 use keswick_base::tasks::supervision::supervise;
+use keswick_crypto::tls::error_text::cause_text;
 use keswick_telemetry::audit::AuditMetrics;
 use rustix::io::Errno;
 
@@ -291,7 +292,7 @@ impl SyslogSender {
         self.is_away = true;
         let reason = match is_slow {
             true => "no response".to_owned(),
-            false => os_error::reason(error),
+            false => os_error::strip_error_number(&cause_text(error)),
         };
         tracing::error!("failed to send audit records to the syslog server: {reason}");
     }

@@ -13,6 +13,7 @@ use actix_server::Server;
 use actix_service::{Service, ServiceFactory};
 use keswick_base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
 use keswick_base::tasks::published::Published;
+use keswick_crypto::tls::error_text::cause_text;
 use keswick_telemetry::metrics::{HandshakeOutcome, Metrics};
 use keswick_wire::error::TLS_ALERT_PREFIX;
 use rustix::process::{Resource, getrlimit};
@@ -336,7 +337,7 @@ fn handshake_error(error: &io::Error) -> String {
         Some(rustls::Error::AlertReceived(alert)) => format!("{TLS_ALERT_PREFIX}{alert:?}"),
         Some(rustls::Error::General(reason)) if [plain_http::REASON, plain_http::PROXY_REASON].contains(&&**reason) => reason.clone(),
 Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => "tls: first record does not look like a TLS handshake".to_owned(),
-        Some(error) => format!("tls: {}", keswick_base::os::os_error::cause_text(error)),
+        Some(error) => format!("tls: {}", cause_text(error)),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
         None => keswick_base::os::os_error::reason(error),
     }

@@ -3,7 +3,6 @@
 pub mod atomic_file;
 pub mod free_space;
 pub mod host_name;
-pub mod http_proxy;
 pub mod input_file;
 pub mod os_error;
 pub mod output_file;

@@ -19,8 +19,8 @@ mod status;
 
 use std::path::Path;
 
-use keswick_client::diagnosis::risk_of_voter_sites;
 use keswick_client::{Client, ClientError};
+use keswick_diagnosis::risk_of_voter_sites;
 use keswick_wire::cluster::{JoinRequest, MemberStatus};
 
 use super::args::positional::Arguments;

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use keswick_node::{RecoveryMode, RecoveryPreview, recover};
 use serde::Serialize;
 
 use super::args::RecoverArgs;
@@ -11,7 +12,6 @@ use crate::args::positional::Arguments;
 use crate::block_on;
 use crate::failure::Failure;
 use crate::terminal::output::{Output, print_labeled_error};
-use keswick_node::{RecoveryMode, RecoveryPreview, recover};
 
 /// JSON report on a stopped node's data directory.
 #[derive(Serialize)]

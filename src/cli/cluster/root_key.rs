@@ -5,6 +5,7 @@ use std::path::Path;
 use keswick_base::secret::SecretString;
 use keswick_client::Client;
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
+use keswick_node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 use zeroize::Zeroizing;
 
 use super::args::{RootKeyNewArgs, RootKeyRotateArgs, RootKeyWrapArgs};
@@ -15,7 +16,6 @@ use crate::identity::IdentityError;
 use crate::terminal::output::{Output, Style, print_labeled_error, print_note};
 use crate::terminal::progress::with_progress;
 use crate::{block_on, files};
-use keswick_node::{KeyProtection, NodeError, OpenedRootKey, RootKeyFile, RootKeySettings};
 
 /// Runs `kes cluster root-key new`.
 pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use std::io::{self, BufRead as _, IsTerminal as _};
 use keswick_client::ClientError;
 use keswick_crypto::at_rest::key_share::{KeyShare, combine, is_valid_split, split};
 use keswick_crypto::at_rest::{RootKey, WrappedRootKey};
+use keswick_node::{NodeError, RootKeyFile};
 use keswick_wire::cluster::KeyShareStatus;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -20,7 +21,6 @@ use crate::failure::Failure;
 use crate::identity::IdentityError;
 use crate::terminal::output::{Output, print_labeled_error};
 use crate::terminal::password;
-use keswick_node::{NodeError, RootKeyFile};
 
 /// Buffer capacity for an input line with a key share and any surrounding text.
 const LINE_BYTES_MAX: usize = 4096;

@@ -8,12 +8,17 @@ use std::time::Duration;
 use keswick_base::tasks::task;
 use keswick_client::{Client, ClientError, SavedSnapshot};
 use keswick_cluster::{list_snapshots, read_object, snapshot_marker};
+use keswick_config::cluster::{S3Config, S3Url, SnapshotPlace};
+use keswick_config::env::process_variable;
+use keswick_config::keystore::AwsConfig;
 use keswick_crypto::at_rest::Keyring;
+use keswick_http_client::RemoteError;
 use keswick_keystore::bucket::{
     Bucket, ListedObject, ObjectEncryption, ObjectReader, ObjectWriter,
 };
-use keswick_keystore::remote::RemoteError;
 use keswick_machine::State;
+use keswick_node::keystore::open;
+use keswick_node::open_snapshot;
 use keswick_wire::cluster::{MergeSummary, RestoreSummary};
 use keswick_wire::diagnosis::{BucketEncryption, SnapshotState};
 use tokio::runtime::Handle;
@@ -21,11 +26,6 @@ use tokio::runtime::Handle;
 use crate::failure::{Failure, OrFailure as _};
 use crate::signals::stop_signal;
 use crate::terminal::output::print_labeled_error;
-use keswick_config::cluster::{S3Config, S3Url, SnapshotPlace};
-use keswick_config::env::process_variable;
-use keswick_config::keystore::AwsConfig;
-use keswick_node::keystore::open;
-use keswick_node::open_snapshot;
 
 /// Prefix of the errors of `kes cluster snapshot save`.
 pub(super) const SAVE_CONTEXT: &str = "failed to save snapshot: ";

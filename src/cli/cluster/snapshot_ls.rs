@@ -8,7 +8,7 @@ use clap::Args;
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
-use keswick_client::diagnosis::{KeyBackup, Observations, SurveyFailure};
+use keswick_diagnosis::{KeyBackup, Observations, SurveyFailure};
 use keswick_wire::diagnosis::{NodeReport, SnapshotState};
 use serde::Serialize;
 

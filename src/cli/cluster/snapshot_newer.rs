@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use keswick_base::clock::Timestamp;
 use keswick_client::Client;
-use keswick_client::diagnosis::Observations;
 use keswick_cluster::scheduled_snapshot_time;
+use keswick_diagnosis::Observations;
 
 use super::snapshot_bucket::BucketPath;
 use crate::diagnose::survey_failure;

@@ -7,6 +7,7 @@ use std::path::Path;
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
 use keswick_machine::{State, WholeKey};
+use keswick_node::{RootKeyFile, RootKeySettings, open_snapshot_file};
 use serde::Serialize;
 
 use super::args::SnapshotShowArgs;
@@ -16,7 +17,6 @@ use crate::args::positional::Arguments;
 use crate::block_on_without_ctrl_c_handler;
 use crate::failure::Failure;
 use crate::terminal::output::{Output, print_labeled_error};
-use keswick_node::{RootKeyFile, RootKeySettings, open_snapshot_file};
 
 /// The content of a snapshot file, as `--json` prints it. All names in it are validated, and safe to print.
 #[derive(Serialize)]

@@ -8,11 +8,11 @@ use std::time::Duration;
 use clap::{Arg, Command, CommandFactory as _};
 use keswick_base::name::is_valid_key_name;
 use keswick_client::{Client, ClientError};
+use keswick_node::harden;
 
 use crate::args::{Cli, ConnectionFlags};
 use crate::terminal::output::EnvLookup;
 use crate::{block_on, connect};
-use keswick_node::harden;
 
 /// How long the shell may have to wait for the names of keys.
 const KEY_NAMES_TIMEOUT: Duration = Duration::from_millis(1500);

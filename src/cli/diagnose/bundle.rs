@@ -8,7 +8,7 @@ use keswick_base::os::os_error;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE, existing_start};
 use keswick_base::text::printable::escape_lines_for_display;
 use keswick_base::text::redaction::redact_keys;
-use keswick_client::diagnosis::Observations;
+use keswick_diagnosis::Observations;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::failure::Failure;

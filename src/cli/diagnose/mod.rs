@@ -9,8 +9,8 @@ use keswick_api::resources::certificate_facts;
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
-use keswick_client::diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
 use keswick_crypto::tls::expiry::{Expiry, certificates_at};
+use keswick_diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
 use keswick_wire::diagnosis::CertificateFacts;
 use serde::Serialize;
 

@@ -1,8 +1,9 @@
 //! Tests of `kes identity` with the public playground key, in all its encodings, for terminals and pipes.
 
+use std::fs;
+
 use super::*;
 use crate::terminal::output::ColorSupport;
-use std::fs;
 
 const KEY: &str = "kes:v1:AD9E7FSYWrMD+VjhI6q545cYT9YOyFxZb7UnjEepYDRc";
 const IDENTITY: &str = "3ecfcdf38fcbe141ae26a1030f81e96b753365a46760ae6b578698a97c59fd22";

@@ -8,6 +8,8 @@ use std::time::Duration;
 use keswick_base::name::is_valid_name;
 use keswick_base::secret::SecretString;
 use keswick_client::{Client, ClientError};
+use keswick_config::cluster::SnapshotPlace;
+use keswick_config::{self as config, ClusterConfig, SharedSecretLocation, TlsConfig, edit};
 use keswick_crypto::tls::authority::{Authority, has_keswick_issuer};
 use keswick_wire::cluster::JoinRequest;
 
@@ -27,8 +29,6 @@ use crate::init::root_key_report;
 use crate::terminal::output::{Output, print_labeled_error, quote, shell_word};
 use crate::wait::{NotYet, check_not_blocked, wait_until};
 use crate::{connect, files};
-use keswick_config::cluster::SnapshotPlace;
-use keswick_config::{self as config, ClusterConfig, SharedSecretLocation, TlsConfig, edit};
 
 /// Time that the operator has to install and start the node.
 const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);

@@ -6,7 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_config::edit;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
+use keswick_node::RootKeyFile;
 
 use super::args::InitArgs;
 use super::certificates::{
@@ -22,8 +24,6 @@ use crate::failure::Failure;
 use crate::files;
 use crate::identity::{IdentityError, read_api_key};
 use crate::terminal::output::{print_labeled_error, quote};
-use keswick_config::edit;
-use keswick_node::RootKeyFile;
 
 /// Start of the comments with the settings that create keys. A restore needs an empty cluster.
 pub(super) const POSTPONED_MARKER: &str = "#after-restore# ";

@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::SecretString;
+use keswick_config::{edit, env};
 
 use super::layout::PlannedNode;
 use super::{CONFIG_FILE, node_directories};
 use crate::failure::Failure;
 use crate::files;
-use keswick_config::{edit, env};
 
 /// The text of a node's configuration. Settings are named by their path, such as `cluster.name`.
 #[derive(Clone)]

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keswick_client::tls::presented_certificate;
 use keswick_crypto::tls::authority::{Authority, ServerNames, has_keswick_issuer};
 use keswick_crypto::tls::certificate::{is_ca, subject_of};
+use keswick_http_client::tls::presented_certificate;
 
 use super::DEFAULT_DIRECTORY;
 use super::args::RenewArgs;

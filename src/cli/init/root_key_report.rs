@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use super::node_config::NodeConfig;
-use crate::terminal::output::{print_labeled_error, print_note};
 use keswick_config::edit;
 use keswick_node::{KeyProtection, RootKeyFile, service_list};
+
+use super::node_config::NodeConfig;
+use crate::terminal::output::{print_labeled_error, print_note};
 
 #[derive(PartialEq)]
 enum Line {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::SecretString;
+use keswick_config::edit::{self, EditError};
 use keswick_wire::cluster::MemberStatus;
 
 use super::args::{SaveIdArgs, parse_cluster_id};
@@ -10,7 +11,6 @@ use super::{CONFIG_FILE, DEFAULT_DIRECTORY, node_directories};
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::Output;
 use crate::{connect, files};
-use keswick_config::edit::{self, EditError};
 
 /// Runs `kes cluster save-id`. No file is changed unless all of them pass the checks.
 pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {

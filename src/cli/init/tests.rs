@@ -2,8 +2,9 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::*;
 use keswick_config as config;
+
+use super::*;
 
 fn init(directory: &Path, hosts: &[&str]) -> Result<String, String> {
     init_with(directory, hosts, None)

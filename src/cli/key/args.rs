@@ -6,7 +6,6 @@ use clap::{Args, Subcommand};
 
 use super::import_vault::args::ImportVaultArgs;
 use crate::args::duration;
-
 use crate::args::flags::{ConnectionFlags, DescribeArgs, EnclaveFlag, ListArgs, NamesArgs};
 
 /// The commands under `kes key`.

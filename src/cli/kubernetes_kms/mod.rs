@@ -4,7 +4,7 @@ pub(crate) mod args;
 
 use std::path::Path;
 
-use keswick_client::kubernetes_kms::{Provider, Socket, SocketAccess, serve};
+use keswick_kubernetes_kms::{Provider, Socket, SocketAccess, serve};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::KubernetesKmsArgs;

@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use keswick_config::{Config, KeystoreConfig};
 use keswick_keystore::KeyStore;
 use keswick_keystore::migration::{KeystoreUnusable, check_in_use};
 use keswick_keystore::quota::QuotaWaiter;
-
-use super::MigrateError;
-use keswick_config::{Config, KeystoreConfig};
 use keswick_node::NodeError;
 use keswick_node::keystore::open;
+
+use super::MigrateError;
 
 /// Opens the source keystore, which must already exist. An incomplete keystore is accepted only with
 /// `allow_missing_keys`.

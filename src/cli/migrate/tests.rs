@@ -4,9 +4,9 @@
 mod quotas;
 
 use keswick_crypto::key_version::encoded_test_key;
+use keswick_http_client::CircuitView;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
-use keswick_keystore::remote::CircuitView;
 use keswick_keystore::testing::fault_store::FaultStore;
 use keswick_keystore::testing::memory::MemoryStore;
 use keswick_keystore::{Extension, KeystoreGuarantees, Page, StoreDescription, StoreFuture};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
-use keswick_client::diagnosis::differing_settings;
+use keswick_diagnosis::differing_settings;
 use keswick_wire::reload::{ReloadReport, ReloadResult};
 use serde::Serialize;
 

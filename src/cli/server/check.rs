@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
+use keswick_node::{NodeError, check, harden, run_system};
+
 use crate::args::ServerArgs;
 use crate::terminal::output::{Output, print_labeled_error, print_note};
-use keswick_node::{NodeError, check, harden, run_system};
 
 /// Checks the configuration file given in `args`. Fails if a server would not start with it, and prints warnings for
 /// suspicious settings.

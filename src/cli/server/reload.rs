@@ -7,13 +7,13 @@ use std::path::Path;
 use keswick_api::{ReloadRequests, Reloader};
 use keswick_base::tasks::task;
 use keswick_base::text::redaction::redact_keys;
+use keswick_node::{AppliedReload, Node, NodeError, PreparedConfig};
 use keswick_providers::rejected_credentials;
 use keswick_wire::reload::{ReloadReport, ReloadResult};
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind};
 
 use super::{Banner, OutputStreams, listen_for};
-use keswick_node::{AppliedReload, Node, NodeError, PreparedConfig};
 
 /// The events that start a reload.
 pub(super) struct ReloadTriggers {

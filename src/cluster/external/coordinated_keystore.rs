@@ -25,10 +25,11 @@ use keswick_base::limits::{DELETION_POLL_INTERVAL, KEY_COPY_CONCURRENCY, LIVE_CO
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
+use keswick_http_client::CircuitView;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
 use keswick_keystore::migration::conflict::{Conflict, ReconcileOutcome, is_refusal};
-use keswick_keystore::remote::{CircuitView, WasDeleted};
+use keswick_keystore::remote::WasDeleted;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
 use keswick_keystore::{
     Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,

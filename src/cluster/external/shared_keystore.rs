@@ -22,10 +22,10 @@ use keswick_base::secret::{Key256, SecretBytes};
 use keswick_base::tasks::task;
 use keswick_crypto::hmac::HmacKey;
 use keswick_crypto::random;
+use keswick_http_client::CircuitView;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
 use keswick_keystore::proof_entry::{ProofEntry, read_entry};
-use keswick_keystore::remote::CircuitView;
 use keswick_keystore::replacement::{LookupResult, sample_names};
 use keswick_keystore::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,

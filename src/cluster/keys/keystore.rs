@@ -16,9 +16,9 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::aws_secret_record::{Salts, parse_name};
 use keswick_crypto::key_version::KeyVersion;
+use keswick_http_client::CircuitView;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
-use keswick_keystore::remote::CircuitView;
 use keswick_keystore::remote::NameLocks;
 use keswick_keystore::versions::{DeletedPage, StoredKey, UnconfirmedKey};
 use keswick_keystore::{

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_http_client::CircuitView;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
-use keswick_keystore::remote::CircuitView;
 use keswick_keystore::versions::{
     DeletedPage, StoredKey, UnconfirmedKey, not_restorable, versions_unsupported,
 };

@@ -10,8 +10,8 @@
 use std::collections::BTreeSet;
 use std::io::{self, Cursor, Read};
 
+use keswick_http_client::RemoteError;
 use keswick_keystore::bucket::{Bucket, ListedObject, ObjectEncryption, ObjectReader};
-use keswick_keystore::remote::RemoteError;
 use keswick_wire::diagnosis::SnapshotState;
 use tokio::runtime::Handle;
 

@@ -3,6 +3,7 @@
 pub mod authority;
 pub mod certificate;
 pub mod chain;
+pub mod error_text;
 pub mod expiry;
 pub mod pem;
 pub mod server_verifier;

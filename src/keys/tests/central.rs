@@ -5,7 +5,7 @@ use std::sync::Arc;
 use keswick_base::text::base64::encode;
 use keswick_crypto::api_key::ApiKey;
 use keswick_keystore::kes::{KesAuthMethod, KesConfig, KesStore};
-use keswick_keystore::testing::pki::TempCertificateDirectory;
+use keswick_test_services::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer};
 use keswick_wire::key::KeyDescription;
 use serde_json::{Value, json};
@@ -48,7 +48,7 @@ fn handle_central_request(request: &FakeRequest) -> FakeResponse {
 }
 
 async fn bench() -> (TempCertificateDirectory, FakeServer, TestFrontEnd) {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = FakeServer::start_tls(pki.server(false), handle_central_request);
     let store = KesStore::open(KesConfig {
         endpoints: vec![server.url()],

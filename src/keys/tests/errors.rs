@@ -2,9 +2,9 @@
 
 use keswick_access::audit::{AuditLogUnwritable, Overloaded};
 use keswick_access::{AuthenticationError, Failure as _, Refusal};
+use keswick_base::cluster_error::{ClusterError, RespondingVoterCount};
 use keswick_keystore::StoreError;
 use keswick_keystore::unavailable::{CLUSTER_STORE, NodeOutdated, cluster_unavailable};
-use keswick_raft::{ClusterError, RespondingVoterCount};
 use keswick_telemetry::error_log::testing::capture_log_lines;
 use keswick_telemetry::metrics::Rejection;
 

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use http::Method;
+use keswick_http_client::Request;
 use keswick_wire::key::{ALIAS_QUERY, AliasResolution, CONFIRMED_ALIAS_QUERY};
 use tokio::time::Instant;
 
 use super::KesStore;
 use super::call::{parse_response, path};
-use crate::remote::Request;
 use crate::{Freshness, StoreError};
 
 /// How long an alias is not looked up after a denial. Each denial is logged and counted by the central server.

@@ -4,6 +4,7 @@ use http::Method;
 use http::header::{CONTENT_TYPE, HeaderName};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_http_client::{RemoteError, RemoteResponse, Request};
 use keswick_wire::key::{self, DeletedKeyList, KeyDescription};
 use keswick_wire::request;
 use keswick_wire::response::{self, DataKey};
@@ -13,7 +14,7 @@ use zeroize::Zeroizing;
 use super::error_mapping::{self};
 use super::{KesStore, STORE};
 use crate::StoreError;
-use crate::remote::{RemoteError, RemoteResponse, Request};
+use crate::remote::IntoStoreError as _;
 
 /// Length of an HMAC in bytes.
 const HMAC_BYTES: usize = 32;

@@ -3,6 +3,7 @@
 use http::Method;
 use keswick_base::name::KeyName;
 use keswick_crypto::key_version::KeyVersion;
+use keswick_http_client::{Request, RetryPolicy};
 use keswick_machine::KeyEdit;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::{
@@ -17,7 +18,6 @@ use crate::StoreError;
 use crate::command::{
     Change, ChangeOutcome, Deleted, KeyCommand, KeyOrigin, PurgePrecondition, RestoreMode,
 };
-use crate::remote::{Request, RetryPolicy};
 use crate::versions::{import_unsupported, unsupported, versions_unsupported};
 
 impl KesStore {

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use http::{HeaderName, Method};
 use keswick_base::tasks::task;
+use keswick_http_client::{RemoteResponse, Request};
 use keswick_wire::cluster::CLUSTER_ID_HEADER;
 
 use super::{KesStore, STORE};
 use crate::StoreError;
-use crate::remote::{RemoteResponse, Request};
+use crate::remote::IntoStoreError as _;
 
 /// Time between two tests of the central servers that are configured before the one in use.
 pub(super) const FAIL_BACK_INTERVAL: Duration = Duration::from_secs(10);

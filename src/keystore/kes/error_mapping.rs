@@ -2,13 +2,14 @@
 
 use http::header::CONTENT_TYPE;
 use keswick_base::identity::Identity;
+use keswick_http_client::{FailureScope, RemoteError, RemoteResponse};
 use keswick_wire::error::{
     DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message,
 };
 
 use super::STORE;
 use crate::StoreError;
-use crate::remote::{FailureScope, RemoteError, RemoteResponse};
+use crate::remote::IntoStoreError as _;
 
 /// Internal status code that replaces a 502 caused by the central server's own keystore (a failure or an invalid key).
 ///

@@ -3,13 +3,14 @@
 use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::name::ListPattern;
+use keswick_http_client::Request;
 use keswick_wire::key;
 
 use super::KesStore;
 use super::call::parse_response;
 use super::error_mapping::failed;
 use crate::StoreError;
-use crate::remote::{Request, all_pages};
+use crate::remote::all_pages;
 
 impl KesStore {
     /// Fetches the names that start with `prefix`, and possibly others. Stops at the page that completes `enough` names.

@@ -29,12 +29,12 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::api_key::ApiKey;
+use keswick_http_client::{CircuitView, HttpClient};
 use keswick_wire::transit::TransitQuery;
 use tokio::time::Instant;
 
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
-use crate::remote::{CircuitView, HttpClient};
 use crate::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
     listing,

@@ -11,14 +11,16 @@ use keswick_base::os::os_error;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::tls::{certificate, pem};
+use keswick_http_client::{
+    ClientSettings, HttpClient, REMOTE_REQUESTS_MAX, Roots, SetUpError, TlsOptions,
+};
 use rustix::process::{Resource, getrlimit};
 use zeroize::Zeroizing;
 
 use super::endpoints::{FAIL_BACK_INTERVAL, is_ready};
 use super::{KesAuthMethod, KesConfig, KesStore, KesStoreInner, STORE, error_mapping};
 use crate::StoreError;
-use crate::limits::REMOTE_REQUESTS_MAX;
-use crate::remote::{ClientSettings, HttpClient, Roots, SetUpError, TlsOptions};
+use crate::remote::IntoStoreError as _;
 use crate::rest::{self, RestOpenError};
 
 const SECTION: &str = "keystore.kes";

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::api_key::ApiKey;
+use keswick_http_client::CIRCUIT_FAILURES;
+use keswick_test_services::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeRequest, FakeResponse, FakeServer, Fault};
 use keswick_wire::error::KEY_DISABLED;
 use serde_json::json;
 
 use super::{KesAuthMethod, KesConfig, KesStore, KesWrappingKey};
 use crate::command::{Change, ChangeOutcome, KeyCommand, KeyOrigin};
-use crate::limits::CIRCUIT_FAILURES;
 use crate::testing::fault_checks::name;
-use crate::testing::pki::TempCertificateDirectory;
 use crate::wrapping::WrappingKey as _;
 use crate::{KeyStore, StoreError};
 
@@ -74,7 +74,7 @@ async fn open(pki: &TempCertificateDirectory, servers: &[&FakeServer]) -> KesSto
 
 #[tokio::test]
 async fn responses_of_the_central_server_are_forwarded() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     let key = store.generate("key", b"context").await.expect("a data key");
@@ -100,7 +100,7 @@ async fn responses_of_the_central_server_are_forwarded() {
 
 #[tokio::test]
 async fn reads_are_retried_but_creates_are_not() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     server.inject(&Fault::ResetAfter, 1);
@@ -126,7 +126,7 @@ async fn reads_are_retried_but_creates_are_not() {
 
 #[tokio::test]
 async fn requests_fail_over_to_another_server() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let (first, second) = (fake(&pki), fake(&pki));
     let store = open(&pki, &[&first, &second]).await;
     let busy = FakeResponse::json(
@@ -144,7 +144,7 @@ async fn requests_fail_over_to_another_server() {
 
 #[tokio::test]
 async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     for (status, message, is_final) in [
         (502, "failed to read key", false),
         (500, "failed to encrypt plaintext", false),
@@ -176,7 +176,7 @@ async fn a_failure_or_a_denial_is_tried_at_the_next_server_but_a_result_is_final
 
 #[tokio::test]
 async fn requests_that_need_a_quorum_do_not_stop_the_others() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let (server, second, third) = (fake(&pki), fake(&pki), fake(&pki));
     let store = open(&pki, &[&server, &second, &third]).await;
     for broken in [&second, &third] {
@@ -204,7 +204,7 @@ async fn requests_that_need_a_quorum_do_not_stop_the_others() {
 
 #[tokio::test]
 async fn requests_return_to_the_first_server_when_it_has_recovered() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let (first, second) = (fake(&pki), fake(&pki));
     let mut store =
         KesStore::new(&config(&pki, &[&first, &second])).unwrap_or_else(|error| panic!("{error}"));
@@ -223,7 +223,7 @@ async fn requests_return_to_the_first_server_when_it_has_recovered() {
 
 #[tokio::test]
 async fn a_central_keystore_failure_does_not_open_the_circuit_breaker() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     let failed = FakeResponse::json(502, &json!({ "message": "failed to read key" }));
@@ -242,7 +242,7 @@ async fn a_central_keystore_failure_does_not_open_the_circuit_breaker() {
 
 #[tokio::test]
 async fn a_response_that_is_not_from_the_kes_api_is_an_error() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     for odd in [
@@ -276,7 +276,7 @@ async fn a_response_that_is_not_from_the_kes_api_is_an_error() {
 
 #[tokio::test]
 async fn a_sample_takes_one_request() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     let first_page = json!({ "names": ["a", "b"], "continue_at": "*~c" });
@@ -287,7 +287,7 @@ async fn a_sample_takes_one_request() {
 
 #[tokio::test]
 async fn key_material_cannot_be_read() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     let store = open(&pki, &[&server]).await;
     let read = store.get(name("key")).await.err().expect("refused");
@@ -302,7 +302,7 @@ async fn key_material_cannot_be_read() {
 
 #[tokio::test]
 async fn startup_fails_if_the_server_is_not_ready_or_denies_access() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     let refusals = [
         (
@@ -328,7 +328,7 @@ async fn startup_fails_if_the_server_is_not_ready_or_denies_access() {
 
 #[tokio::test]
 async fn startup_retries_a_server_that_does_not_respond() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     server.inject(&Fault::Reset, 2);
     let opened = KesStore::open(config(&pki, &[&server])).await;
@@ -337,7 +337,7 @@ async fn startup_retries_a_server_that_does_not_respond() {
 
 #[tokio::test]
 async fn a_key_of_the_central_server_wraps_secrets() {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = fake(&pki);
     let config = config(&pki, &[&server]);
     let key = KesWrappingKey::new(&config, "key").unwrap_or_else(|error| panic!("{error}"));

@@ -10,6 +10,7 @@ use keswick_wire::{request, response};
 use super::call::{json, parse_response};
 use super::open::setting_error;
 use super::{KesConfig, KesStore, STORE};
+use crate::remote::IntoStoreError as _;
 use crate::rest::RestOpenError;
 use crate::wrapping::{RequiredRootKeys, WrappingKey};
 use crate::{StoreError, StoreFuture};

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_http_client::CircuitView;
 use tokio::sync::OnceCell;
 
 use super::markers::{KeystoreUnusable, ensure_in_use, ensure_in_use_with};
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
-use crate::remote::CircuitView;
 use crate::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };

@@ -34,6 +34,8 @@ pub use self::beginning::{
     MigrationStartError, can_serve_alone, check_pair, ensure_distinct, ensure_pair,
 };
 pub use self::ending::CutOverError;
+use keswick_http_client::CircuitView;
+
 use self::suspects::{Fingerprint, UnsettledKeys};
 use self::uses::KeyUseTracker;
 use super::conflict::{Conflict, is_refusal};
@@ -43,7 +45,7 @@ use crate::Extension;
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::comparison::is_written_value;
 use crate::fs::AsyncDirectory;
-use crate::remote::{CircuitView, NameLocks};
+use crate::remote::NameLocks;
 use crate::unavailable::cluster_unavailable;
 use crate::{KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture};
 

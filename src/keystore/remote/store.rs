@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use keswick_base::name::{KeyName, dotted_name_of_entry};
 use keswick_base::secret::SecretBytes;
+use keswick_http_client::{CircuitView, HttpClient};
 
-use super::{CircuitView, HttpClient};
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
 use crate::{

@@ -7,10 +7,10 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::testing::paused_clock::with_paused_clock;
 use keswick_base::testing::polling;
+use keswick_http_client::CircuitPhase;
+use keswick_test_services::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
 
-use crate::remote::CircuitPhase;
-use crate::testing::pki::TempCertificateDirectory;
 use crate::{KeyStore, StoreError};
 
 pub fn name(name: &str) -> KeyName<'_> {
@@ -218,7 +218,7 @@ pub async fn check_unreachable(store: &impl KeyStore, short_name: &str) {
 /// Checks that the keystore honors `tls.ca` and sends no request to a server with an unknown CA. `open` tries to open
 /// the keystore at the given URL and returns the error text.
 pub async fn check_ca_verification(open: impl AsyncFn(String, Option<PathBuf>) -> String) {
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let server = FakeServer::start_tls(pki.server(false), |_| FakeResponse::empty(418));
     let unknown = open(server.url(), None).await;
     assert!(

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_http_client::{CircuitView, RemoteError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
-use crate::remote::{CircuitView, RemoteError};
+use crate::remote::IntoStoreError as _;
 use crate::testing::memory::MemoryStore;
 use crate::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,

@@ -10,11 +10,11 @@ use keswick_base::limits::KEY_VERSIONS_MAX;
 use keswick_base::name::{KeyName, is_metadata_entry};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
+use keswick_http_client::CircuitView;
 use keswick_machine::AliasTarget;
 
 use crate::command::{Change, ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
-use crate::remote::CircuitView;
 use crate::versions::{
     DeletedPage, StoredKey, StoredVersion, VersionState, too_many_versions, versions_unsupported,
 };

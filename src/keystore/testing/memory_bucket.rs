@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
+use keswick_http_client::RemoteError;
 use zeroize::Zeroizing;
 
 use crate::bucket::{
     Bucket, BucketFuture, ListedObject, ObjectEncryption, ObjectPart, PART_BYTES, Upload,
 };
-use crate::remote::RemoteError;
 
 #[derive(Default)]
 pub struct MemoryBucket(Mutex<BucketContent>);

@@ -13,4 +13,3 @@ pub mod fault_checks;
 pub mod fault_store;
 pub mod memory;
 pub mod memory_bucket;
-pub mod pki;

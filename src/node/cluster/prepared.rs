@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_cluster::{KeyLifecycleSettings, SnapshotDestination, SnapshotSchedule};
+use keswick_config::{ClusterConfig, Config};
 use keswick_keystore::{KeyStore, StoreDescription};
 use keswick_raft::{Settings, last_active_root_key};
 
@@ -16,7 +17,6 @@ use crate::listen::listen_address;
 use crate::secrets::join_secrets::JoinSecrets;
 use crate::secrets::root_keys::ConfiguredRootKeys;
 use crate::secrets::unseal::ConfigFile;
-use keswick_config::{ClusterConfig, Config};
 
 /// Cluster configuration whose secrets have been loaded. The data directory and the cluster port are not open yet.
 pub(crate) struct PreparedCluster {

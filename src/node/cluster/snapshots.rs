@@ -8,13 +8,13 @@ use keswick_base::tasks::task;
 use keswick_cluster::{
     BackupCoverage, RecordSealer, SnapshotDestination, SnapshotSchedule, SnapshotScheduler,
 };
+use keswick_config::cluster::{S3Config, SnapshotPlace, SnapshotsConfig};
 use keswick_raft::RaftHandle;
 use keswick_wire::diagnosis::{FormerData, ScheduledSnapshots};
 use tokio::task::JoinHandle;
 
 use crate::error::NodeError;
 use crate::keystore::open;
-use keswick_config::cluster::{S3Config, SnapshotPlace, SnapshotsConfig};
 
 /// Builds the schedule of `cluster.snapshots`, without a request to the bucket.
 pub(super) fn schedule(config: &SnapshotsConfig) -> Result<SnapshotSchedule, NodeError> {

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
+use keswick_config::{Config, YamlSubtreeFingerprint};
 use keswick_keystore::KeyStore;
 use keswick_keystore::migration::{CutOverError, LiveMigration, ensure_distinct, ensure_pair};
 use tokio::runtime::Handle;
 
 use crate::error::NodeError;
-use keswick_config::{Config, YamlSubtreeFingerprint};
 
 /// Time limit at shutdown for a migration to write the markers that say that both keystores match. Azure takes two
 /// seconds for each of the three changes.

@@ -10,6 +10,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
 use keswick_base::os::os_error;
 use keswick_cluster::SnapshotDestination;
+use keswick_config::{self as config, Config, KeystoreConfig};
 use keswick_keys::gateway::{KeyCreationSettings, clients_key_warning};
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_keystore::migration::{check_in_use, check_pair};
@@ -23,7 +24,6 @@ use crate::startup::prepare::{NonKeystoreConfig, key_creator};
 use crate::startup::writable::{check_created_directory, check_directory};
 use crate::tls::TlsSettings;
 use crate::{audit_log, export, listen_address, routes};
-use keswick_config::{self as config, Config, KeystoreConfig};
 
 /// Key name used to test read permission. This key is never written.
 const ABSENT_KEY: &str = "kes-server-check";

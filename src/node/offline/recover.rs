@@ -9,6 +9,7 @@ use keswick_base::os::os_error;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
 use keswick_base::tasks::task;
 use keswick_cluster::{KeyShareCollector, write_snapshot};
+use keswick_config as config;
 use keswick_crypto::at_rest::Keyring;
 use keswick_machine::State;
 use keswick_raft::{
@@ -19,7 +20,6 @@ use keswick_storage::{DataDirCopy, NodeId, OpenError, Storage};
 use crate::cluster::PreparedCluster;
 use crate::error::NodeError;
 use crate::secrets::unseal::UnwrapRetry;
-use keswick_config as config;
 
 /// What to do with a stopped node.
 #[derive(Clone, PartialEq, Eq, Debug)]

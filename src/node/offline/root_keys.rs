@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use keswick_config::{self as config, KeySource};
 use keswick_crypto::at_rest::{RootKey, ShareSetMetadata, WrappedRootKey};
 
 use crate::error::NodeError;
 use crate::secrets::protection::{KeyProtection, service_list};
 use crate::secrets::root_key_file::{self, RootKeyFile, RootKeyLine};
 use crate::secrets::unseal::UnsealServices;
-use keswick_config::{self as config, KeySource};
 
 /// A root key, and its protection in the file that it came from.
 pub struct OpenedRootKey {

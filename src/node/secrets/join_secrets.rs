@@ -9,11 +9,11 @@ use keswick_base::secret::Key256;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_cluster::RootKeyAvailability;
+use keswick_config::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 use keswick_crypto::at_rest::{JoinSecret, Keyring, RootKey};
 use keswick_wire::diagnosis::ROOT_KEY_AS_JOIN_SECRET;
 
 use crate::error::NodeError;
-use keswick_config::{ClusterConfig, KeySource, SharedSecretKind, SharedSecretLocation};
 
 /// The configured join secrets, with the preferred one first.
 pub(crate) struct JoinSecrets {

@@ -4,14 +4,14 @@ use std::fmt::Display;
 use std::path::Path;
 
 use keswick_base::secret::SecretString;
+use keswick_config::KeySource;
+use keswick_config::cluster::read_key_file;
 use keswick_crypto::at_rest::{
     RootKey, RootKeyError, RootKeyId, WRAPPED_KEY_PREFIX, WrappedRootKey,
 };
 
 use super::protection::KeyProtection;
 use crate::error::NodeError;
-use keswick_config::KeySource;
-use keswick_config::cluster::read_key_file;
 
 /// Placeholder in the root key list for lost keys that the running node still has in memory.
 pub(crate) const IN_MEMORY: &str = "in-memory";

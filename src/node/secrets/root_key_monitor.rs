@@ -10,6 +10,7 @@ use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_cluster::{KeyShareCollector, RecordSealer, RootKeyAvailability};
+use keswick_config::{ConfigError, KeySource};
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_raft::RaftHandle;
 use keswick_wire::diagnosis::WRAP_OR_REMOVE_SERVICE;
@@ -19,7 +20,6 @@ use super::protection::KeyProtection;
 use super::root_key_file::read_protections;
 use super::unseal::UnsealServices;
 use crate::error::NodeError;
-use keswick_config::{ConfigError, KeySource};
 
 /// How often a running node test-unwraps its root keys, to check that it could restart.
 const UNSEAL_TEST_INTERVAL: Duration = Duration::from_secs(60 * 60);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use keswick_cluster::KeyShareCollector;
+use keswick_config::ClusterConfig;
 use keswick_crypto::at_rest::{
     Keyring, RootKey, RootKeyError, RootKeyId, ShareSetMetadata, WrappedRootKey,
 };
@@ -13,7 +14,6 @@ use super::root_key_file::{RootKeyLine, invalid, read};
 use super::root_key_monitor::RootKeySource;
 use super::unseal::{ConfigFile, UnsealServices, UnwrapRetry};
 use crate::error::NodeError;
-use keswick_config::ClusterConfig;
 
 /// The root keys in configuration order, not yet unwrapped.
 pub(crate) struct ConfiguredRootKeys {

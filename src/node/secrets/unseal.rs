@@ -8,6 +8,8 @@ use keswick_base::limits::UNSEAL_PAUSE_MIN;
 use keswick_base::os::watched_files::WatchedFiles;
 use keswick_base::tasks::backoff::with_jitter;
 use keswick_base::tasks::published::Published;
+use keswick_config as config;
+use keswick_config::keystore::WrappingKeyConfig;
 use keswick_crypto::at_rest::{RootKey, RootKeyId, WrappedRootKey};
 use keswick_keystore::StoreError;
 use keswick_keystore::wrapping::WrappingKey;
@@ -16,8 +18,6 @@ use tokio::time::sleep;
 use crate::error::NodeError;
 use crate::keystore::open::wrapping_key;
 use crate::startup::waiting::{NODE_WAITS, WaitLog};
-use keswick_config as config;
-use keswick_config::keystore::WrappingKeyConfig;
 
 /// Maximum pause before a node retries unwrapping its root key. The first pause is `UNSEAL_PAUSE_MIN`.
 const UNSEAL_PAUSE_MAX: Duration = Duration::from_secs(4);

@@ -11,6 +11,9 @@ use keswick_api::{AwsSettings, ConfigSummary, PortApis, RouteSettingsTable};
 use keswick_base::clock::Timestamp;
 use keswick_base::name::is_valid_name;
 use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
+use keswick_config::env::process_variable;
+use keswick_config::telemetry::telemetry_from_environment;
+use keswick_config::{self as config, Config, KeystoreConfig};
 use keswick_crypto::tls::pem;
 use keswick_keys::cache::ExpirySettings;
 use keswick_keys::gateway::KeyCreationSettings;
@@ -31,9 +34,6 @@ use crate::secrets::protection::repetition;
 use crate::secrets::unseal::ConfigFile;
 use crate::tls::TlsSettings;
 use crate::{audit_log, config_summary, logins, policies, routes};
-use keswick_config::env::process_variable;
-use keswick_config::telemetry::telemetry_from_environment;
-use keswick_config::{self as config, Config, KeystoreConfig};
 
 /// A validated configuration that is ready to be applied.
 pub struct PreparedConfig {

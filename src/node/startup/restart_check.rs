@@ -11,6 +11,7 @@ use keswick_api::ConfigHealth;
 use keswick_base::clock::Timestamp;
 use keswick_base::os::watched_files::WatchedFiles;
 use keswick_base::tasks::task;
+use keswick_config::{self as config, Config, KeystoreConfig, SharedSecretLocation};
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_keystore::encrypted_fs::EncryptedFsStore;
 use keswick_raft::RaftHandle;
@@ -21,7 +22,6 @@ use crate::secrets::protection::{KeyProtection, repetition};
 use crate::secrets::root_key_file::read_protections;
 use crate::tls::TlsSettings;
 use crate::{logins, policies, routes};
-use keswick_config::{self as config, Config, KeystoreConfig, SharedSecretLocation};
 
 /// How often a server looks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

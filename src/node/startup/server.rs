@@ -19,11 +19,11 @@ use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_cluster::KeyShareCollector;
+use keswick_http_client::CircuitView;
 use keswick_keys::cache::KeyCache;
 use keswick_keys::gateway::KeystoreHandle;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
-use keswick_keystore::remote::CircuitView;
 use keswick_keystore::unavailable::cluster_unavailable;
 use keswick_keystore::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use http::Method;
 use http::header::{CONTENT_TYPE, HeaderName};
 use keswick_crypto::random;
-use keswick_keystore::StoreError;
-use keswick_keystore::remote::{
+use keswick_http_client::{
     HttpClient, RemoteError, RemoteResponse, Request, RetryPolicy, Session, Token,
 };
+use keswick_keystore::StoreError;
+use keswick_keystore::remote::IntoStoreError as _;
 use reqwest::Url;
 use serde::Serialize;
 

@@ -4,9 +4,7 @@ use std::time::SystemTime;
 
 use aws_credential_types::Credentials as SdkCredentials;
 use keswick_base::secret::SecretString;
-use keswick_keystore::remote::{
-    Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse,
-};
+use keswick_http_client::{Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse};
 use tokio::sync::Mutex;
 
 use super::StaticCredentials;

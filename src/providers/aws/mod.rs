@@ -33,9 +33,9 @@ use keswick_base::limits::{DELETION_POLL_INTERVAL, REMOTE_LISTING_BYTES_MAX};
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::tasks::backoff::with_jitter;
+use keswick_http_client::{HttpClient, RemoteResponse, Request, RetryPolicy};
 use keswick_keystore::remote::{
-    HttpClient, RemoteResponse, RemoteStore, Request, RetryPolicy, all_pages,
-    resolve_uncertain_create,
+    IntoStoreError as _, RemoteStore, all_pages, resolve_uncertain_create,
 };
 use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
 use tokio::time::{Instant, sleep};
@@ -44,8 +44,8 @@ use api::{Api, Operation, STORE, error_from_response, failed};
 pub use s3::S3Bucket;
 use wire::{
     AwsErrorCode, CreateSecret, DeleteSecret, GetSecretValue, ListSecrets, NewValue, SecretList,
+    SecretValue, code, explain,
 };
-use wire::{SecretValue, code, explain};
 pub use wrapping_key::AwsWrappingKey;
 
 /// How long a change may take to appear in listings.

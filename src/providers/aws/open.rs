@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_keystore::remote::{
-    ClientSettings, HttpClient, RemoteError, Roots, Session, TlsOptions,
-};
+use keswick_http_client::{ClientSettings, HttpClient, RemoteError, Roots, Session, TlsOptions};
 use keswick_keystore::rest::{self, RestOpenError};
 use reqwest::Url;
 

@@ -7,12 +7,12 @@ use http::Method;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, HeaderName, RANGE};
 use keswick_base::tasks::backoff::with_jitter;
 use keswick_base::text::base64;
-use keswick_keystore::bucket::{
-    Bucket, BucketFuture, ListedObject, ObjectEncryption, ObjectPart, PART_BYTES, Upload,
-};
-use keswick_keystore::remote::{
+use keswick_http_client::{
     ClientSettings, HttpClient, RemoteError, RemoteResponse, Request, RetryPolicy, Roots, Session,
     TlsOptions, Token,
+};
+use keswick_keystore::bucket::{
+    Bucket, BucketFuture, ListedObject, ObjectEncryption, ObjectPart, PART_BYTES, Upload,
 };
 use keswick_keystore::rest::RestOpenError;
 use md5::{Digest as _, Md5};

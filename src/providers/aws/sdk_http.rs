@@ -16,7 +16,7 @@ use aws_smithy_runtime_api::client::runtime_components::RuntimeComponents;
 use aws_smithy_types::body::SdkBody;
 use bytes::Bytes;
 use keswick_base::limits::{REMOTE_ATTEMPT_TIMEOUT, REMOTE_CONNECT_TIMEOUT};
-use keswick_keystore::remote::{ClientSettings, HttpClient, RemoteError, Request};
+use keswick_http_client::{ClientSettings, HttpClient, RemoteError, Request};
 use reqwest::Url;
 use zeroize::Zeroizing;
 

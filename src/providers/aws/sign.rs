@@ -9,7 +9,7 @@ use aws_sigv4::http_request::{
 use aws_sigv4::sign::v4::SigningParams;
 use http::Method;
 use http::header::HeaderName;
-use keswick_keystore::remote::RemoteError;
+use keswick_http_client::RemoteError;
 use sha2::{Digest as _, Sha256};
 
 use super::credentials::Credentials;

@@ -2,7 +2,7 @@
 
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::base64;
-use keswick_keystore::remote::{RemoteResponse, SecretText, as_base64};
+use keswick_http_client::{RemoteResponse, SecretText, as_base64};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of secrets that the service returns per page.

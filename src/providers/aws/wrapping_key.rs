@@ -3,7 +3,8 @@
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::base64;
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_keystore::remote::{SecretText, as_base64};
+use keswick_http_client::{SecretText, as_base64};
+use keswick_keystore::remote::IntoStoreError as _;
 use keswick_keystore::rest::RestOpenError;
 use keswick_keystore::wrapping::{RequiredRootKeys, WrappingKey};
 use keswick_keystore::{StoreError, StoreFuture};

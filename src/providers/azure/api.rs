@@ -7,8 +7,9 @@ use http::header::{AUTHORIZATION, DATE};
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::REMOTE_PAGES_MAX;
 use keswick_base::name::{KeyName, is_metadata_entry};
+use keswick_http_client::{HttpClient, RemoteError, RemoteResponse, Request, Session, Token};
 use keswick_keystore::StoreError;
-use keswick_keystore::remote::{HttpClient, RemoteError, RemoteResponse, Request, Session, Token};
+use keswick_keystore::remote::IntoStoreError as _;
 use reqwest::Url;
 
 use super::login::AzureAuthenticator;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keswick_base::secret::SecretString;
-use keswick_keystore::remote::TlsOptions;
+use keswick_http_client::TlsOptions;
 
 use crate::limits::AZURE_CREATE_SETTLE_TIME;
 

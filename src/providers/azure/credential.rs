@@ -6,7 +6,7 @@ use http::Method;
 use http::header::{CONTENT_TYPE, HeaderName};
 use keswick_base::os::os_error;
 use keswick_base::secret::{self, SecretString};
-use keswick_keystore::remote::{RemoteError, Request, RetryPolicy};
+use keswick_http_client::{RemoteError, Request, RetryPolicy};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use zeroize::Zeroizing;
 

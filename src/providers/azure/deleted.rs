@@ -8,8 +8,9 @@ use std::ops::RangeInclusive;
 use http::Method;
 use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
+use keswick_http_client::Request;
 use keswick_keystore::StoreError;
-use keswick_keystore::remote::Request;
+use keswick_keystore::remote::IntoStoreError as _;
 
 use super::api::{Api, STORE, error_from_response, is_secret_not_found, path, versions_path};
 use super::wire::{DeletedSecret, SecretUpdate};

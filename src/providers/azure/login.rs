@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::Method;
 use http::header::WWW_AUTHENTICATE;
 use keswick_base::clock::Timestamp;
-use keswick_keystore::remote::{
+use keswick_http_client::{
     Authenticator, ClientSettings, HttpClient, IssuedToken, LogInFuture, RemoteError,
     RemoteResponse, Request, TlsOptions,
 };

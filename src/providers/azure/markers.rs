@@ -6,7 +6,8 @@
 use http::Method;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
-use keswick_keystore::remote::Request;
+use keswick_http_client::Request;
+use keswick_keystore::remote::IntoStoreError as _;
 use keswick_keystore::{StoreError, rest};
 use tokio::time::sleep;
 

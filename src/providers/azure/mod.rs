@@ -37,8 +37,9 @@ use http::Method;
 use keswick_base::clock::Timestamp;
 use keswick_base::name::{KeyName, is_metadata_entry};
 use keswick_base::secret::SecretBytes;
+use keswick_http_client::{HttpClient, Request};
 use keswick_keystore::command::ChangeOutcome;
-use keswick_keystore::remote::{HttpClient, NameLocks, RemoteStore, Request};
+use keswick_keystore::remote::{IntoStoreError as _, NameLocks, RemoteStore};
 use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
 use tokio::time::sleep;
 

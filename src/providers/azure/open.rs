@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_keystore::remote::{ClientSettings, HttpClient, NameLocks, Session};
+use keswick_http_client::{ClientSettings, HttpClient, Session};
+use keswick_keystore::remote::NameLocks;
 use keswick_keystore::rest::{self, RestOpenError};
 
 use super::AzureStore;

@@ -6,9 +6,10 @@ use http::Method;
 use keswick_base::limits::DELETION_POLL_INTERVAL;
 use keswick_base::name::{KeyName, is_metadata_entry};
 use keswick_base::tasks::backoff::with_jitter;
+use keswick_http_client::{RemoteResponse, Request};
 use keswick_keystore::StoreError;
 use keswick_keystore::command::ChangeOutcome;
-use keswick_keystore::remote::{RemoteResponse, Request};
+use keswick_keystore::remote::IntoStoreError as _;
 use tokio::time::{Instant, sleep};
 
 use super::AzureStore;

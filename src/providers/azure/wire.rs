@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use keswick_keystore::remote::{RemoteResponse, SecretText};
+use keswick_http_client::{RemoteResponse, SecretText};
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// Request body for storing a secret.

@@ -3,10 +3,9 @@
 use http::Method;
 use keswick_base::name::{KeyName, is_metadata_entry};
 use keswick_base::secret::SecretBytes;
+use keswick_http_client::{RemoteError, RemoteResponse, Request};
 use keswick_keystore::quota::RetryLater;
-use keswick_keystore::remote::{
-    RemoteError, RemoteResponse, RemoteStore as _, Request, resolve_uncertain_create,
-};
+use keswick_keystore::remote::{IntoStoreError as _, RemoteStore as _, resolve_uncertain_create};
 use keswick_keystore::{StoreError, rest};
 use tokio::time::{Instant, sleep};
 

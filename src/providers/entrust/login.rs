@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::Method;
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretString;
-use keswick_keystore::remote::{
+use keswick_http_client::{
     Authenticator, HttpClient, IssuedToken, LogInFuture, RemoteError, Request, RetryPolicy,
 };
 

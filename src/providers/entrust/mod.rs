@@ -21,10 +21,10 @@ use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::base64;
-use keswick_keystore::remote::{
-    HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, RetryPolicy, Session, Token,
-    all_pages,
+use keswick_http_client::{
+    HttpClient, RemoteError, RemoteResponse, Request, RetryPolicy, Session, Token,
 };
+use keswick_keystore::remote::{IntoStoreError as _, RemoteStore, all_pages};
 use keswick_keystore::rest::{self, CreateOutcome};
 use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
 use serde::Serialize;

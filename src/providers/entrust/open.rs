@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keswick_keystore::remote::{Roots, Session};
+use keswick_http_client::{Roots, Session};
 use keswick_keystore::rest::{self, RestOpenError};
 
 use super::login::EntrustAuthenticator;

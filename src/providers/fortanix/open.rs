@@ -3,7 +3,7 @@
 use http::Method;
 use http::header::AUTHORIZATION;
 use keswick_base::secret::SecretString;
-use keswick_keystore::remote::{RemoteError, RemoteResponse, Request, RetryPolicy, Roots};
+use keswick_http_client::{RemoteError, RemoteResponse, Request, RetryPolicy, Roots};
 use keswick_keystore::rest::{self, RestOpenError};
 use zeroize::Zeroizing;
 

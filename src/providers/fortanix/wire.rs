@@ -1,6 +1,6 @@
 //! JSON request and response bodies of the SDKMS API.
 
-use keswick_keystore::remote::{RemoteResponse, SecretText};
+use keswick_http_client::{RemoteResponse, SecretText};
 use serde::{Deserialize, Serialize};
 
 /// Request body that creates an object.

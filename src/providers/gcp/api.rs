@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, HeaderName};
+use keswick_http_client::{HttpClient, RemoteError, RemoteResponse, Request, Session, Token};
 use keswick_keystore::StoreError;
-use keswick_keystore::remote::{HttpClient, RemoteError, RemoteResponse, Request, Session, Token};
+use keswick_keystore::remote::IntoStoreError as _;
 use zeroize::Zeroizing;
 
 use super::login::GcpAuthenticator;

@@ -26,17 +26,18 @@ use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_http_client::{HttpClient, RemoteError, RemoteResponse, Request, RetryPolicy};
 use keswick_keystore::quota::RetryLater;
 use keswick_keystore::remote::{
-    HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, RetryPolicy, all_pages,
-    resolve_uncertain_create,
+    IntoStoreError as _, RemoteStore, all_pages, resolve_uncertain_create,
 };
 use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
 use tokio::time::sleep;
 
 use api::{Api, STORE, failed, refused};
-use wire::status;
-use wire::{AccessedVersion, AddedVersion, NewPayload, SecretCreationTime, SecretList, Status};
+use wire::{
+    AccessedVersion, AddedVersion, NewPayload, SecretCreationTime, SecretList, Status, status,
+};
 pub use wrapping_key::GcpWrappingKey;
 
 /// Assumed maximum delay until a change appears in listings. GCP usually takes minutes and guarantees no limit.

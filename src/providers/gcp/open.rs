@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use http::Method;
-use keswick_keystore::remote::{ClientSettings, HttpClient, Request, Session};
+use keswick_http_client::{ClientSettings, HttpClient, Request, Session};
 use keswick_keystore::rest::{self, RestOpenError};
 use reqwest::Url;
 

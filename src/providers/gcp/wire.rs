@@ -5,7 +5,7 @@ use std::time::Duration;
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::base64;
-use keswick_keystore::remote::{RemoteResponse, SecretText, as_base64};
+use keswick_http_client::{RemoteResponse, SecretText, as_base64};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -3,7 +3,8 @@
 use http::Method;
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::base64;
-use keswick_keystore::remote::{Request, RetryPolicy, SecretText, as_base64};
+use keswick_http_client::{Request, RetryPolicy, SecretText, as_base64};
+use keswick_keystore::remote::IntoStoreError as _;
 use keswick_keystore::rest::RestOpenError;
 use keswick_keystore::wrapping::WrappingKey;
 use keswick_keystore::{StoreError, StoreFuture};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::Method;
 use keswick_base::secret::SecretString;
-use keswick_keystore::remote::{
+use keswick_http_client::{
     Authenticator, HttpClient, IssuedToken, LogInFuture, RemoteError, RemoteResponse, Request,
     RetryPolicy,
 };

@@ -18,10 +18,10 @@ use http::header::AUTHORIZATION;
 use keswick_base::limits::{REMOTE_LISTING_BYTES_MAX, REMOTE_PAGES_MAX};
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
-use keswick_keystore::remote::{
-    HttpClient, RemoteError, RemoteResponse, RemoteStore, Request, RetryPolicy, Roots, Session,
-    Token, has_enough_names,
+use keswick_http_client::{
+    HttpClient, RemoteError, RemoteResponse, Request, RetryPolicy, Roots, Session, Token,
 };
+use keswick_keystore::remote::{IntoStoreError as _, RemoteStore, has_enough_names};
 use keswick_keystore::rest::{self, CreateOutcome, RestOpenError};
 use keswick_keystore::{KeystoreGuarantees, StoreDescription, StoreError};
 use zeroize::Zeroizing;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use http::Method;
-use keswick_keystore::remote::{RemoteError, RemoteResponse, Request, Token};
+use keswick_http_client::{RemoteError, RemoteResponse, Request, Token};
 use reqwest::Url;
 
 use super::api::{Api, health_request, in_namespace, with_token};

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use http::Method;
 use http::header::HeaderName;
+use keswick_http_client::{HttpClient, RemoteError, RemoteResponse, Request, Session, Token};
 use keswick_keystore::StoreError;
-use keswick_keystore::remote::{HttpClient, RemoteError, RemoteResponse, Request, Session, Token};
+use keswick_keystore::remote::IntoStoreError as _;
 
 use super::HEALTH;
 use super::login::VaultAuthenticator;

@@ -4,8 +4,9 @@
 use std::sync::OnceLock;
 
 use http::Method;
+use keswick_http_client::{RemoteResponse, Request, Token};
 use keswick_keystore::StoreError;
-use keswick_keystore::remote::{RemoteResponse, Request, Token};
+use keswick_keystore::remote::IntoStoreError as _;
 use keswick_keystore::rest::RestOpenError;
 
 use super::api::{Api, STORE, failed, in_namespace, refused, with_token};

@@ -12,10 +12,10 @@ use http::Method;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_crypto::key_version::KeyVersion;
+use keswick_http_client::{Roots, TlsOptions};
 use keswick_keystore::KeyStore;
-use keswick_keystore::remote::{Roots, TlsOptions};
 use keswick_keystore::testing::contract::{self, AcceptedValues};
-use keswick_keystore::testing::pki::TempCertificateDirectory;
+use keswick_test_services::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeResponse, FakeServer};
 use serde_json::{Value, json};
 
@@ -388,7 +388,7 @@ async fn a_service_account_of_kubernetes_logs_in() {
             &json!({ "kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "status": status }),
         )
     });
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let ca = std::fs::read_to_string(pki.path("ca.pem")).expect("a certificate");
     bao.put("sys/auth/kubernetes", json!({ "type": "kubernetes" }))
         .await;
@@ -454,7 +454,7 @@ fn jwt(name: &str) -> String {
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn tls_with_a_client_certificate() {
     let program = program();
-    let pki = TempCertificateDirectory::new();
+    let pki = TempCertificateDirectory::generate();
     let port = free_port();
     let path = |name: &str| pki.path(name).display().to_string();
     pki.write(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::Method;
 use keswick_base::os::os_error;
 use keswick_base::secret::SecretString;
-use keswick_keystore::remote::{
+use keswick_http_client::{
     Authenticator, HttpClient, IssuedToken, LogInFuture, LogOutFuture, RemoteError, RemoteResponse,
     Request, TokenCheckFuture,
 };

@@ -38,8 +38,9 @@ use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
+use keswick_http_client::{HttpClient, RemoteResponse, Request};
 use keswick_keystore::remote::{
-    HttpClient, NameLocks, RecentlyDeletedNames, RemoteResponse, RemoteStore, Request, WasDeleted,
+    IntoStoreError as _, NameLocks, RecentlyDeletedNames, RemoteStore, WasDeleted,
 };
 use keswick_keystore::{KeystoreGuarantees, PermissionCheck, StoreDescription, StoreError};
 

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use keswick_keystore::remote::{
-    ClientSettings, HttpClient, NameLocks, RecentlyDeletedNames, Redirects, Roots, Session,
-    TlsOptions,
-};
+use keswick_http_client::{ClientSettings, HttpClient, Redirects, Roots, Session, TlsOptions};
+use keswick_keystore::remote::{NameLocks, RecentlyDeletedNames};
 use keswick_keystore::rest::RestOpenError;
 use reqwest::Url;
 

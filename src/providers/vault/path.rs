@@ -1,7 +1,7 @@
 //! Builds the API paths of keys for both versions of the K/V engine. Does no I/O.
 
 use keswick_base::name::KeyName;
-use keswick_keystore::remote::Request;
+use keswick_http_client::Request;
 
 /// The version of a K/V engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

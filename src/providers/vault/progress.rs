@@ -9,7 +9,7 @@ use arc_swap::ArcSwapOption;
 use http::HeaderMap;
 use http::header::HeaderName;
 use keswick_base::text::base64;
-use keswick_keystore::remote::{RemoteError, Request};
+use keswick_http_client::{RemoteError, Request};
 use serde::{Deserialize, Serialize};
 
 const INDEX: HeaderName = HeaderName::from_static("x-vault-index");

@@ -6,8 +6,9 @@
 use http::Method;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretString;
+use keswick_http_client::{RemoteError, RemoteResponse, Request};
 use keswick_keystore::StoreError;
-use keswick_keystore::remote::{RemoteError, RemoteResponse, Request};
+use keswick_keystore::remote::IntoStoreError as _;
 
 use super::api::{STORE, failed, refused};
 use super::path::KvVersion;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use http::Method;
 use keswick_base::name::KeyName;
-use keswick_keystore::remote::{Request, RetryPolicy};
+use keswick_http_client::{Request, RetryPolicy};
+use keswick_keystore::remote::IntoStoreError as _;
 use keswick_keystore::{PermissionCheck, StoreError, StoreFuture};
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,9 @@
 use http::Method;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_base::text::base64;
+use keswick_http_client::{RemoteError, RemoteResponse, Request, RetryPolicy};
 use keswick_keystore::StoreError;
-use keswick_keystore::remote::{RemoteError, RemoteResponse, Request, RetryPolicy};
+use keswick_keystore::remote::IntoStoreError as _;
 use keswick_keystore::wrapping::RequiredRootKeys;
 use serde::Serialize;
 use zeroize::Zeroizing;

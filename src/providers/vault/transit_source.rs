@@ -6,11 +6,12 @@ use http::Method;
 use keswick_base::limits::REMOTE_LISTING_BYTES_MAX;
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
-use keswick_keystore::quota::QuotaWaiter;
-use keswick_keystore::remote::{
+use keswick_http_client::{
     ClientSettings, HttpClient, Redirects, RemoteError, RemoteResponse, Request, SecretText,
     TlsOptions,
 };
+use keswick_keystore::quota::QuotaWaiter;
+use keswick_keystore::remote::IntoStoreError as _;
 use reqwest::Url;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 
 use keswick_base::secret::SecretString;
-use keswick_keystore::remote::{RemoteResponse, SecretText};
+use keswick_http_client::{RemoteResponse, SecretText};
 use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 

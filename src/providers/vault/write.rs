@@ -5,8 +5,9 @@
 use http::Method;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_http_client::{RemoteError, RemoteResponse, Request};
 use keswick_keystore::StoreError;
-use keswick_keystore::remote::{RemoteError, RemoteResponse, Request, resolve_uncertain_create};
+use keswick_keystore::remote::{IntoStoreError as _, resolve_uncertain_create};
 
 use super::api::{STORE, failed, refusal, refused};
 use super::path::KvVersion;

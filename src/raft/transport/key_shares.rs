@@ -24,6 +24,7 @@ use super::serve::{NodeServer, caller};
 use super::tls::ClusterTls;
 use crate::error::ClusterError;
 use crate::root_keys::request::KeyShareRequestHandler;
+use crate::transport::refusal::error_status;
 
 impl Dialer {
     /// Requests the shares of `root_key` that were entered on `node`. Returns `None` if it has none or the call fails.
@@ -120,7 +121,9 @@ fn handle_shares_request(
     let caller = caller(tls, storage, request)?;
     let applied = storage.applied().load();
     let member = applied.membership.membership().get_node(&caller);
-    let member = member.ok_or(ClusterError::NotMember)?;
+    let member = member
+        .ok_or(ClusterError::NotMember)
+        .map_err(error_status)?;
     let id = request.get_ref().root_key_id[..].try_into().ok();
     let shares = id.and_then(|id| shares(member, RootKeyId(id)));
     Ok(Response::new(proto::RequestKeySharesResponse {

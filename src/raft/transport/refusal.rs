@@ -43,45 +43,40 @@ pub(super) fn no_common_root_key() -> Status {
     refusal_status(Code::PermissionDenied, Kind::WrongSender, text.to_owned())
 }
 
-impl From<ClusterError> for Status {
-    fn from(error: ClusterError) -> Self {
-        let (code, kind) = match &error {
-            ClusterError::NoLeader | ClusterError::LeaderUnreachable(_) => {
-                (Code::Unavailable, Kind::NoLeader)
-            }
-            ClusterError::NoQuorum | ClusterError::LostQuorum(_) => {
-                (Code::Unavailable, Kind::NoQuorum)
-            }
-            ClusterError::NotLeader => (Code::FailedPrecondition, Kind::NotLeader),
-            ClusterError::TimedOut => (Code::DeadlineExceeded, Kind::TimedOut),
-            ClusterError::Overloaded => (Code::ResourceExhausted, Kind::Overloaded),
-            ClusterError::NotMember => (Code::FailedPrecondition, Kind::NotMember),
-            ClusterError::Restoring => (Code::Unavailable, Kind::Restoring),
-            ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_) => {
-                (Code::ResourceExhausted, Kind::DiskFull)
-            }
-            ClusterError::Contradicted(_) => (Code::FailedPrecondition, Kind::Contradicted),
-            ClusterError::Excluded => (Code::PermissionDenied, Kind::Excluded),
-            ClusterError::Duplicated(_) => (Code::FailedPrecondition, Kind::Duplicated),
-            ClusterError::Outdated(_) | ClusterError::Stopped(_) => {
-                (Code::Unavailable, Kind::Stopped)
-            }
-        };
-        let text = match error {
-            ClusterError::DiskFull(names)
-            | ClusterError::DirectoryLost(names)
-            | ClusterError::Duplicated(names) => names,
-            ClusterError::Stopped(reason) => reason,
-            error => error.to_string(),
-        };
-        refusal_status(code, kind, text)
-    }
+/// Returns the status with which this node reports `error` to another node.
+pub(crate) fn error_status(error: ClusterError) -> Status {
+    let (code, kind) = match &error {
+        ClusterError::NoLeader | ClusterError::LeaderUnreachable(_) => {
+            (Code::Unavailable, Kind::NoLeader)
+        }
+        ClusterError::NoQuorum | ClusterError::LostQuorum(_) => (Code::Unavailable, Kind::NoQuorum),
+        ClusterError::NotLeader => (Code::FailedPrecondition, Kind::NotLeader),
+        ClusterError::TimedOut => (Code::DeadlineExceeded, Kind::TimedOut),
+        ClusterError::Overloaded => (Code::ResourceExhausted, Kind::Overloaded),
+        ClusterError::NotMember => (Code::FailedPrecondition, Kind::NotMember),
+        ClusterError::Restoring => (Code::Unavailable, Kind::Restoring),
+        ClusterError::DiskFull(_) | ClusterError::DirectoryLost(_) => {
+            (Code::ResourceExhausted, Kind::DiskFull)
+        }
+        ClusterError::Contradicted(_) => (Code::FailedPrecondition, Kind::Contradicted),
+        ClusterError::Excluded => (Code::PermissionDenied, Kind::Excluded),
+        ClusterError::Duplicated(_) => (Code::FailedPrecondition, Kind::Duplicated),
+        ClusterError::Outdated(_) | ClusterError::Stopped(_) => (Code::Unavailable, Kind::Stopped),
+    };
+    let text = match error {
+        ClusterError::DiskFull(names)
+        | ClusterError::DirectoryLost(names)
+        | ClusterError::Duplicated(names) => names,
+        ClusterError::Stopped(reason) => reason,
+        error => error.to_string(),
+    };
+    refusal_status(code, kind, text)
 }
 
 impl From<ProposeError> for Status {
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::Cluster(error) => error.into(),
+            ProposeError::Cluster(error) => error_status(error),
             // Only invalid responses get here, because a rejection is sent as an outcome, not as an error.
             other => refusal_status(Code::Internal, Kind::Malformed, other.to_string()),
         }
@@ -91,7 +86,7 @@ impl From<ProposeError> for Status {
 impl From<MembershipError> for Status {
     fn from(error: MembershipError) -> Self {
         match error {
-            MembershipError::Cluster(error) => error.into(),
+            MembershipError::Cluster(error) => error_status(error),
             MembershipError::NoSuchMember(text) => {
                 refusal_status(Code::NotFound, Kind::NoSuchMember, text)
             }

@@ -27,7 +27,7 @@ use super::proto::control_service_server::ControlServiceServer;
 use super::proto::key_share_service_server::KeyShareServiceServer;
 use super::proto::raft_service_server::RaftServiceServer;
 use super::recovery_header;
-use super::refusal::{no_common_root_key, wrong_sender};
+use super::refusal::{error_status, no_common_root_key, wrong_sender};
 use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::election::campaign::CampaignController;
@@ -164,7 +164,9 @@ impl NodeServer {
             && let Err(not_member) = self.ensure_member(peer.node)
         {
             match recovery_header::read(request) {
-                Some(theirs) if theirs < excluded => return Err(ClusterError::Excluded.into()),
+                Some(theirs) if theirs < excluded => {
+                    return Err(error_status(ClusterError::Excluded));
+                }
                 // Older releases don't send the header. A node that is in contact with a quorum needs no other leader.
                 None if self.contact.is_continuous() => return Err(not_member),
                 _ => {}
@@ -189,7 +191,7 @@ impl NodeServer {
         let members = metrics.membership_config.membership();
         match members.nodes().next().is_none() || members.get_node(&caller).is_some() {
             true => Ok(()),
-            false => Err(ClusterError::NotMember.into()),
+            false => Err(error_status(ClusterError::NotMember)),
         }
     }
 
@@ -213,7 +215,7 @@ impl NodeServer {
             // instead.
             AppendEntriesResponse::Success if before.is_none() => {
                 let name = self.control.describe().await.member.name;
-                Err(ClusterError::DiskFull(name).into())
+                Err(error_status(ClusterError::DiskFull(name)))
             }
             AppendEntriesResponse::Success => {
                 // Delay the response, because the leader resends the entries immediately.
@@ -245,7 +247,7 @@ impl NodeServer {
         marks: &[EntryFingerprint],
     ) -> Result<bool, Status> {
         let (vote, entries) = (&request.vote, &request.entries);
-        self.refused.check_leader(vote)?;
+        self.refused.check_leader(vote).map_err(error_status)?;
         let history = self.storage.history();
         match history.compare(vote, request.prev_log_id, marks, entries) {
             Ok(has_all) => {
@@ -268,7 +270,7 @@ impl NodeServer {
         };
         self.refused.refuse(*vote, name, found);
         match self.refused.check_leader(vote) {
-            Err(error) => error.into(),
+            Err(error) => error_status(error),
             Ok(()) => stopped("the leader has changed"),
         }
     }
@@ -302,7 +304,7 @@ pub(super) fn caller<T>(
         return Err(wrong_sender());
     }
     match storage.applied().load().state.excludes(peer.node) {
-        true => Err(ClusterError::Excluded.into()),
+        true => Err(error_status(ClusterError::Excluded)),
         false => Ok(peer.node),
     }
 }
@@ -315,10 +317,10 @@ async fn with_time_limit<T>(
     let limit = limit.min(CLUSTER_CALL_TIMEOUT_MAX.max(MEMBERSHIP_TIMEOUT));
     match tokio::time::timeout(limit, call).await {
         Ok(answer) => answer.map(Response::new),
-        Err(_elapsed) => Err(ClusterError::TimedOut.into()),
+        Err(_elapsed) => Err(error_status(ClusterError::TimedOut)),
     }
 }
 
 fn stopped(error: impl std::fmt::Display) -> Status {
-    ClusterError::Stopped(error.to_string()).into()
+    error_status(ClusterError::Stopped(error.to_string()))
 }

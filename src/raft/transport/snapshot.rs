@@ -18,7 +18,7 @@ use tonic::{Status, Streaming};
 use super::convert::{self, ConvertError, DecodedSnapshotHeader};
 use super::proto::install_snapshot_request::Part;
 use super::proto::{InstallSnapshotRequest, SnapshotTrailer};
-use super::refusal::damaged_snapshot_status;
+use super::refusal::{damaged_snapshot_status, error_status};
 use crate::error::ClusterError;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 
@@ -183,7 +183,7 @@ async fn next(parts: &mut Streaming<InstallSnapshotRequest>) -> Result<Part, Sta
         Ok(part) => part?
             .and_then(|part| part.part)
             .ok_or_else(|| ConvertError::Missing("the rest of the snapshot").into()),
-        Err(_elapsed) => Err(ClusterError::TimedOut.into()),
+        Err(_elapsed) => Err(error_status(ClusterError::TimedOut)),
     }
 }
 
@@ -191,7 +191,7 @@ async fn blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
     storage: &StorageHandle,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Status> {
-    let stopped = |reason: String| Status::from(ClusterError::Stopped(reason));
+    let stopped = |reason: String| error_status(ClusterError::Stopped(reason));
     let jobs = storage.blocking();
     match jobs.run("receive a snapshot", move || Ok(work())).await {
         Ok(result) => result.map_err(|error| stopped(error.to_string())),

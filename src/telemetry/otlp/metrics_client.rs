@@ -5,6 +5,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
 use keswick_base::os::os_error;
 use keswick_base::os::watched_files::Reloaded;
+use keswick_crypto::tls::error_text::cause_text;
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
 use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsServiceRequest, ExportMetricsServiceResponse,
@@ -129,5 +130,5 @@ fn channel(settings: &ExportSettings) -> Result<Channel, String> {
 }
 
 fn reason_of(error: &reqwest::Error) -> String {
-    os_error::root_cause(error).map_or_else(|| error.to_string(), os_error::cause_text)
+    os_error::root_cause(error).map_or_else(|| error.to_string(), cause_text)
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use keswick_base::os::atomic_file::parent_of;
 use keswick_client::Client;
+use keswick_config::ClusterConfig;
 use keswick_machine::level::TAKEOVER_RESTORES_LEVEL;
+use keswick_node::{RecoveryMode, former_directory, recover};
 use keswick_raft::RecoveryError;
 use keswick_storage::{DataDir, Departure};
 use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus, MergeSummary};
@@ -19,8 +21,6 @@ use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, print_labeled_error, shell_word};
 use crate::wait::{NotYet, wait_until};
-use keswick_config::ClusterConfig;
-use keswick_node::{RecoveryMode, former_directory, recover};
 
 /// Time within which the operator must start the node.
 const START_TIMEOUT: Duration = Duration::from_secs(60 * 60);

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use keswick_client::Client;
+use keswick_config::ClusterConfig;
 use keswick_machine::level::SITES_LEVEL;
+use keswick_node::{RecoveryMode, RecoveryPreview, recover};
 use keswick_storage::{DataDir, PreparedTakeover};
 use keswick_wire::cluster::ClusterStatus;
 
@@ -15,8 +17,6 @@ use crate::cluster::required_config;
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{print_labeled_error, shell_word};
-use keswick_config::ClusterConfig;
-use keswick_node::{RecoveryMode, RecoveryPreview, recover};
 
 pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site take-over";

@@ -5,7 +5,7 @@ use keswick_client::{Client, ClientError};
 use keswick_crypto::vault::{
     BackupError, IMPORTED_VERSIONS_MAX, VaultBackup, VaultCipher, VaultKey,
 };
-use keswick_keystore::remote::RemoteError;
+use keswick_http_client::RemoteError;
 use keswick_providers::vault::{TransitKeyInfo, TransitSource};
 use keswick_wire::error::KEY_EXISTS;
 use keswick_wire::transit::BackupRequest;

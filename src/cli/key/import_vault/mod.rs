@@ -13,7 +13,7 @@ use keswick_base::secret::SecretString;
 use keswick_base::text::printable::escape_for_display;
 use keswick_base::text::user_input::trim_input;
 use keswick_client::Client;
-use keswick_keystore::remote::{RemoteError, Roots, TlsOptions};
+use keswick_http_client::{RemoteError, Roots, TlsOptions};
 use keswick_providers::vault::TransitSource;
 
 use self::args::ImportVaultArgs;

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use keswick_crypto::at_rest::Keyring;
+use keswick_http_client::RemoteError;
 use keswick_keystore::bucket::{Bucket, ObjectEncryption, ObjectWriter};
-use keswick_keystore::remote::RemoteError;
 use keswick_machine::State;
 use keswick_wire::diagnosis::SnapshotState;
 use tokio::runtime::Handle;

@@ -9,12 +9,12 @@ use keswick_base::limits::LIVE_COPY_TIMEOUT;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::KeyVersion;
+use keswick_http_client::CircuitView;
 use tokio::time::timeout;
 
 use super::uses::KeyUseTracker;
 use crate::command::{ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;
-use crate::remote::CircuitView;
 use crate::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };

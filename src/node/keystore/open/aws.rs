@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keswick_base::limits::METADATA_STARTUP_TIMEOUT;
+use keswick_config::cluster::{S3Config, S3Url};
+use keswick_config::keystore::AwsConfig;
 use keswick_keystore::rest::RestOpenError;
 use keswick_providers::aws::{AwsSettings, S3Bucket, StaticCredentials};
 
 use super::env_variable;
-use keswick_config::cluster::{S3Config, S3Url};
-use keswick_config::keystore::AwsConfig;
 
 /// Region in the signatures for an object store that has no regions.
 const REGION_DEFAULT: &str = "us-east-1";

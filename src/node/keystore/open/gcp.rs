@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use keswick_base::limits::METADATA_STARTUP_TIMEOUT;
+use keswick_config::keystore::GcpConfig;
 use keswick_providers::gcp::{AmbientCredentials, GcpSettings, ServiceAccount};
 
 use super::env_variable;
-use keswick_config::keystore::GcpConfig;
 
 pub(super) fn settings(config: GcpConfig) -> GcpSettings {
     let account = ServiceAccount {

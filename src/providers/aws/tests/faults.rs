@@ -1,6 +1,6 @@
 //! Tests of the AWS keystore with network and service failures.
 
-use keswick_keystore::remote::CircuitPhase;
+use keswick_http_client::CircuitPhase;
 use keswick_keystore::testing::fault_checks;
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, Fault};

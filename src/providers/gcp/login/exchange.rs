@@ -9,7 +9,7 @@ use http::header::HeaderName;
 use keswick_base::clock::Timestamp;
 use keswick_base::os::os_error;
 use keswick_base::secret::SecretString;
-use keswick_keystore::remote::{IssuedToken, RemoteError, SecretText};
+use keswick_http_client::{IssuedToken, RemoteError, SecretText};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use zeroize::Zeroizing;

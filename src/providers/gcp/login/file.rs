@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use keswick_base::os::os_error;
-use keswick_keystore::remote::SecretText;
+use keswick_http_client::SecretText;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;

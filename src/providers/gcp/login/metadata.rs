@@ -2,7 +2,7 @@
 
 use http::Method;
 use http::header::HeaderName;
-use keswick_keystore::remote::{IssuedToken, RemoteError};
+use keswick_http_client::{IssuedToken, RemoteError};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::CredentialsError;

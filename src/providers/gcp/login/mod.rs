@@ -7,9 +7,7 @@ mod metadata;
 mod oauth;
 mod service_account;
 
-use keswick_keystore::remote::{
-    Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse,
-};
+use keswick_http_client::{Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse};
 
 use super::{AmbientCredentials, GcpSettings};
 use exchange::ExternalAccount;

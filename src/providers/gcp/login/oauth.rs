@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::Method;
 use http::header::CONTENT_TYPE;
 use keswick_base::secret::{self, SecretString};
-use keswick_keystore::remote::{
+use keswick_http_client::{
     ClientSettings, HttpClient, IssuedToken, RemoteError, RemoteResponse, Request, RetryPolicy,
     SecretText,
 };

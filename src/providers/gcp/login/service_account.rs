@@ -11,7 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::SecretString;
 use keswick_crypto::tls::pem;
-use keswick_keystore::remote::{IssuedToken, RemoteError};
+use keswick_http_client::{IssuedToken, RemoteError};
 use rustls_pki_types::PrivateKeyDer;
 use serde::Serialize;
 use zeroize::{Zeroize as _, Zeroizing};

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use http::Method;
 use keswick_base::secret::SecretString;
 use keswick_base::testing::polling;
+use keswick_http_client::{ClientSettings, HttpClient, Request, TlsOptions};
 use keswick_keystore::KeyStore as _;
-use keswick_keystore::remote::{ClientSettings, HttpClient, Request, TlsOptions};
 use reqwest::Url;
 use serde_json::{Value, json};
 

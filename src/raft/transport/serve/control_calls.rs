@@ -15,7 +15,7 @@ use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, KEYSTORE_PROBE_TIMEOUT, PROPOSE_TI
 use crate::membership::changes::RemovalRequest;
 use crate::transport::proto::control_service_server::ControlService;
 use crate::transport::proto::report_request::Scope;
-use crate::transport::refusal::excludes_caller;
+use crate::transport::refusal::{error_status, excludes_caller};
 use crate::transport::traced::server_span;
 use crate::transport::{convert, probe, proto, root_keys};
 
@@ -113,7 +113,9 @@ impl ControlService for NodeServer {
         let command = match LoggedCommand::decode(&request.command) {
             Ok(LoggedCommand::Known(command)) => command,
             Ok(LoggedCommand::Newer(newer)) => {
-                return Err(ClusterError::Outdated(newer.requirement().to_string()).into());
+                return Err(error_status(ClusterError::Outdated(
+                    newer.requirement().to_string(),
+                )));
             }
             Err(error) => return Err(convert::ConvertError::from(error).into()),
         };
@@ -142,7 +144,7 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::ReadBarrierResponse>, Status> {
         self.member(&request)?;
         let answered = async {
-            let log_id = self.control.read_index().await?;
+            let log_id = self.control.read_index().await.map_err(error_status)?;
             Ok(proto::ReadBarrierResponse {
                 log_id: log_id.as_ref().map(convert::log_id_to),
             })
@@ -269,7 +271,10 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::ForgetLeaderResponse>, Status> {
         let leader = self.caller(&request)?;
         let answered = async {
-            self.elections.forget_leader_if_current(leader).await?;
+            self.elections
+                .forget_leader_if_current(leader)
+                .await
+                .map_err(error_status)?;
             Ok(proto::ForgetLeaderResponse {})
         };
         with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await
@@ -280,7 +285,10 @@ impl ControlService for NodeServer {
         request: Request<proto::TriggerElectionRequest>,
     ) -> Result<Response<proto::TriggerElectionResponse>, Status> {
         self.member(&request)?;
-        self.control.trigger_election().await?;
+        self.control
+            .trigger_election()
+            .await
+            .map_err(error_status)?;
         Ok(Response::new(proto::TriggerElectionResponse {}))
     }
 
@@ -317,7 +325,11 @@ impl ControlService for NodeServer {
             return Ok(Response::new(proto::RequestRootKeyResponse::default()));
         };
         let answered = async {
-            let root_key = self.control.root_key_for(node, request).await?;
+            let root_key = self
+                .control
+                .root_key_for(node, request)
+                .await
+                .map_err(error_status)?;
             let root_key = root_key.unwrap_or_default().into();
             Ok(proto::RequestRootKeyResponse { root_key })
         };

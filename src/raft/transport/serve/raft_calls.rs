@@ -17,6 +17,7 @@ use super::{NodeServer, stopped, with_time_limit};
 use crate::error::ClusterError;
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use crate::transport::proto::raft_service_server::RaftService;
+use crate::transport::refusal::error_status;
 use crate::transport::traced::received_proposal_spans;
 use crate::transport::{convert, proto, snapshot};
 
@@ -106,10 +107,15 @@ impl RaftService for RaftApi {
         NodeServer::ensure_sender(&request.vote, caller)?;
         // The candidate belongs to the same former cluster, and learns of its own exclusion from this error.
         if self.node.refused.is_excluded() {
-            return Err(ClusterError::Excluded.into());
+            return Err(error_status(ClusterError::Excluded));
         }
         let answered = async {
-            let response = self.node.elections.vote(request).await?;
+            let response = self
+                .node
+                .elections
+                .vote(request)
+                .await
+                .map_err(error_status)?;
             // A node that rejects its leader doesn't campaign, so it must not keep other nodes from being elected.
             let committed = match self.node.refused.is_refused() {
                 true => None,
@@ -185,12 +191,12 @@ impl RaftService for RaftApi {
         let peer = self.node.raft_peer(&request)?;
         self.node.ensure_may_change_policies(&peer)?;
         if self.node.storage.is_nearly_full() {
-            return Err(
-                ClusterError::DiskFull(self.node.control.describe().await.member.name).into(),
-            );
+            return Err(error_status(ClusterError::DiskFull(
+                self.node.control.describe().await.member.name,
+            )));
         }
         let place = self.receiving.try_acquire();
-        let _place = place.map_err(|_| Status::from(ClusterError::Overloaded))?;
+        let _place = place.map_err(|_| error_status(ClusterError::Overloaded))?;
         let mut parts = request.into_inner();
         let received = snapshot::receive(&mut parts, &self.node.storage, |vote| {
             // Treat each chunk as a heartbeat, because openraft sends none during a snapshot transfer.
@@ -203,7 +209,10 @@ impl RaftService for RaftApi {
             fits,
             leaders,
         } = received.await?;
-        self.node.refused.check_leader(&vote)?;
+        self.node
+            .refused
+            .check_leader(&vote)
+            .map_err(error_status)?;
         if let Some(last) = snapshot.meta.last_log_id {
             let history = self.node.storage.history();
             let compared = history.compare_snapshot(&vote, last, fits, leaders);

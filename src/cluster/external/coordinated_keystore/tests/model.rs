@@ -10,9 +10,9 @@ use std::time::Duration;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::task;
+use keswick_http_client::CircuitView;
 use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
-use keswick_keystore::remote::CircuitView;
 use keswick_keystore::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
     listing,

@@ -1,0 +1,143 @@
+//! Findings about clients that were rejected, or that asked for keys that can't be used.
+
+use std::collections::BTreeMap;
+
+use keswick_base::text::duration::display_seconds;
+use keswick_wire::diagnosis::{ClientProblemKind as Kind, ClientProblemSummary};
+use keswick_wire::error::TLS_ALERT_PREFIX;
+
+use crate::finding::Severity::{Critical, Note, Warning};
+use crate::finding::{Finding, Severity};
+use crate::observations::Observations;
+
+/// Seconds without a repetition after which a problem is only a note.
+const CURRENT_SECONDS: u64 = 5 * 60;
+
+/// Number of occurrences from which a problem is unlikely to be a typing error.
+const REPEATED: u64 = 3;
+
+pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let mut by_client = BTreeMap::<_, Vec<_>>::new();
+    for (node, report) in &observed.nodes {
+        for problem in &report.clients {
+            by_client
+                .entry((problem.kind, &problem.client))
+                .or_default()
+                .push((*node, problem));
+        }
+    }
+    let truncated = observed
+        .nodes
+        .iter()
+        .filter(|(_, report)| report.more_clients > 0);
+    let truncated = truncated.map(|(node, report)| {
+        let message = format!("further clients with problems: {}", report.more_clients);
+        Finding::new(
+            Note,
+            "more_clients",
+            message,
+            "read the error log or the audit log",
+        )
+        .on([*node])
+    });
+    by_client
+        .values()
+        .filter_map(|at_nodes| merge(at_nodes))
+        .chain(truncated)
+        .collect()
+}
+
+/// Returns one finding for a problem that a client has at several nodes, or `None` if there are no nodes.
+fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
+    let problems = || at_nodes.iter().map(|(_, problem)| problem);
+    let latest = problems().min_by_key(|problem| problem.age)?;
+    let count = problems()
+        .map(|problem| problem.count)
+        .fold(0, u64::saturating_add);
+    let times = match count {
+        1 => "once,".to_owned(),
+        _ => format!("{count} times, last"),
+    };
+    let context = match latest.kind {
+        Kind::Handshake | Kind::RejectedCertificate => "TLS handshake failed: ",
+        _ => "",
+    };
+    let message = format!(
+        "{context}{} ({times} {} ago from {})",
+        latest.message,
+        display_seconds(latest.age),
+        latest.ip
+    );
+    let finding = Finding {
+        client: Some(latest.client.clone()),
+        keys: problems()
+            .flat_map(|problem| problem.keys.clone())
+            .collect(),
+        ..Finding::new(
+            severity(latest, count),
+            latest.kind.as_str(),
+            message,
+            if latest.is_resolved {
+                "check that the client works again"
+            } else if rejects_server_certificate(latest) {
+                "the client rejects the server's certificate: give it the current servers.crt, and check the name that it \
+                 connects to; see 'Clients that no longer connect' in operate/certificates.md"
+            } else {
+                action(latest.kind)
+            },
+        )
+    };
+    Some(finding.on(at_nodes.iter().map(|(node, _)| *node)))
+}
+
+fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
+    match latest.kind {
+        _ if latest.is_resolved || latest.age > CURRENT_SECONDS => Note,
+        Kind::RemovedKey => Critical,
+        Kind::DisabledKey | Kind::RejectedCertificate => Warning,
+        Kind::MissingKey | Kind::BadCiphertext | Kind::Denied | Kind::InvalidBody
+            if count >= REPEATED =>
+        {
+            Warning
+        }
+        _ if count >= REPEATED && rejects_server_certificate(latest) => Warning,
+        _ => Note,
+    }
+}
+
+/// Returns whether the client has ended its handshake with a TLS alert about a certificate.
+fn rejects_server_certificate(problem: &ClientProblemSummary) -> bool {
+    let alert = problem
+        .message
+        .strip_prefix(TLS_ALERT_PREFIX)
+        .filter(|_| problem.kind == Kind::Handshake);
+    alert.is_some_and(|alert| {
+        alert.contains("Certificate") || matches!(alert, "UnknownCA" | "DecryptError")
+    })
+}
+
+fn action(kind: Kind) -> &'static str {
+    match kind {
+        Kind::RemovedKey => {
+            "restore the key if the client still needs it, in an external keystore with its own tools; see use/keys.md"
+        }
+        Kind::DisabledKey => {
+            "enable the key or version if the client still needs it; see use/keys.md"
+        }
+        Kind::MissingKey => {
+            "correct the name in the client; if the key did exist, do not create it, and see repair/recovery.md"
+        }
+        Kind::BadCiphertext => {
+            "check the client's key name and context; see 'KesClientErrors' in repair/alerts.md"
+        }
+        Kind::Denied => {
+            "grant the right, or stop the client; see 'KesRequestsDenied' in repair/alerts.md"
+        }
+        Kind::RejectedCertificate | Kind::ExpiredCertificate => {
+            "renew the client's certificate with the same private key, which keeps its identity"
+        }
+        Kind::Handshake => "see 'KesTlsHandshakeFailures' in repair/alerts.md",
+        Kind::InvalidBody => "correct the client; the error log has the paths of its requests",
+        Kind::Other => "read the error log; see repair/messages.md",
+    }
+}

@@ -1,0 +1,250 @@
+//! Findings that follow from comparing the reports of several servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keswick_base::limits::{
+    CLOCK_DIFFERENCE_MAX, CLUSTER_KEYS_MAX, LAG_ENTRIES_MAX, MANY_CLUSTER_KEYS,
+};
+use keswick_base::text::duration::display_seconds;
+
+use crate::finding::Severity::{Critical, Note, Warning};
+use crate::finding::{Finding, Severity};
+use crate::observations::Observations;
+
+/// Number of leader changes in 15 minutes that is a warning, as in the alert `KesLeaderChanges`. A rolling restart of
+/// three nodes causes fewer.
+const FREQUENT_LEADER_CHANGES: usize = 4;
+
+/// Difference between two clocks from which members may reject each other's certificates.
+const DISCONNECTING_CLOCK_SECONDS: u64 = 24 * 60 * 60;
+
+/// Round-trip time in milliseconds from which a network is reported as slow.
+const SLOW_ROUND_TRIP_MS: u64 = 200;
+
+pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let lists = [clocks, settings, lagging_members, slow_links].map(|rule| rule(observed));
+    let single = [
+        different_clusters,
+        leader_changes,
+        key_limit,
+        two_leaders,
+        no_essential_key,
+        releases,
+        feature_level,
+    ]
+    .map(|rule| rule(observed));
+    lists
+        .into_iter()
+        .flatten()
+        .chain(single.into_iter().flatten())
+        .collect()
+}
+
+/// Describes which node has which value, given pairs of node and value. Returns `None` if all values are equal.
+fn difference<'a>(values: impl Iterator<Item = (&'a str, &'a str)>) -> Option<String> {
+    let mut nodes = BTreeMap::<_, Vec<_>>::new();
+    values.for_each(|(node, value)| nodes.entry(value).or_default().push(node));
+    let groups = nodes
+        .iter()
+        .map(|(value, nodes)| format!("{value} on {}", nodes.join(", ")));
+    (nodes.len() > 1).then(|| Vec::from_iter(groups).join("; "))
+}
+
+fn different_clusters(observed: &Observations<'_>) -> Option<Finding> {
+    let servers = observed.surveys.iter().map(|survey| &survey.server);
+    let ids =
+        servers.filter_map(|server| Some((&*server.name, &*server.cluster.as_ref()?.cluster_id)));
+    let ids = difference(ids.filter(|(_, id)| !id.is_empty()))?;
+    let message = format!("the servers belong to different clusters: {ids}");
+    let action = "give clients and this command the servers of one cluster; keep the disks of both";
+    Some(Finding::new(
+        Critical,
+        "different_clusters",
+        message,
+        action,
+    ))
+}
+
+/// Reports leaders with one cluster ID of which one doesn't list the other as a member, which rules out an election.
+fn two_leaders(observed: &Observations<'_>) -> Option<Finding> {
+    let is_ready = |name: &str| observed.nodes[name].not_ready.is_empty();
+    let leaders = Vec::from_iter(
+        observed
+            .members()
+            .filter(|(name, facts)| facts.leader.as_deref() == Some(name) && is_ready(name)),
+    );
+    let pair = leaders.iter().find_map(|(one, own)| {
+        let other = leaders.iter().find(|(other, facts)| {
+            other != one && facts.cluster_id == own.cluster_id && !own.lags.contains_key(*other)
+        });
+        Some([*one, other?.0])
+    })?;
+    let message =
+        "lead two clusters with the same ID, which can create different keys with one name";
+    let action = "stop one cluster now, and keep its disks; see 'Two clusters after a recovery' in repair/recovery.md";
+    Some(Finding::new(Critical, "two_leaders", message, action).on(pair))
+}
+
+/// Compares each clock with the median of three or more clocks, and otherwise with the local one.
+fn clocks(observed: &Observations<'_>) -> Vec<Finding> {
+    let clocks = observed
+        .nodes
+        .iter()
+        .filter_map(|(name, report)| Some((report.time?, *name)));
+    let mut clocks = Vec::from_iter(clocks);
+    clocks.sort_unstable();
+    let (reference, owner) = match clocks.len() {
+        ..3 => (observed.now, "the machine that runs this command"),
+        count => clocks[count / 2],
+    };
+    let wrong = clocks
+        .iter()
+        .filter(|(time, _)| time.abs_diff(reference) > CLOCK_DIFFERENCE_MAX.as_secs());
+    let findings = wrong.map(|&(time, name)| {
+        let direction = if time > reference {
+            "ahead of"
+        } else {
+            "behind"
+        };
+        let difference = display_seconds(time.abs_diff(reference));
+        let message = format!("its clock is {difference} {direction} that of {owner}");
+        let action = "synchronize the clock (NTP); see 'KesClockWrong' in repair/alerts.md";
+        let severity =
+            Severity::critical_if(time.abs_diff(reference) >= DISCONNECTING_CLOCK_SECONDS);
+        Finding::new(severity, "clock", message, action).on([name])
+    });
+    findings.collect()
+}
+
+/// Describes each setting that doesn't have the same value on all `nodes`, given their names and settings.
+pub fn differing_settings(nodes: &BTreeMap<&str, &BTreeMap<String, String>>) -> Vec<String> {
+    let names = BTreeSet::from_iter(nodes.values().flat_map(|settings| settings.keys()));
+    let messages = names.into_iter().filter_map(|setting| {
+        let values = nodes
+            .iter()
+            .filter_map(|(node, settings)| Some((*node, settings.get(setting)?.as_str())));
+        Some(format!("`{setting}` differs: {}", difference(values)?))
+    });
+    messages.collect()
+}
+
+fn settings(observed: &Observations<'_>) -> Vec<Finding> {
+    let nodes = observed
+        .nodes
+        .iter()
+        .map(|(name, report)| (*name, &report.settings));
+    let action = "give all members the same setting, and reload or restart them; see reference/configuration.md";
+    let messages = differing_settings(&nodes.collect()).into_iter();
+    messages
+        .map(|message| Finding::new(Warning, "settings_differ", message, action))
+        .collect()
+}
+
+fn lagging_members(observed: &Observations<'_>) -> Vec<Finding> {
+    let lags = observed.members().flat_map(|(_, facts)| &facts.lags);
+    let lagging = lags.filter(|(name, lag)| {
+        **lag > LAG_ENTRIES_MAX && observed.nodes.contains_key(name.as_str())
+    });
+    let findings = lagging.map(|(name, lag)| {
+        let message = format!("is {lag} log entries behind the leader");
+        let action = "if it does not catch up, see 'KesFollowerLagging' in repair/alerts.md";
+        Finding::new(Warning, "member_lags", message, action).on([name.as_str()])
+    });
+    findings.collect()
+}
+
+fn no_essential_key(observed: &Observations<'_>) -> Option<Finding> {
+    let is_missing = observed
+        .members()
+        .any(|(_, facts)| facts.decrypts_without_quorum)
+        && observed
+            .members()
+            .all(|(_, facts)| facts.essential_keys.is_empty());
+    let message = "`cluster.without_quorum` is set, but no key is essential, so MinIO could not start without a quorum";
+    let action = "if you use MinIO, run 'kes cluster essential-key add' with its default key";
+    is_missing.then(|| Finding::new(Note, "no_essential_key", message.to_owned(), action))
+}
+
+fn slow_links(observed: &Observations<'_>) -> Vec<Finding> {
+    let links = observed.members().flat_map(|(from, facts)| {
+        let slow = facts
+            .round_trips_ms
+            .iter()
+            .filter(|(_, ms)| **ms >= SLOW_ROUND_TRIP_MS);
+        slow.map(move |(to, ms)| (BTreeSet::from([from, to.as_str()]), ms))
+    });
+    let findings = BTreeMap::from_iter(links).into_iter().map(|(nodes, ms)| {
+        let message = format!("a round trip between these members takes at least {ms} ms");
+        let action =
+            "check the network and the load of both; see 'Slow networks and disks' in deploy/cluster.md";
+        Finding::new(Warning, "slow_network", message, action).on(nodes)
+    });
+    findings.collect()
+}
+
+fn leader_changes(observed: &Observations<'_>) -> Option<Finding> {
+    let seen = observed.members().map(|(_, facts)| &facts.former_leaders);
+    let former = seen.max_by_key(|former| former.len())?;
+    let severity = match former.len() {
+        0 => return None,
+        1..FREQUENT_LEADER_CHANGES => Note,
+        _ => Warning,
+    };
+    let message = format!(
+        "lost leadership; leader changes in the last 15 minutes: {}",
+        former.len()
+    );
+    let action = "look for restarts, pauses, and slow disks or networks; see 'KesLeaderChanges' in repair/alerts.md";
+    Some(
+        Finding::new(severity, "leader_changes", message, action)
+            .on(former.iter().map(String::as_str)),
+    )
+}
+
+fn key_limit(observed: &Observations<'_>) -> Option<Finding> {
+    let keys = observed.members().map(|(_, facts)| facts.keys).max()?;
+    let severity = Severity::critical_if(keys >= CLUSTER_KEYS_MAX as u64);
+    let message = format!("the cluster has {keys} of at most {CLUSTER_KEYS_MAX} keys");
+    let action = "delete keys that are no longer needed; see 'KesManyKeys' in repair/alerts.md";
+    (keys >= MANY_CLUSTER_KEYS as u64).then(|| Finding::new(severity, "key_limit", message, action))
+}
+
+fn releases(observed: &Observations<'_>) -> Option<Finding> {
+    let versions = observed
+        .nodes
+        .iter()
+        .map(|(name, report)| match report.version.as_str() {
+            "" => (*name, "unknown"),
+            version => (*name, version),
+        });
+    let message = format!("the releases differ: {}", difference(versions)?);
+    let action = "see operate/upgrades.md";
+    Some(Finding::new(Note, "releases_differ", message, action))
+}
+
+fn feature_level(observed: &Observations<'_>) -> Option<Finding> {
+    let level = observed
+        .members()
+        .filter_map(|(_, facts)| facts.level)
+        .max()?;
+    let newest = observed
+        .members()
+        .map(|(_, facts)| facts.supported_level)
+        .max()
+        .filter(|newest| *newest > level)?;
+    let older = observed
+        .members()
+        .filter(|(_, facts)| facts.supported_level < newest);
+    let older = Vec::from_iter(older.map(|(name, _)| name));
+    let (severity, action) = match older.is_empty() {
+        true => (
+            Note,
+            "when all members are updated and no downgrade is planned, run 'kes cluster upgrade'",
+        ),
+        false => (Warning, "update these members; see operate/upgrades.md"),
+    };
+    let message = format!(
+        "the cluster has feature level {level}, and cannot use the features of level {newest} yet"
+    );
+    Some(Finding::new(severity, "feature_level", message, action).on(older))
+}

@@ -1,0 +1,326 @@
+//! Findings that follow from the report of one server.
+
+use keswick_base::clock::Timestamp;
+use keswick_base::limits::{PAUSES_REPORTED_FROM, SLOW_FSYNC};
+use keswick_base::text::duration::display_seconds;
+use keswick_wire::diagnosis::{MemberFacts, NodeReport, Usage, WRAP_OR_REMOVE_SERVICE};
+
+use crate::finding::Severity::{Critical, Note, Warning};
+use crate::finding::{Finding, Severity};
+use crate::observations::Observations;
+
+const DAY: i64 = 24 * 60 * 60;
+
+/// Number of crashes within 15 minutes that make a crash loop, as in the alert `KesCrashLooping`.
+const CRASH_LOOP_RESTARTS: usize = 3;
+
+/// Number of slow fsyncs among the last 64 from which a disk is reported as slow.
+const SLOW_FSYNCS_MIN: u32 = 8;
+
+/// Share of a limited resource from which its use is reported, in percent.
+const HIGH_USAGE_PERCENT: u64 = 80;
+
+/// The rules, in the order in which findings of equal severity are listed.
+const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
+    lost_directory,
+    cannot_restart,
+    failed_reload,
+    other_cluster_id,
+    unseal_services,
+    unable_unseal_services,
+    unconfigured_unseal_services,
+    repeated_root_key,
+    duplicate_cluster,
+    keystore,
+    logins,
+    audit_failure,
+    audit_changes,
+    restarts,
+    server_certificate,
+    node_certificate,
+    |report| pauses(report.paused_seconds),
+    disk_space,
+    slow_disk,
+    memory,
+    open_files,
+    partial_report,
+];
+
+pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let findings = RULES.iter().flat_map(|rule| {
+        observed
+            .nodes
+            .iter()
+            .filter_map(|(name, report)| Some(rule(report)?.on([*name])))
+    });
+    findings.collect()
+}
+
+fn lost_directory(report: &NodeReport) -> Option<Finding> {
+    let facts = report
+        .cluster
+        .as_ref()
+        .filter(|facts| facts.directory_lost)?;
+    let message = format!(
+        "rejects changes, and has its keys only in memory: {} was deleted or moved",
+        facts.directory
+    );
+    let action = "do not restart the node; run 'kes cluster snapshot save FILE' now, and see 'A deleted data directory' \
+                  in repair/recovery.md";
+    Some(Finding::new(
+        Critical,
+        "data_directory_lost",
+        message,
+        action,
+    ))
+}
+
+fn cannot_restart(report: &NodeReport) -> Option<Finding> {
+    let (problem, action) = match report
+        .cluster
+        .as_ref()
+        .and_then(|facts| facts.restart_problem.as_ref())
+    {
+        Some(problem) => (
+            problem,
+            "do not restart the node; see 'KesRootKeyUnavailable' in repair/alerts.md",
+        ),
+        None => (
+            report.config.restart_problem.as_ref()?,
+            "do not restart the node; see 'KesConfigurationInvalid' in repair/alerts.md",
+        ),
+    };
+    let message = format!("would not start again: {problem}");
+    Some(Finding::new(Critical, "cannot_restart", message, action))
+}
+
+fn failed_reload(report: &NodeReport) -> Option<Finding> {
+    let message = "its last reload failed, so it may not use the settings in its files";
+    let action = "run 'kes reload', which prints the cause; after SIGHUP, it is on the server's standard error";
+    report
+        .config
+        .reload_failed
+        .then(|| Finding::new(Warning, "reload_failed", message, action))
+}
+
+fn other_cluster_id(report: &NodeReport) -> Option<Finding> {
+    let (actual, configured) = (
+        &report.cluster.as_ref()?.cluster_id,
+        report.config.cluster_id.as_ref()?,
+    );
+    let message = format!("belongs to the cluster {actual}, but `cluster.id` is {configured}");
+    let action = "check that the right volume is mounted; then restore the snapshot of that cluster, or correct the setting";
+    (!actual.is_empty() && actual != configured)
+        .then(|| Finding::new(Warning, "cluster_id_differs", message, action))
+}
+
+fn unseal_services(report: &NodeReport) -> Option<Finding> {
+    let facts = report
+        .cluster
+        .as_ref()
+        .filter(|facts| facts.restart_problem.is_none())?;
+    let message = format!(
+        "an unseal service fails: {}",
+        facts.unseal_errors.join("; ")
+    );
+    let action = "see 'When a service fails' in deploy/auto-unseal.md";
+    (!facts.unseal_errors.is_empty())
+        .then(|| Finding::new(Warning, "unseal_service", message, action))
+}
+
+fn unable_unseal_services(report: &NodeReport) -> Option<Finding> {
+    let message = report.config.secrets.as_ref()?.unable_services.as_ref()?;
+    Some(Finding::new(
+        Warning,
+        "unseal_service_unused",
+        message,
+        WRAP_OR_REMOVE_SERVICE,
+    ))
+}
+
+fn unconfigured_unseal_services(report: &NodeReport) -> Option<Finding> {
+    let message = report
+        .config
+        .secrets
+        .as_ref()?
+        .unconfigured_services
+        .as_ref()?;
+    let action =
+        "add the service if this node should be able to start with it; see deploy/auto-unseal.md";
+    Some(Finding::new(
+        Note,
+        "unseal_service_missing",
+        message,
+        action,
+    ))
+}
+
+fn repeated_root_key(report: &NodeReport) -> Option<Finding> {
+    let message = report.config.secrets.as_ref()?.repetition.as_ref()?;
+    let action = "keep one line, and reload; 'kes server --check' says what opens each line";
+    Some(Finding::new(Warning, "root_key_repeated", message, action))
+}
+
+fn duplicate_cluster(report: &NodeReport) -> Option<Finding> {
+    let message = report.cluster.as_ref()?.duplicate.as_ref()?;
+    let action = "see 'Two clusters after a recovery' in repair/recovery.md";
+    Some(Finding::new(Critical, "duplicate_cluster", message, action))
+}
+
+fn keystore(report: &NodeReport) -> Option<Finding> {
+    let keystore = report
+        .keystore
+        .as_ref()
+        .filter(|keystore| keystore.state != "ok")?;
+    let mut message = format!(
+        "keystore ({}): {} since {}: {}",
+        keystore.kind, keystore.state, keystore.since, keystore.error
+    );
+    if !report.cache.offline_until.is_empty() {
+        message += &format!(
+            "; cached keys are served until {}",
+            report.cache.offline_until
+        );
+    }
+    let action = "see 'Keystore outages' in deploy/keystores.md";
+    Some(Finding::new(Critical, "keystore", message, action))
+}
+
+fn logins(report: &NodeReport) -> Option<Finding> {
+    let message = report.login_problems.join("; ");
+    let action = "see 'Troubleshooting' in connect/login.md";
+    (!message.is_empty()).then(|| Finding::new(Warning, "login", message, action))
+}
+
+fn audit_failure(report: &NodeReport) -> Option<Finding> {
+    let error = report.audit.as_ref()?.error.as_ref()?;
+    let message = format!("cannot write its audit log: {error}");
+    let action = "see 'Troubleshooting' in operate/audit.md";
+    Some(Finding::new(
+        Critical,
+        "audit_not_writable",
+        message,
+        action,
+    ))
+}
+
+fn audit_changes(report: &NodeReport) -> Option<Finding> {
+    let message = "another process has changed or deleted its audit log in the last 24 hours";
+    let action = "run 'kes audit verify' on the node; see 'KesAuditLogChanged' in repair/alerts.md";
+    (report.audit.as_ref()?.foreign_changes > 0)
+        .then(|| Finding::new(Warning, "audit_changed", message, action))
+}
+
+fn restarts(report: &NodeReport) -> Option<Finding> {
+    let (now, history) = (report.time?, &report.restarts);
+    let crashes = history.recent_crashes(now);
+    let uptime = display_seconds(report.uptime);
+    let (severity, code, mut message) = if crashes >= CRASH_LOOP_RESTARTS {
+        (
+            Critical,
+            "crash_loop",
+            format!("was restarted after {crashes} crashes in 15 minutes, last {uptime} ago"),
+        )
+    } else if history.recent_restarts(now) > 0
+        || history.crashed && report.uptime < DAY.unsigned_abs()
+    {
+        (Note, "restarted", format!("was restarted {uptime} ago"))
+    } else {
+        return None;
+    };
+    if history.crashed {
+        message += "; its previous run ended without a shutdown";
+    }
+    let action = "if that was not intended, read the end of its previous log; see 'Exit codes' in operate/server.md";
+    Some(Finding::new(severity, code, message, action))
+}
+
+fn server_certificate(report: &NodeReport) -> Option<Finding> {
+    let end = report.certificate_expires?;
+    let left = end.saturating_sub(report.time?);
+    let verb = if left < 0 { "expired" } else { "expires" };
+    let message = format!(
+        "the certificate in 'tls.cert' {verb} at {}",
+        Timestamp::from_seconds(end)
+    );
+    let action = "run 'kes cert renew', or replace the file; see operate/certificates.md";
+    let severity = Severity::critical_if(left < 3 * DAY);
+    (left < 14 * DAY).then(|| Finding::new(severity, "server_certificate", message, action))
+}
+
+fn node_certificate(report: &NodeReport) -> Option<Finding> {
+    let end = report.cluster.as_ref()?.certificate_expires?;
+    let message = format!(
+        "has not renewed its certificate for the cluster port, which ends at {}",
+        Timestamp::from_seconds(end)
+    );
+    let action = "check its clock and its log; see 'KesCertificateExpiring' in repair/alerts.md";
+    (end.saturating_sub(report.time?) < 3 * DAY)
+        .then(|| Finding::new(Critical, "node_certificate", message, action))
+}
+
+/// Reports a process that didn't run for `paused` seconds. Returns `None` if that is too short to matter.
+pub(crate) fn pauses(paused: u64) -> Option<Finding> {
+    let message = format!(
+        "its process did not run for {} of the last 15 minutes",
+        display_seconds(paused)
+    );
+    let action = "check CPU limits, swapping and the load of the machine; see 'KesProcessPaused' in repair/alerts.md";
+    (paused >= PAUSES_REPORTED_FROM.as_secs())
+        .then(|| Finding::new(Warning, "process_paused", message, action))
+}
+
+/// Describes the free and the required space of a node's disk.
+pub(crate) fn free_space(facts: &MemberFacts) -> String {
+    let (free, needed) = (facts.free_bytes >> 20, facts.needed_bytes >> 20);
+    format!(
+        "{} has {free} MiB free, and changes need {needed} MiB",
+        facts.directory
+    )
+}
+
+fn disk_space(report: &NodeReport) -> Option<Finding> {
+    let facts = report.cluster.as_ref()?;
+    let low = facts.needed_bytes..facts.needed_bytes.saturating_mul(3);
+    let action = "free space; see 'KesDiskFillingUp' in repair/alerts.md";
+    low.contains(&facts.free_bytes)
+        .then(|| Finding::new(Warning, "disk_space", free_space(facts), action))
+}
+
+fn slow_disk(report: &NodeReport) -> Option<Finding> {
+    let slow = report.cluster.as_ref()?.slow_fsyncs;
+    let message = format!("{slow} of its last 64 fsyncs took longer than {SLOW_FSYNC:?}");
+    let action =
+        "check the disk and what else uses it; see 'Slow networks and disks' in deploy/cluster.md";
+    (slow >= SLOW_FSYNCS_MIN).then(|| Finding::new(Warning, "slow_disk", message, action))
+}
+
+/// Returns the used amount and the limit, or `None` if the usage is not close to a limit.
+pub(crate) fn high_usage(usage: &Usage) -> Option<(u64, u64)> {
+    let limit = usage.limit?;
+    (usage.used.saturating_mul(100) >= limit.saturating_mul(HIGH_USAGE_PERCENT))
+        .then_some((usage.used, limit))
+}
+
+fn memory(report: &NodeReport) -> Option<Finding> {
+    let (used, limit) = high_usage(&report.memory)?;
+    let message = format!("uses {} of {} MiB of memory", used >> 20, limit >> 20);
+    let action = "give the server more memory; see 'Memory and disk' in reference/limits.md";
+    Some(Finding::new(Warning, "memory", message, action))
+}
+
+fn open_files(report: &NodeReport) -> Option<Finding> {
+    let (used, limit) = high_usage(&report.open_files)?;
+    let message = format!("has {used} of at most {limit} files and sockets open");
+    let action = "raise the limit, or add servers; see 'Requests' in reference/limits.md";
+    Some(Finding::new(Warning, "open_files", message, action))
+}
+
+fn partial_report(report: &NodeReport) -> Option<Finding> {
+    let message = "reports only its readiness: it runs an older release, or has just started";
+    let action = "read its log for problems with its clock, disk or clients";
+    report
+        .time
+        .is_none()
+        .then(|| Finding::new(Note, "partial_report", message, action))
+}

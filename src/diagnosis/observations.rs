@@ -1,0 +1,82 @@
+//! Merges the responses of several servers, each of which may reach only a part of the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keswick_wire::diagnosis::{CertificateFacts, MemberFacts, NodeReport, Survey};
+
+/// Why a server has provided no survey.
+#[derive(Clone, Debug)]
+pub enum SurveyFailure {
+    /// The server runs a release without `/v1/diagnose`.
+    Unsupported,
+    /// The server has responded with this error.
+    Rejected(String),
+    /// The connection has failed with this error.
+    Unreachable(String),
+}
+
+/// Everything that the queried servers have reported.
+pub struct Observations<'a> {
+    /// The surveys of the servers that have responded.
+    pub(crate) surveys: Vec<&'a Survey>,
+    /// The addresses of the other servers, each with its failure.
+    pub(crate) failures: Vec<(&'a str, &'a SurveyFailure)>,
+    /// The most complete report of each node, by name. A single server is named by its address.
+    pub nodes: BTreeMap<&'a str, &'a NodeReport>,
+    /// Unix time on the machine that runs the diagnosis.
+    pub(crate) now: i64,
+    /// The next to expire of the certificates that this machine trusts, if the caller knows it.
+    pub trusted_certificate: Option<CertificateFacts>,
+}
+
+impl<'a> Observations<'a> {
+    /// Merges `responses`, which pairs each server's address with its result. `now` is the local Unix time.
+    pub fn new(responses: &'a [(String, Result<Survey, SurveyFailure>)], now: i64) -> Self {
+        let mut merged = Self {
+            surveys: Vec::new(),
+            failures: Vec::new(),
+            nodes: BTreeMap::new(),
+            now,
+            trusted_certificate: None,
+        };
+        for (address, response) in responses {
+            match response {
+                Ok(survey) => merged.add(address, survey),
+                Err(failure) => merged.failures.push((address, failure)),
+            }
+        }
+        merged
+    }
+
+    fn add(&mut self, address: &'a str, survey: &'a Survey) {
+        self.surveys.push(survey);
+        let name = match survey.server.name.as_str() {
+            "" => address,
+            name => name,
+        };
+        self.nodes.insert(name, &survey.server);
+        for member in &survey.members {
+            let known = self.nodes.get(member.name.as_str());
+            if let Some(report) = &member.report
+                && known.is_none_or(|known| known.time.is_none())
+            {
+                self.nodes.insert(&member.name, report);
+            }
+        }
+    }
+
+    /// Returns the names of the members that have reported to no server.
+    pub fn silent_members(&self) -> BTreeSet<&'a str> {
+        let members = self.surveys.iter().flat_map(|survey| &survey.members);
+        let names = members.map(|member| member.name.as_str());
+        names
+            .filter(|name| !self.nodes.contains_key(name))
+            .collect()
+    }
+
+    /// Returns the name and facts of each running cluster node.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (&'a str, &'a MemberFacts)> {
+        let nodes = self.nodes.iter();
+        nodes.filter_map(|(name, report)| Some((*name, report.cluster.as_ref()?)))
+    }
+}

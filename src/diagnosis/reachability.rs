@@ -1,0 +1,293 @@
+//! Findings about servers and members that don't respond, and about the quorum.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keswick_base::phase::Phase;
+use keswick_wire::diagnosis::{NodeReport, Survey, SurveyedMember};
+
+use crate::finding::Severity::{Critical, Note, Warning};
+use crate::finding::{Finding, Severity};
+use crate::observations::{Observations, SurveyFailure};
+use crate::sites::must_rejoin;
+
+pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let mut members = unreachable_members(observed);
+    let servers = failed_servers(observed, &mut members);
+    quorum(observed)
+        .into_iter()
+        .chain(members)
+        .chain(one_way_links(observed))
+        .chain(copied_members(observed))
+        .chain(paused_members(observed))
+        .chain(servers)
+        .collect()
+}
+
+/// Returns the surveys of the servers whose members a takeover has not replaced.
+fn current_surveys<'a>(observed: &Observations<'a>) -> impl Iterator<Item = &'a Survey> {
+    observed
+        .surveys
+        .iter()
+        .copied()
+        .filter(|survey| !must_rejoin(&survey.server))
+}
+
+/// Removes the voters that have a warning of their own from the finding `failure_tolerance`. Without other failed voters,
+/// that finding is a note, as in a healthy cluster.
+pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
+    const CAUSES: [&str; 7] = [
+        "member_stopped",
+        "member_unreachable",
+        "disk_full",
+        "data_directory_lost",
+        "rejects_leader",
+        "excluded",
+        "removed",
+    ];
+    let causes = findings
+        .iter()
+        .filter(|finding| CAUSES.contains(&finding.code));
+    let explained = BTreeSet::from_iter(causes.flat_map(|finding| finding.nodes.clone()));
+    let tolerance = findings
+        .iter_mut()
+        .find(|finding| finding.code == "failure_tolerance");
+    if let Some(tolerance) = tolerance {
+        tolerance.nodes.retain(|node| !explained.contains(node));
+        if tolerance.nodes.is_empty() {
+            tolerance.severity = Note;
+        }
+    }
+}
+
+/// Returns the findings about the given addresses that have provided no survey.
+///
+/// Members don't know each other's addresses for clients. If there are enough silent members to explain all unreachable
+/// addresses, the addresses are added to the findings about these `members` instead.
+fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<Finding> {
+    let names = observed.silent_members();
+    let is_silent = |finding: &&mut Finding| {
+        finding
+            .nodes
+            .iter()
+            .all(|name| names.contains(name.as_str()))
+    };
+    let silent = Vec::from_iter(members.iter_mut().filter(is_silent));
+    let unreachable = observed
+        .failures
+        .iter()
+        .filter_map(|(address, failure)| match failure {
+            SurveyFailure::Unreachable(error) => Some(format!("{address} ({error})")),
+            _ => None,
+        });
+    let unreachable = Vec::from_iter(unreachable);
+    let is_explained = (1..=silent.len()).contains(&unreachable.len());
+    if is_explained {
+        for finding in silent {
+            finding.message += &format!(
+                "; this command cannot reach {} either",
+                unreachable.join(", ")
+            );
+        }
+    }
+    let failures = observed.failures.iter();
+    failures
+        .filter(|(_, failure)| !(is_explained && matches!(failure, SurveyFailure::Unreachable(_))))
+        .map(|(address, failure)| failed_server(failure, observed).on([*address]))
+        .collect()
+}
+
+fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Finding {
+    let severity = Severity::critical_if(observed.surveys.is_empty());
+    match failure {
+        SurveyFailure::Unsupported => Finding::new(
+            observed.members().next().map_or(Warning, |_| Note),
+            "server_too_old",
+            "runs a release without a diagnosis",
+            "update the server; until then, use 'kes status' and 'kes cluster status'",
+        ),
+        SurveyFailure::Rejected(error) => Finding::new(
+            severity,
+            "server_rejects_diagnosis",
+            format!("rejects the request: {error}"),
+            "use the admin, or a policy in this server's configuration file that allows /v1/diagnose",
+        ),
+        SurveyFailure::Unreachable(error) => Finding::new(
+            severity,
+            "server_unreachable",
+            format!("does not respond to this command: {error}"),
+            match observed.members().any(|(_, facts)| !facts.site.is_empty()) {
+                true => {
+                    "if a takeover has excluded it, run 'kes cluster site rejoin' before you start it; otherwise see 'KesDown' in repair/alerts.md"
+                }
+                false => {
+                    "check that the server runs, and the network and TLS settings; see 'KesDown' in repair/alerts.md"
+                }
+            },
+        ),
+    }
+}
+
+/// Returns one finding for each member that another member can't reach.
+fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
+    let mut failed = BTreeMap::<&str, (&SurveyedMember, BTreeSet<&str>)>::new();
+    for survey in current_surveys(observed) {
+        for member in survey
+            .members
+            .iter()
+            .filter(|member| member.report.is_none())
+        {
+            let (_, callers) = failed
+                .entry(&member.name)
+                .or_insert((member, BTreeSet::new()));
+            callers.insert(&survey.server.name);
+        }
+    }
+    let findings = failed.into_iter().filter_map(|(name, (member, callers))| {
+        let action = match observed.nodes.get(name) {
+            // The node's startup is blocked, and its own finding has the reason.
+            Some(report) if report.cluster.is_none() => return None,
+            _ if member.error.contains("clock") => "compare the clocks of both nodes, and synchronize them (NTP)",
+            _ if member.error.contains("is sealed") => "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md",
+            _ if member.error.contains("another data directory") => {
+                "mount its volume; if that is lost, see 'Replace a member' in operate/members.md"
+            }
+            Some(_) => "the node runs: check its load and the network; see 'Size and ports' in deploy/cluster.md",
+            None if is_refused(member) => return Some(stopped_member(member)),
+            None => "check the machine and the network; if the node runs, include its address in --server",
+        };
+        let (callers, address) = (Vec::from_iter(callers).join(", "), &member.address);
+        let message = format!("cannot be reached at {address} from {callers}: {}", member.error);
+        Some(Finding::new(Warning, "member_unreachable", message, action).on([name]))
+    });
+    findings.collect()
+}
+
+/// Returns one finding for each queried server to which other members can't connect, although it can connect to them.
+fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
+    let findings = current_surveys(observed).filter_map(|survey| {
+        let failed = survey
+            .members
+            .iter()
+            .filter(|member| !member.call_back_error.is_empty());
+        let error = &failed.clone().next()?.call_back_error;
+        let callers = Vec::from_iter(failed.map(|member| &*member.name)).join(", ");
+        let message =
+            format!("connects to {callers}, but accepts no connection from there: {error}");
+        let action =
+            "check its firewall and its address; see 'Size and ports' in deploy/cluster.md";
+        Some(Finding::new(Warning, "one_way_link", message, action).on([&*survey.server.name]))
+    });
+    findings.collect()
+}
+
+fn copied_members(observed: &Observations<'_>) -> Option<Finding> {
+    let copied = observed
+        .members()
+        .flat_map(|(_, facts)| &facts.copied_members);
+    let message = "a copy of this member runs at another address, and tries to become leader";
+    let action = "stop the copy, such as a cloned machine or the test of a backup; see 'Members' in repair/messages.md";
+    let finding =
+        Finding::new(Warning, "member_copied", message, action).on(copied.map(String::as_str));
+    (!finding.nodes.is_empty()).then_some(finding)
+}
+
+fn is_refused(member: &SurveyedMember) -> bool {
+    member
+        .error
+        .to_ascii_lowercase()
+        .contains("connection refused")
+}
+
+/// Reports a member whose machine responds, but has no process on the cluster port.
+fn stopped_member(member: &SurveyedMember) -> Finding {
+    let message = format!(
+        "is not running: connections to {} are refused",
+        member.address
+    );
+    let action = "start the node; if it exits, read its log and check 'kes --version' there. If its disk is lost, \
+                  see 'Replace a member' in operate/members.md";
+    Finding::new(Warning, "member_stopped", message, action).on([&*member.name])
+}
+
+/// Reports the recent pauses of the members that don't respond now, and so can't report them.
+fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
+    let members = observed.surveys.iter().flat_map(|survey| &survey.members);
+    let silent =
+        members.filter(|member| !observed.nodes.contains_key(&*member.name) && !is_refused(member));
+    let findings = silent.filter_map(|member| {
+        let finding = super::node::pauses(member.paused_seconds)?;
+        Some((&member.name, finding.on([&*member.name])))
+    });
+    BTreeMap::from_iter(findings).into_values().collect()
+}
+
+/// Reports how many more voters may fail, as seen by the server that reaches the most.
+fn quorum(observed: &Observations<'_>) -> Option<Finding> {
+    let views = current_surveys(observed).map(voters);
+    let (available, missing) =
+        views.max_by_key(|(available, missing)| (*available, missing.len()))?;
+    let total = Some(available + missing.len()).filter(|total| *total > 0)?;
+    let count = format!("{available} of {total} voters can accept changes");
+    let Some(spare) = available.checked_sub(total / 2 + 1) else {
+        let action = match observed
+            .members()
+            .any(|(_, facts)| !facts.site.is_empty() && !facts.voter)
+        {
+            true => {
+                "bring these members back with their data directories; if their site is lost, see 'Take over' in deploy/two-sites.md"
+            }
+            false => {
+                "bring these members back with their data directories; if those are lost, see 'A lost majority' in \
+                      repair/recovery.md"
+            }
+        };
+        let message = format!("no quorum: only {count}");
+        return Some(Finding::new(Critical, "no_quorum", message, action).on(missing));
+    };
+    let (severity, action) = match missing.is_empty() {
+        true => (Note, "see 'Size and ports' in deploy/cluster.md"),
+        false => (
+            Warning,
+            "repair the failed members before you stop another one",
+        ),
+    };
+    let message = match spare {
+        0 => format!("{count}; the cluster survives no further failure"),
+        _ => format!("{count}; the cluster survives the failure of {spare}"),
+    };
+    Some(Finding::new(severity, "failure_tolerance", message, action).on(missing))
+}
+
+/// Returns the number of voters that can accept changes, and the names of the other voters.
+fn voters(survey: &Survey) -> (usize, Vec<&str>) {
+    let server = &survey.server;
+    let own = server
+        .cluster
+        .iter()
+        .filter(|facts| facts.voter)
+        .map(|_| (&server.name, Some(server)));
+    let others = survey
+        .members
+        .iter()
+        .filter(|member| member.voter)
+        .map(|member| (&member.name, member.report.as_ref()));
+    let (available, missing): (Vec<_>, Vec<_>) = own
+        .chain(others)
+        .partition(|(_, report)| report.is_some_and(accepts_changes));
+    (
+        available.len(),
+        missing.iter().map(|(name, _)| name.as_str()).collect(),
+    )
+}
+
+fn accepts_changes(report: &NodeReport) -> bool {
+    let is_in = |phase: &Phase| report.not_ready.contains_key(phase.as_str());
+    let follows = report
+        .cluster
+        .as_ref()
+        .is_some_and(|facts| !facts.rejects_leader);
+    follows
+        && ![Phase::DiskFull, Phase::Excluded, Phase::Removed]
+            .iter()
+            .any(is_in)
+}

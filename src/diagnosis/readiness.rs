@@ -1,0 +1,130 @@
+//! Findings about why a running server can't serve requests.
+
+use keswick_base::clock::Timestamp;
+use keswick_base::phase::Phase;
+use keswick_base::text::duration::display_seconds;
+use keswick_wire::diagnosis::NodeReport;
+
+use crate::finding::{Finding, Severity};
+use crate::observations::Observations;
+use crate::sites::{REJOIN, must_rejoin};
+
+pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let of_nodes = observed.nodes.iter().flat_map(|(name, report)| {
+        let phases = report.not_ready.iter();
+        phases.filter_map(|(phase, details)| Some(not_ready(report, phase, details)?.on([*name])))
+    });
+    of_nodes.collect()
+}
+
+/// Returns the finding for a node in the phase `name`, or `None` if another rule reports the cause in more detail.
+fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> {
+    let (phase, facts) = (Phase::parse(name), report.cluster.as_ref());
+    let (code, message, action) = match phase {
+        Some(Phase::Unrecorded) if report.audit.is_some() => return None,
+        Some(Phase::StoreUnreachable | Phase::StoreUnavailable) if report.keystore.is_some() => {
+            return None;
+        }
+        Some(Phase::DiskFull) if facts.is_some_and(|facts| facts.directory_lost) => return None,
+        Some(Phase::Stale) if facts.is_some_and(|facts| facts.rejects_leader) => (
+            "rejects_leader",
+            "rejects the leader, and may have the only copy of the newest keys",
+            "keep its disk, and follow 'An old disk' in repair/recovery.md",
+        ),
+        _ => phase.and_then(advice).unwrap_or((
+            "not_ready",
+            name,
+            "read the node's log; see repair/messages.md",
+        )),
+    };
+    let action = if must_rejoin(report) { REJOIN } else { action };
+    let mut parts = vec![if details.is_empty() { message } else { details }.to_owned()];
+    if let Some(facts) =
+        facts.filter(|facts| phase == Some(Phase::DiskFull) && facts.needed_bytes > 0)
+    {
+        parts.push(super::node::free_space(facts));
+    }
+    if let Some(left) = facts.and_then(|facts| facts.reads_left)
+        && left > 0
+        && matches!(phase, Some(Phase::NoQuorum | Phase::DiskFull))
+    {
+        let effect = match facts.is_some_and(|facts| facts.decrypts_without_quorum) {
+            true => "will only decrypt",
+            false => "stops serving keys",
+        };
+        parts.push(format!("{effect} in {}", display_seconds(left)));
+    }
+    if let Some(time) = facts.and_then(|facts| facts.complete_as_of) {
+        let time = Timestamp::from_seconds(time).to_rfc3339();
+        parts.push(format!("its data is complete as of {time}"));
+    }
+    let severity = Severity::critical_if(phase != Some(Phase::Draining));
+    Some(Finding::new(severity, code, parts.join("; "), action))
+}
+
+/// Returns the code, message and action for a node in `phase`, or `None` if the name of the phase is all that is known.
+fn advice(phase: Phase) -> Option<(&'static str, &'static str, &'static str)> {
+    const RECONNECT: &str = "start the other members, or repair the network; see 'Without a quorum' in deploy/cluster.md";
+    Some(match phase {
+        Phase::Draining => (
+            "stopping",
+            "is shutting down",
+            "start the server again when it has stopped",
+        ),
+        Phase::Starting => (
+            "starting",
+            "serves nothing: it has had no quorum since its start, or is not a member yet",
+            "restore its contact with the other members, or see operate/members.md",
+        ),
+        Phase::Restoring => (
+            "restoring",
+            "serves nothing while a snapshot is being restored",
+            "wait, or repeat an interrupted restore; see operate/backup.md",
+        ),
+        Phase::Outdated => (
+            "outdated",
+            "serves nothing: the cluster uses features of a newer release",
+            "update the node; its log names the release",
+        ),
+        Phase::Excluded => (
+            "excluded",
+            "serves nothing: the cluster was recovered without it",
+            "keep its disk; see 'An excluded node' in repair/recovery.md",
+        ),
+        Phase::Removed => (
+            "removed",
+            "serves nothing: it was removed from the cluster",
+            "stop the node; see 'Remove a member' in operate/members.md",
+        ),
+        Phase::Sealed => (
+            "sealed",
+            "serves nothing: a root key is missing or wrong",
+            "its log has the details; see 'KesSealed' in repair/alerts.md",
+        ),
+        Phase::NoQuorum => (
+            "node_without_quorum",
+            "has no contact with a quorum",
+            RECONNECT,
+        ),
+        Phase::Stale => (
+            "reads_stopped",
+            "serves no keys: it has had no quorum for longer than `cluster.stale_reads`",
+            RECONNECT,
+        ),
+        Phase::DecryptOnly => (
+            "decrypt_only",
+            "only decrypts: it has no quorum, and misses changes to keys and rights",
+            RECONNECT,
+        ),
+        Phase::DiskFull => (
+            "disk_full",
+            "rejects changes because its disk is nearly full",
+            "free space, and the node resumes by itself; see 'A full disk' in repair/recovery.md",
+        ),
+        Phase::Ready
+        | Phase::Unrecorded
+        | Phase::StoreUnreachable
+        | Phase::StoreUnavailable
+        | Phase::Overloaded => return None,
+    })
+}

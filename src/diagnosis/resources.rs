@@ -1,0 +1,115 @@
+//! Findings about certificates that expire, folders that fill up, and the limits of key versions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_wire::diagnosis::{CertificateFacts, FolderFacts};
+
+use crate::finding::Finding;
+use crate::finding::Severity::Warning;
+use crate::node::high_usage;
+use crate::observations::Observations;
+
+pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let mut findings = certificates(observed);
+    for (name, report) in &observed.nodes {
+        findings.extend(
+            report
+                .folders
+                .iter()
+                .filter_map(|facts| Some(folder(facts)?.on([*name]))),
+        );
+    }
+    findings.extend(versions_of_keys(observed));
+    findings.extend(versions_of_cluster(observed));
+    findings
+}
+
+/// Returns one finding for each certificate that is due, however many nodes report it.
+fn certificates(observed: &Observations<'_>) -> Vec<Finding> {
+    let local = observed
+        .trusted_certificate
+        .iter()
+        .map(|facts| (None, observed.now, facts));
+    let reported = observed.nodes.iter().flat_map(|(name, report)| {
+        report
+            .certificates
+            .iter()
+            .map(|facts| (Some(*name), report.time.unwrap_or(observed.now), facts))
+    });
+    let mut findings = BTreeMap::new();
+    for (node, now, facts) in reported.chain(local).filter(|(_, _, facts)| facts.is_due) {
+        let finding = findings
+            .entry((facts.expires, &facts.source, &facts.subject))
+            .or_insert_with(|| certificate(facts, now));
+        finding.nodes.extend(node.map(str::to_owned));
+    }
+    findings.into_values().collect()
+}
+
+fn certificate(facts: &CertificateFacts, now: i64) -> Finding {
+    let (code, action) = match &*facts.kind {
+        CertificateFacts::SERVER_ISSUER => (
+            "server_issuer",
+            "install a newer chain from your CA, or see 'Replace the authority' in operate/certificates.md",
+        ),
+        CertificateFacts::AUTHORITY => (
+            "trusted_certificate",
+            "add its successor to that file, and remove it when nothing uses it; see 'KesCertificateDue' in repair/alerts.md",
+        ),
+        _ => (
+            "client_certificate",
+            "renew it with the same private key, which keeps its identity; see 'KesCertificateDue' in repair/alerts.md",
+        ),
+    };
+    Finding {
+        client: (facts.kind == CertificateFacts::CLIENT).then(|| facts.source.clone()),
+        ..Finding::new(Warning, code, facts.describe(now), action)
+    }
+}
+
+fn folder(facts: &FolderFacts) -> Option<Finding> {
+    let action = match &*facts.kind {
+        FolderFacts::AUDIT => {
+            "free space before requests fail or leave no record; see 'KesFolderFillingUp' in repair/alerts.md"
+        }
+        _ => "free space; see 'KesFolderFillingUp' in repair/alerts.md",
+    };
+    Some(Finding::new(
+        Warning,
+        "folder_space",
+        facts.warning()?,
+        action,
+    ))
+}
+
+const VERSIONS_ACTION: &str =
+    "rotate less often with 'kes key rotate --every'; see 'Keys' in reference/limits.md";
+
+fn versions_of_keys(observed: &Observations<'_>) -> Option<Finding> {
+    let keys = BTreeSet::from_iter(
+        observed
+            .members()
+            .flat_map(|(_, facts)| facts.keys_near_version_limit.clone()),
+    );
+    let message = format!(
+        "scheduled rotations end within 30 days, at the limit of {KEY_VERSIONS_MAX} versions"
+    );
+    (!keys.is_empty()).then(|| Finding {
+        keys,
+        ..Finding::new(Warning, "version_limit", message, VERSIONS_ACTION)
+    })
+}
+
+fn versions_of_cluster(observed: &Observations<'_>) -> Option<Finding> {
+    let (used, limit) = observed
+        .members()
+        .find_map(|(_, facts)| high_usage(&facts.versions))?;
+    let message = format!("the cluster has {used} of at most {limit} key versions");
+    Some(Finding::new(
+        Warning,
+        "version_limit",
+        message,
+        VERSIONS_ACTION,
+    ))
+}

@@ -1,0 +1,246 @@
+//! Names the next step of an unfinished rotation of the root key or the join secret.
+
+use keswick_wire::diagnosis::{
+    ConfiguredSecrets, LoadedSecrets, ROOT_KEY_AS_JOIN_SECRET, SecretFacts,
+};
+
+use crate::finding::Finding;
+use crate::finding::Severity::{Note, Warning};
+use crate::observations::Observations;
+
+const ROOT_KEY: &str = "root_key_rotation";
+const JOIN_SECRET: &str = "join_secret_rotation";
+
+/// The secrets of one member.
+struct Member<'a> {
+    name: &'a str,
+    facts: &'a SecretFacts,
+    /// What the member's files have, if that is known.
+    files: Option<&'a ConfiguredSecrets>,
+}
+
+/// The secrets of one kind on all members that report them.
+struct Lists<'a>(Vec<(&'a str, &'a LoadedSecrets)>);
+
+impl<'a> Lists<'a> {
+    /// Returns the first secret of each member.
+    fn firsts(&self) -> impl Iterator<Item = &'a String> {
+        self.0.iter().filter_map(|(_, list)| list.loaded.first())
+    }
+
+    /// Returns any loaded secret except `id`.
+    fn other_than(&self, id: &String) -> Option<&'a String> {
+        self.0
+            .iter()
+            .flat_map(|(_, list)| &list.loaded)
+            .find(|other| *other != id)
+    }
+
+    fn is_former(&self, id: &String) -> bool {
+        self.0.iter().any(|(_, list)| list.former.contains(id))
+    }
+
+    /// Returns the names of the members whose secrets meet the `condition`.
+    fn members(&self, condition: impl Fn(&[String]) -> bool) -> Vec<&'a str> {
+        self.0
+            .iter()
+            .filter(|(_, list)| condition(&list.loaded))
+            .map(|(name, _)| *name)
+            .collect()
+    }
+
+    fn is_everywhere(&self, id: &String) -> bool {
+        self.0.iter().all(|(_, list)| list.loaded.contains(id))
+    }
+}
+
+pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let members = Vec::from_iter(observed.members().filter_map(|(name, facts)| {
+        Some(Member {
+            name,
+            facts: facts.secrets.as_ref()?,
+            files: observed.nodes[name].config.secrets.as_ref(),
+        })
+    }));
+    let is_complete = members.len() == observed.nodes.len() && observed.silent_members().is_empty();
+    let root_key = not_loaded(&members, ROOT_KEY, "root_key", |files, facts| {
+        files.root_keys != facts.root_keys.loaded
+    })
+    .or_else(|| unfinished_encryption(&members))
+    .or_else(|| root_key_files(&members, is_complete));
+    let join_secret = not_loaded(&members, JOIN_SECRET, "join_secret", |files, facts| {
+        files.join_secrets != facts.join_secrets.loaded
+    })
+    .or_else(|| join_secret_files(&members, is_complete));
+    let mut findings = Vec::from_iter(root_key.into_iter().chain(join_secret));
+    for finding in findings.iter_mut().filter(|_| !is_complete) {
+        finding.message +=
+            "; not all members report their secrets, and each step must be done on all of them";
+    }
+    findings
+}
+
+/// Reports the members whose files differ from what they have loaded.
+fn not_loaded(
+    members: &[Member<'_>],
+    code: &'static str,
+    setting: &str,
+    differs: fn(&ConfiguredSecrets, &SecretFacts) -> bool,
+) -> Option<Finding> {
+    let behind = members.iter().filter(|member| {
+        member
+            .files
+            .is_some_and(|files| differs(files, member.facts))
+    });
+    let message = format!("`cluster.{setting}` differs from what the node has loaded");
+    let action = "run 'kes reload', which names any obstacle; see operate/root-key.md";
+    Some(Finding::new(Warning, code, message, action).on(behind.map(|member| member.name)))
+        .filter(|finding| !finding.nodes.is_empty())
+}
+
+fn unfinished_encryption(members: &[Member<'_>]) -> Option<Finding> {
+    if let Some(member) = members.iter().find(|member| member.facts.runs_rotation) {
+        return Some(
+            Finding::new(
+                Note,
+                ROOT_KEY,
+                "is rotating the root key",
+                "wait, and keep both keys in the files",
+            )
+            .on([member.name]),
+        );
+    }
+    let new = &members
+        .iter()
+        .find(|member| member.facts.rotation_is_unfinished)?
+        .facts
+        .active_root_key;
+    let message = format!(
+        "the rotation to root key {new} was interrupted, so the data and new snapshots need the former key too"
+    );
+    let action = "with that key first in all files, repeat 'kes cluster root-key rotate --save FILE'; \
+             see step 4 of 'Rotate the root key' in operate/root-key.md";
+    Some(Finding::new(Warning, ROOT_KEY, message, action))
+}
+
+/// Reports root keys besides the active one. `is_complete` says whether all members are among the `members`.
+fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> {
+    let active = &members.first()?.facts.active_root_key;
+    // Give no advice while a member lags behind, which other findings report.
+    if members
+        .iter()
+        .any(|member| member.facts.active_root_key != *active)
+    {
+        return None;
+    }
+    let lists = Lists(
+        members
+            .iter()
+            .map(|member| (member.name, &member.facts.root_keys))
+            .collect(),
+    );
+    if let Some(first) = lists.firsts().find(|first| *first != active) {
+        return Some(inactive_first_key(&lists, first, active));
+    }
+    let other = lists.other_than(active)?;
+    let authenticates = members.iter().any(|member| {
+        member
+            .facts
+            .join_secrets
+            .loaded
+            .iter()
+            .any(|id| id == ROOT_KEY_AS_JOIN_SECRET)
+    });
+    let (severity, kind, action) = match lists.is_former(other) {
+        false if lists.is_everywhere(other) => (
+            Note,
+            "unused",
+            "if that key is the newer one, put it first on all nodes, and reload; otherwise remove it; \
+             see step 3 of 'Rotate the root key' in operate/root-key.md",
+        ),
+        false => (
+            Note,
+            "unused",
+            "if that key is the newer one, add it on the other nodes too, and reload; otherwise remove it; \
+             see step 2 of 'Rotate the root key' in operate/root-key.md",
+        ),
+        true if !is_complete || members.iter().any(|member| member.facts.has_old_records) => (
+            Note,
+            "former",
+            "wait until 'kes cluster status' names no members with older records; \
+             see step 5 of 'Rotate the root key' in operate/root-key.md",
+        ),
+        // Without a join secret, a holder of the former key can still pose as a node.
+        true => (
+            if authenticates { Warning } else { Note },
+            "former",
+            "keep a copy of its line for older snapshots, leave only the first key in the files, and reload; \
+             see step 6 of 'Rotate the root key' in operate/root-key.md",
+        ),
+    };
+    let message =
+        format!("has loaded the {kind} root key {other} besides the active one, {active}");
+    Some(
+        Finding::new(severity, ROOT_KEY, message, action)
+            .on(lists.members(|loaded| loaded.contains(other))),
+    )
+}
+
+/// Reports that members have `first` above the `active` root key. After a restore, no member knows which key is the newer one.
+fn inactive_first_key(lists: &Lists<'_>, first: &String, active: &str) -> Finding {
+    let action = if lists.is_former(first) {
+        "a rotation has replaced the first key: put the active key first, and reload"
+    } else if lists.firsts().all(|other| other == first) {
+        "if the first key is the newer one, run 'kes cluster root-key rotate --save FILE'; otherwise put the active key first, and reload"
+    } else {
+        "if the first key is the newer one, put it first on the other nodes too, reload, and run 'kes cluster root-key rotate \
+         --save FILE'; otherwise put the active key first, and reload"
+    };
+    let message = format!(
+        "the first root key is {first}, but the data and new snapshots are encrypted with root key {active}"
+    );
+    Finding::new(Warning, ROOT_KEY, message, action)
+        .on(lists.members(|loaded| loaded.first() == Some(first)))
+}
+
+fn join_secret_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> {
+    let lists = Lists(
+        members
+            .iter()
+            .map(|member| (member.name, &member.facts.join_secrets))
+            .collect(),
+    );
+    let first = lists
+        .firsts()
+        .find(|first| !lists.is_former(first))
+        .or_else(|| lists.firsts().next())?;
+    let differing = lists.members(|loaded| loaded.first() != Some(first));
+    if !differing.is_empty() {
+        let message = format!(
+            "has another first join secret than {}",
+            lists
+                .members(|loaded| loaded.first() == Some(first))
+                .join(", ")
+        );
+        let action = "on all nodes, write the new secret above the former one, and reload; \
+             see step 3 of 'Join secrets' in operate/root-key.md";
+        return Some(Finding::new(Warning, JOIN_SECRET, message, action).on(differing));
+    }
+    let other = lists.other_than(first)?;
+    let action = if !is_complete {
+        "keep both lines until all members run and have them; see 'Join secrets' in operate/root-key.md"
+    } else if lists.is_former(other) {
+        "check that the first line is the new secret, leave only that line in the files, and reload; \
+             see step 4 of 'Join secrets' in operate/root-key.md"
+    } else if lists.is_everywhere(other) {
+        "if the second line is the newer one, swap the lines on all nodes, otherwise remove it; then reload; \
+             see step 3 of 'Join secrets' in operate/root-key.md"
+    } else {
+        "if the second line is the newer one, add it on the other nodes too, otherwise remove it; then reload; \
+             see step 2 of 'Join secrets' in operate/root-key.md"
+    };
+    Some(
+        Finding::new(Warning, JOIN_SECRET, "accepts a second join secret", action)
+            .on(lists.members(|loaded| loaded.contains(other))),
+    )
+}

@@ -1,0 +1,130 @@
+//! Findings about a cluster with two sites.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keswick_base::phase::Phase;
+use keswick_wire::diagnosis::NodeReport;
+
+use crate::finding::Finding;
+use crate::finding::Severity::{Critical, Note, Warning};
+use crate::observations::Observations;
+
+/// Seconds from which the lag of a site is a warning, as in the alert `KesSiteLagging`.
+const SITE_LAG_SECONDS_MAX: u64 = 60;
+
+/// The action for a node that [`must_rejoin`].
+pub(crate) const REJOIN: &str =
+    "stop the node, and run 'kes cluster site rejoin' on its host; see deploy/two-sites.md";
+
+/// Returns whether a takeover has left the node behind. Its list of members is then outdated.
+pub(crate) fn must_rejoin(report: &NodeReport) -> bool {
+    let is_excluded = report.not_ready.contains_key(Phase::Excluded.as_str());
+    report.cluster.as_ref().is_some_and(|facts| {
+        !facts.site.is_empty() && (is_excluded || facts.rejects_leader && !facts.voter)
+    })
+}
+
+pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let mut findings = former_data(observed);
+    findings.extend(lagging_sites(observed));
+    findings.extend(takeover(observed));
+    findings.extend(voters_at_two_sites(observed));
+    findings
+}
+
+fn lagging_sites(observed: &Observations<'_>) -> Vec<Finding> {
+    let mut lags = Vec::from_iter(observed.members().flat_map(|(_, facts)| &facts.site_lags));
+    // A later item replaces an earlier one in the map, so each site keeps its longest lag.
+    lags.sort_by_key(|(_, lag)| lag.seconds);
+    let lagging = BTreeMap::from_iter(lags)
+        .into_iter()
+        .filter(|(_, lag)| lag.seconds > 0);
+    let findings = lagging.map(|(site, lag)| {
+        let severity = match lag.seconds > SITE_LAG_SECONDS_MAX {
+            true => Warning,
+            false => Note,
+        };
+        let message = format!("site {site} is {}", lag.describe());
+        let action =
+            "a takeover would lack these changes; see 'KesSiteLagging' in repair/alerts.md";
+        Finding::new(severity, "site_lags", message, action)
+    });
+    findings.collect()
+}
+
+fn takeover(observed: &Observations<'_>) -> Option<Finding> {
+    let mut excluded = observed
+        .members()
+        .map(|(_, facts)| &facts.takeover_excluded);
+    let message = format!(
+        "a site has taken over from {}; unknown keys, creates and rotations get 503",
+        excluded.find(|names| !names.is_empty())?.join(", ")
+    );
+    let action = "merge the keys of these nodes, and end the takeover; see 'The first site returns' in deploy/two-sites.md";
+    Some(Finding::new(Critical, "takeover", message, action))
+}
+
+/// Describes the risk of voters at exactly two sites, given the site of each voter. With three sites, one may fail.
+pub fn risk_of_voter_sites<'a>(sites: impl Iterator<Item = &'a str>) -> Option<String> {
+    let sites = Vec::from_iter(BTreeSet::from_iter(sites.filter(|site| !site.is_empty())));
+    (sites.len() == 2).then(|| {
+        format!(
+            "the sites {} both have voters, so changes may wait for the link, and stop if it fails",
+            sites.join(" and ")
+        )
+    })
+}
+
+fn voters_at_two_sites(observed: &Observations<'_>) -> Option<Finding> {
+    let voters = observed
+        .members()
+        .filter(|(name, facts)| facts.voter && observed.nodes[name].not_ready.is_empty());
+    let leaders = BTreeSet::from_iter(
+        observed
+            .members()
+            .filter_map(|(_, facts)| facts.leader.as_ref()),
+    );
+    let message = risk_of_voter_sites(voters.map(|(_, facts)| facts.site.as_str()))?;
+    let action = "run 'kes cluster site switch SITE' with the site that should have all voters";
+    (leaders.len() == 1).then(|| Finding::new(Warning, "voters_at_two_sites", message, action))
+}
+
+fn former_data(observed: &Observations<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    // A node that is not ready may lack keys that the cluster has.
+    for (name, facts) in observed
+        .members()
+        .filter(|(name, _)| observed.nodes[name].not_ready.is_empty())
+    {
+        for snapshot in facts.former_data.iter().flat_map(|data| &data.snapshots) {
+            let (severity, problem, action) = match &snapshot.error {
+                Some(error) => (
+                    Warning,
+                    format!("cannot be compared with the cluster: {error}"),
+                    "let the node read the file; if you no longer need it, move it away",
+                ),
+                None if snapshot.missing > 0 => (
+                    Critical,
+                    "has keys that the cluster lacks".to_owned(),
+                    "run 'kes cluster snapshot merge FILE' on that host",
+                ),
+                None if snapshot.conflicts > 0 => (
+                    Critical,
+                    "has keys that conflict with those of the cluster".to_owned(),
+                    "keep the file; see 'Two keys with one name' in operate/backup.md",
+                ),
+                None => continue,
+            };
+            findings.push(
+                Finding::new(
+                    severity,
+                    "former_data",
+                    format!("the old data in '{}' {problem}", snapshot.file),
+                    action,
+                )
+                .on([name]),
+            );
+        }
+    }
+    findings
+}

@@ -1,0 +1,212 @@
+//! Findings about the snapshot files of a cluster.
+
+use std::fmt;
+
+use keswick_base::text::duration::display_seconds;
+use keswick_wire::diagnosis::{FolderFacts, MemberFacts, ScheduledSnapshots};
+
+use crate::finding::Finding;
+use crate::finding::Severity::{Critical, Note, Warning};
+use crate::observations::Observations;
+
+/// Seconds by which a scheduled snapshot may be later than two intervals, as in the alert `KesSnapshotTooOld`.
+const GRACE_SECONDS: u64 = 15 * 60;
+
+/// Number of snapshots in a bucket that is a warning. Each has up to three objects, and a listing is limited to 100,000.
+const MANY_SNAPSHOTS_IN_BUCKET: usize = 30_000;
+
+/// How many of a cluster's keys would be lost with the disks of its members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeyBackup {
+    /// Number of keys that the cluster stores.
+    pub keys: u64,
+    /// Number of keys whose newest version is in no scheduled snapshot that a responding member has verified.
+    pub without_verified_backup: u64,
+    /// Why some of those keys may have a backup all the same, or `None` if no such reason is known.
+    uncertainty: Option<&'static str>,
+}
+
+impl KeyBackup {
+    /// Combines the counts of all members that respond.
+    pub fn of(observed: &Observations<'_>) -> Self {
+        let members = || observed.members().map(|(_, facts)| facts);
+        let keys = members().map(|facts| facts.keys).max().unwrap_or(0);
+        let verified = members().filter_map(verified_keys).max().unwrap_or(0);
+        let is_any_unknown = !observed.silent_members().is_empty()
+            || observed
+                .nodes
+                .values()
+                .any(|report| report.cluster.is_none());
+        let uncertainty = members()
+            .find_map(|facts| uncertainty(facts, verified))
+            .or(is_any_unknown.then_some("a member does not report its snapshots"));
+        Self {
+            keys,
+            without_verified_backup: keys.saturating_sub(verified),
+            uncertainty: uncertainty.filter(|_| verified < keys),
+        }
+    }
+
+    /// Returns the number of keys without a backup, or `None` if it is unknown.
+    pub fn without_backup(&self) -> Option<u64> {
+        self.uncertainty
+            .is_none()
+            .then_some(self.without_verified_backup)
+    }
+}
+
+/// Returns the number of keys in a member's latest scheduled snapshot, or `None` if its release doesn't report that.
+fn verified_keys(facts: &MemberFacts) -> Option<u64> {
+    let includes_download =
+        facts.keys_only_downloaded.is_none() && facts.snapshot_downloaded.is_some();
+    facts.keys_with_backup.filter(|_| !includes_download)
+}
+
+/// Returns why a member may have a backup of more than `verified` keys, or `None` if it has none.
+fn uncertainty(facts: &MemberFacts, verified: u64) -> Option<&'static str> {
+    let Some(saved) = facts.keys_with_backup else {
+        let has_snapshots = facts.snapshots.is_some() || facts.snapshot_downloaded.is_some();
+        return has_snapshots.then_some("a member runs an older release");
+    };
+    if saved.saturating_add(facts.keys_only_downloaded.unwrap_or(0)) > verified {
+        return Some("the cluster cannot tell whether a downloaded snapshot was stored");
+    }
+    facts
+        .snapshots
+        .as_ref()?
+        .files_are_unknown
+        .then_some("a member cannot list its snapshots")
+}
+
+impl fmt::Display for KeyBackup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (keys, missing) = (self.keys, self.without_verified_backup);
+        match self.uncertainty {
+            _ if keys == 0 => f.write_str("the cluster stores no keys"),
+            None => write!(f, "keys without a backup: {missing} of {keys}"),
+            Some(reason) => write!(
+                f,
+                "keys without a backup: unknown (up to {missing} of {keys}), because {reason}"
+            ),
+        }
+    }
+}
+
+pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(latest_snapshot(observed));
+    for (name, facts) in observed.members() {
+        let Some(scheduled) = &facts.snapshots else {
+            continue;
+        };
+        if let Some(error) = &scheduled.error {
+            let message = format!("cannot write scheduled snapshots: {error}");
+            let action =
+                "repair the directory or bucket; see 'KesSnapshotFailing' in repair/alerts.md";
+            findings.push(Finding::new(Warning, "snapshot_failing", message, action).on([name]));
+        }
+        if let Some(error) = &scheduled.cleanup_error {
+            let message = format!("cannot check or remove old snapshots: {error}");
+            let action = "correct the permissions. If snapshots must not be deleted, raise `cluster.snapshots.keep`, and let the \
+                          object store expire them";
+            findings.push(Finding::new(Warning, "snapshot_cleanup", message, action).on([name]));
+        }
+        if let Some(encryption) = &scheduled.bucket_encryption {
+            let severity = encryption.key.as_ref().map_or(Note, |_| Warning);
+            let action = "use an object store that does not depend on this cluster; see 'Snapshots in a bucket' in operate/backup.md";
+            let finding = Finding::new(severity, "snapshot_bucket", encryption.to_string(), action);
+            findings.push(finding.on([name]));
+        }
+        findings.extend(
+            many_files(scheduled, &observed.nodes[name].folders).map(|finding| finding.on([name])),
+        );
+        if scheduled.files_with_lost_keys > 0 {
+            let message = format!(
+                "the snapshots marked as lost-keys in '{}' have keys, or settings of keys, that the cluster has lost",
+                scheduled.directory
+            );
+            let action = "run 'kes cluster snapshot merge FILE', then remove the file; see 'Scheduled snapshots' in operate/backup.md";
+            findings
+                .push(Finding::new(Critical, "snapshot_has_lost_keys", message, action).on([name]));
+        }
+    }
+    findings
+}
+
+/// Reports files that no node removes, and a bucket that approaches the limit of a listing.
+fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option<Finding> {
+    let (directory, count) = (
+        &scheduled.directory,
+        scheduled.files.len() + scheduled.more_files,
+    );
+    let action = "check with 'kes cluster snapshot merge --dry-run FILE' which files you need, and move or remove them; see \
+                  'Scheduled snapshots' in operate/backup.md";
+    if directory.starts_with("s3://") && count >= MANY_SNAPSHOTS_IN_BUCKET {
+        let message = format!(
+            "'{directory}' has {count} snapshots, and will soon have too many objects to list"
+        );
+        return Some(Finding::new(Warning, "snapshots_kept", message, action));
+    }
+    let is_short = folders
+        .iter()
+        .any(|folder| folder.kind == FolderFacts::SNAPSHOTS && folder.warning().is_some());
+    let message = format!(
+        "snapshots in '{directory}' that are marked as unverified, and stay until you remove them: {}, with {} KiB",
+        scheduled.unverified_files,
+        scheduled.unverified_bytes.div_ceil(1024)
+    );
+    (scheduled.unverified_files > 0).then(|| {
+        Finding::new(
+            if is_short { Warning } else { Note },
+            "snapshots_kept",
+            message,
+            action,
+        )
+    })
+}
+
+/// Reports the number of keys without a backup, and the age of the latest scheduled or downloaded snapshot. Returns `None`
+/// if no member reports its facts.
+fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
+    let members = observed
+        .nodes
+        .values()
+        .filter_map(|report| Some((report.time?, report.cluster.as_ref()?)));
+    members.clone().next()?;
+    let youngest = |time_of: fn(&MemberFacts) -> Option<i64>| {
+        let ages = members
+            .clone()
+            .filter_map(|(now, facts)| Some(now.abs_diff(time_of(facts)?)));
+        ages.min().map(display_seconds)
+    };
+    let backup = KeyBackup::of(observed);
+    let age = match youngest(|facts| facts.snapshots.as_ref()?.latest) {
+        Some(age) => format!("the latest scheduled snapshot was saved {age} ago"),
+        None => "no scheduled snapshot is known to the members that respond".to_owned(),
+    };
+    let download = youngest(|facts| facts.snapshot_downloaded)
+        .map(|age| format!("; a snapshot was downloaded {age} ago, and its storage is unknown"));
+    let is_overdue = members.filter_map(|(now, facts)| {
+        let scheduled = facts.snapshots.as_ref()?;
+        Some(scheduled.age(now).saturating_sub(GRACE_SECONDS) / 2 > scheduled.interval)
+    });
+    let (severity, action) = match is_overdue.reduce(|one, other| one && other) {
+        Some(true) => (
+            Warning,
+            "scheduled snapshots are overdue; see 'KesSnapshotTooOld' in repair/alerts.md",
+        ),
+        Some(false) if backup.without_verified_backup > 0 => (
+            Note,
+            "wait for the next scheduled snapshot, or run 'kes cluster snapshot save FILE' and check its exit code",
+        ),
+        Some(false) => (
+            Note,
+            "keep copies of the snapshots and of the root key in other places; 'kes cluster snapshot ls' lists the files",
+        ),
+        None => (
+            Note,
+            "set `cluster.snapshots`, unless a job saves snapshots; see operate/backup.md",
+        ),
+    };
+    let message = format!("{backup}; {age}{}", download.unwrap_or_default());
+    Some(Finding::new(severity, "snapshot_age", message, action))
+}

@@ -1,0 +1,467 @@
+//! Tests the rules on constructed reports.
+
+use keswick_wire::diagnosis::{
+    AuditFacts, ClientProblemKind, ClientProblemSummary, FolderFacts, LoadedSecrets, MemberFacts,
+    NodeReport, ScheduledSnapshots, SecretFacts, Survey, SurveyedMember, Usage,
+};
+
+use super::*;
+use crate::Severity::{Critical, Note, Warning};
+
+const NOW: i64 = 1_800_000_000;
+const DAY: i64 = 86_400;
+
+fn healthy(name: &str) -> NodeReport {
+    let usage = Usage {
+        used: 79,
+        limit: Some(100),
+    };
+    NodeReport {
+        name: name.to_owned(),
+        version: "1".to_owned(),
+        time: Some(NOW),
+        certificate_expires: Some(NOW + 15 * DAY),
+        memory: usage.clone(),
+        open_files: usage,
+        settings: [("tls.auth".to_owned(), "on".to_owned())].into(),
+        cluster: Some(MemberFacts {
+            cluster_id: "a".to_owned(),
+            voter: true,
+            level: Some(2),
+            supported_level: 2,
+            free_bytes: 300,
+            needed_bytes: 100,
+            ..MemberFacts::default()
+        }),
+        ..NodeReport::default()
+    }
+}
+
+fn survey(server: NodeReport, others: [(&str, Option<NodeReport>); 2]) -> Survey {
+    let member = |(name, report): (&str, _)| SurveyedMember {
+        name: name.to_owned(),
+        voter: true,
+        report,
+        ..SurveyedMember::default()
+    };
+    Survey {
+        server,
+        members: others.map(member).into(),
+    }
+}
+
+/// Returns the findings, without the notes that every healthy cluster has.
+fn findings_of<const N: usize>(surveys: [Survey; N]) -> Vec<Finding> {
+    let responses = surveys.map(|survey| ("address".to_owned(), Ok(survey)));
+    let mut findings = diagnose(&Observations::new(&responses, NOW));
+    findings.retain(|finding| {
+        !matches!(
+            (finding.severity, finding.code),
+            (Note, "failure_tolerance" | "snapshot_age")
+        )
+    });
+    findings
+}
+
+fn codes(findings: &[Finding]) -> Vec<(Severity, &str)> {
+    findings
+        .iter()
+        .map(|finding| (finding.severity, finding.code))
+        .collect()
+}
+
+fn facts(report: &mut NodeReport) -> &mut MemberFacts {
+    report.cluster.as_mut().expect("a member")
+}
+
+fn set_phase(report: &mut NodeReport, phase: &str) {
+    report.not_ready.insert(phase.to_owned(), String::new());
+}
+
+fn add_client(report: &mut NodeReport, kind: ClientProblemKind, count: u64, age: u64) {
+    report.clients.push(ClientProblemSummary {
+        kind,
+        count,
+        age,
+        ..ClientProblemSummary::default()
+    });
+}
+
+/// Asserts the findings of a cluster in which `change` is applied to one member, and that the manual has them.
+#[track_caller]
+fn check(expected: &[(Severity, &str)], change: impl FnOnce(&mut NodeReport)) {
+    let mut changed = healthy("c");
+    change(&mut changed);
+    let findings = findings_of([survey(
+        healthy("a"),
+        [("b", Some(healthy("b"))), ("c", Some(changed))],
+    )]);
+    assert_eq!(codes(&findings), expected);
+    for Finding { code, action, .. } in findings {
+        assert!(
+            include_str!("../docs/repair/diagnosis.md").contains(&format!("`{code}`")),
+            "{code}"
+        );
+        if let Some((before, page)) = action.rsplit_once("' in ") {
+            let heading = before.rsplit('\'').next().expect("a heading");
+            let text =
+                std::fs::read_to_string(format!("{}/../docs/{page}", env!("CARGO_MANIFEST_DIR")));
+            assert!(
+                text.expect(page).contains(&format!("# {heading}\n")),
+                "{action}"
+            );
+        }
+    }
+}
+
+#[test]
+fn each_fact_about_a_node_yields_its_finding_and_no_other() {
+    check(&[], |_| ());
+    check(&[(Warning, "memory")], |node| node.memory.used = 80);
+    check(&[(Warning, "open_files")], |node| node.open_files.used = 80);
+    check(&[(Warning, "process_paused")], |node| {
+        node.paused_seconds = 5;
+    });
+    check(&[(Warning, "slow_disk")], |node| {
+        facts(node).slow_fsyncs = 8;
+    });
+    check(&[(Warning, "disk_space")], |node| {
+        facts(node).free_bytes = 299;
+    });
+    check(&[(Warning, "server_certificate")], |node| {
+        node.certificate_expires = Some(NOW + 13 * DAY);
+    });
+    check(&[(Critical, "server_certificate")], |node| {
+        node.certificate_expires = Some(NOW + DAY);
+    });
+    check(&[(Critical, "node_certificate")], |node| {
+        facts(node).certificate_expires = Some(NOW + DAY);
+    });
+    check(&[(Note, "restarted")], |node| {
+        node.restarts.times = vec![NOW - DAY, NOW, NOW];
+    });
+    check(&[(Note, "restarted")], |node| {
+        node.restarts.times = vec![NOW; 5];
+        node.restarts.after_shutdown = vec![NOW; 3];
+    });
+    check(&[(Critical, "crash_loop")], |node| {
+        node.restarts.times = vec![NOW; 3];
+    });
+    check(&[(Critical, "cannot_restart")], |node| {
+        facts(node).restart_problem = Some(String::new());
+    });
+    check(&[(Warning, "unseal_service")], |node| {
+        facts(node).unseal_errors.push(String::new());
+    });
+    check(&[(Critical, "duplicate_cluster")], |node| {
+        facts(node).duplicate = Some(String::new());
+    });
+    check(&[(Note, "partial_report")], |node| node.time = None);
+}
+
+#[test]
+fn a_voter_that_fails_without_a_finding_of_its_own_is_a_warning() {
+    check(&[(Warning, "failure_tolerance")], |node| {
+        facts(node).rejects_leader = true;
+    });
+}
+
+#[test]
+fn no_reason_for_not_serving_hides_another() {
+    for phase in ["sealed", "outdated", "starting", "restoring"] {
+        check(&[(Critical, phase)], |node| set_phase(node, phase));
+    }
+    check(&[(Critical, "not_ready")], |node| {
+        set_phase(node, "of a newer release");
+    });
+    check(&[(Critical, "reads_stopped")], |node| {
+        set_phase(node, "stale");
+    });
+    check(&[(Critical, "rejects_leader")], |node| {
+        set_phase(node, "stale");
+        facts(node).rejects_leader = true;
+    });
+    check(
+        &[(Critical, "disk_full"), (Critical, "audit_not_writable")],
+        |node| {
+            set_phase(node, "disk full");
+            set_phase(node, "audit log not writable");
+            node.audit = Some(AuditFacts {
+                error: Some(String::new()),
+                foreign_changes: 0,
+            });
+        },
+    );
+}
+
+#[test]
+fn differences_between_members_are_found() {
+    check(&[], |node| node.time = Some(NOW - 30));
+    check(&[(Warning, "clock")], |node| node.time = Some(NOW - 31));
+    check(&[(Critical, "clock")], |node| node.time = Some(NOW - DAY));
+    check(&[(Warning, "settings_differ")], |node| {
+        node.settings.values_mut().for_each(String::clear);
+    });
+    check(&[(Note, "releases_differ")], |node| node.version.clear());
+    check(&[(Warning, "feature_level")], |node| {
+        facts(node).supported_level = 3;
+    });
+    check(&[(Warning, "key_limit")], |node| facts(node).keys = 800_000);
+    check(&[(Warning, "member_lags")], |node| {
+        facts(node).lags = [("a".to_owned(), 1001)].into();
+    });
+    check(&[(Warning, "slow_network")], |node| {
+        facts(node).round_trips_ms = [("a".to_owned(), 200)].into();
+    });
+    for (severity, changes) in [(Note, 3), (Warning, 4)] {
+        check(&[(severity, "leader_changes")], |node| {
+            facts(node).former_leaders = vec!["a".to_owned(); changes];
+        });
+    }
+}
+
+#[test]
+fn a_single_mistake_of_a_client_or_a_past_problem_is_a_note() {
+    use ClientProblemKind::{Denied, RemovedKey};
+    for (severity, kind, count, age) in [
+        (Note, Denied, 2, 0),
+        (Warning, Denied, 3, 0),
+        (Critical, RemovedKey, 1, 0),
+        (Note, RemovedKey, 9, 301),
+    ] {
+        check(&[(severity, kind.as_str())], |node| {
+            add_client(node, kind, count, age);
+        });
+    }
+}
+
+#[test]
+fn the_wrong_clock_is_named_even_if_its_node_responds() {
+    let wrong = NodeReport {
+        time: Some(NOW + 10_800),
+        ..healthy("a")
+    };
+    let findings = findings_of([survey(
+        wrong,
+        ["b", "c"].map(|name| (name, Some(healthy(name)))),
+    )]);
+    assert_eq!(Vec::from_iter(&findings[0].nodes), ["a"]);
+    assert!(findings[0].message.contains("3h0m0s ahead"), "{findings:?}");
+}
+
+#[test]
+fn in_a_partition_the_larger_side_decides_about_the_quorum() {
+    let alone = survey(healthy("a"), [("b", None), ("c", None)]);
+    assert_eq!(findings_of([alone.clone()])[0].code, "no_quorum");
+    let mut larger = survey(healthy("b"), [("a", None), ("c", Some(healthy("c")))]);
+    assert_eq!(
+        findings_of([larger.clone(), alone.clone()])[0].code,
+        "member_unreachable"
+    );
+    facts(&mut larger.server).cluster_id.push('b');
+    assert_eq!(findings_of([larger, alone])[0].code, "different_clusters");
+}
+
+#[test]
+fn scheduled_snapshots_are_reported_if_they_are_overdue_fail_or_have_lost_keys() {
+    let on_time = || ScheduledSnapshots {
+        interval: 3600,
+        latest: Some(NOW - 7200),
+        ..ScheduledSnapshots::default()
+    };
+    let overdue = ScheduledSnapshots {
+        latest: Some(NOW - DAY),
+        ..on_time()
+    };
+    let failing = ScheduledSnapshots {
+        error: Some("full".to_owned()),
+        ..on_time()
+    };
+    let with_lost_keys = ScheduledSnapshots {
+        files_with_lost_keys: 1,
+        ..on_time()
+    };
+    let dependent = ScheduledSnapshots {
+        bucket_encryption: Some(keswick_wire::diagnosis::BucketEncryption {
+            key: Some("minio-default".to_owned()),
+        }),
+        ..on_time()
+    };
+    for (snapshots, expected) in [
+        (dependent, Some((Warning, "snapshot_bucket"))),
+        (on_time(), None),
+        (
+            ScheduledSnapshots {
+                cleanup_error: Some("denied".to_owned()),
+                ..on_time()
+            },
+            Some((Warning, "snapshot_cleanup")),
+        ),
+        (overdue, Some((Warning, "snapshot_age"))),
+        (failing, Some((Warning, "snapshot_failing"))),
+        (with_lost_keys, Some((Critical, "snapshot_has_lost_keys"))),
+    ] {
+        check(expected.as_slice(), |report| {
+            facts(report).snapshots = Some(snapshots);
+        });
+    }
+}
+
+#[test]
+fn a_silent_member_is_reported_as_paused_or_as_stopped() {
+    let findings = |error: &str| {
+        let mut seen = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
+        facts(&mut seen.server).required_release = Some("0.2.0".to_owned());
+        (seen.members[0].error, seen.members[0].paused_seconds) = (error.to_owned(), 60);
+        findings_of([seen.clone(), seen])
+    };
+    let paused = findings("no response within 1s");
+    assert_eq!(
+        codes(&paused),
+        [(Warning, "member_unreachable"), (Warning, "process_paused")]
+    );
+    let stopped = findings("Connection refused (os error 111)");
+    assert_eq!(codes(&stopped), [(Warning, "member_stopped")]);
+    assert!(!stopped[0].message.contains("release"));
+}
+
+#[test]
+fn unreachable_addresses_are_findings_only_if_silent_members_do_not_explain_them() {
+    let warnings = |addresses: &[&str]| {
+        let seen = survey(healthy("a"), [("b", None), ("c", Some(healthy("c")))]);
+        let failure = SurveyFailure::Unreachable("refused".to_owned());
+        let failures = addresses
+            .iter()
+            .map(|address| ((*address).to_owned(), Err(failure.clone())));
+        let responses = Vec::from_iter(failures.chain([("a:1".to_owned(), Ok(seen))]));
+        let mut findings = diagnose(&Observations::new(&responses, NOW));
+        findings.retain(|finding| finding.severity != Note);
+        findings
+    };
+    let explained = warnings(&["b:1"]);
+    assert_eq!(codes(&explained), [(Warning, "member_unreachable")]);
+    assert!(explained[0].message.contains("b:1 (refused)"));
+    let codes = Vec::from_iter(warnings(&["b:1", "c:1"]).iter().map(|finding| finding.code));
+    assert_eq!(
+        codes,
+        [
+            "member_unreachable",
+            "server_unreachable",
+            "server_unreachable"
+        ]
+    );
+}
+
+#[test]
+fn keys_without_a_backup_are_unknown_unless_all_snapshots_are_verified() {
+    // The keys with a backup and the downloaded keys that one member reports, whether all members respond, and the result.
+    for (saved, downloaded, all_respond, expected) in [
+        (Some(0), Some(1), true, Some(2)),
+        (Some(2), Some(0), true, Some(1)),
+        (Some(3), Some(0), false, Some(0)),
+        (Some(2), Some(0), false, None),
+        (Some(0), Some(3), true, None),
+        // Older releases include downloads in their count, or count nothing.
+        (Some(3), None, true, None),
+        (None, None, true, None),
+    ] {
+        let node = |name, saved, downloaded| {
+            let mut report = healthy(name);
+            let facts = facts(&mut report);
+            (facts.keys, facts.snapshot_downloaded) = (3, Some(NOW));
+            (facts.keys_with_backup, facts.keys_only_downloaded) = (saved, downloaded);
+            report
+        };
+        let others = [
+            ("b", Some(node("b", saved, downloaded))),
+            ("c", all_respond.then(|| healthy("c"))),
+        ];
+        let seen = survey(node("a", Some(1), Some(0)), others);
+        let backup = KeyBackup::of(&Observations::new(&[(String::new(), Ok(seen))], NOW));
+        assert_eq!(
+            backup.without_backup(),
+            expected,
+            "{saved:?} {downloaded:?}"
+        );
+    }
+}
+
+#[test]
+fn kept_snapshots_are_a_note_until_space_is_short() {
+    for (free_bytes, expected) in [
+        (2, &[(Note, "snapshots_kept")][..]),
+        (1, &[(Warning, "folder_space"), (Warning, "snapshots_kept")]),
+    ] {
+        check(expected, |node| {
+            facts(node).snapshots = Some(ScheduledSnapshots {
+                unverified_files: 33,
+                latest: Some(NOW),
+                ..ScheduledSnapshots::default()
+            });
+            node.folders.push(FolderFacts {
+                kind: FolderFacts::SNAPSHOTS.to_owned(),
+                path: String::new(),
+                free_bytes,
+                low_bytes: 2,
+            });
+        });
+    }
+}
+
+#[test]
+fn the_limits_of_versions_are_announced() {
+    check(&[(Warning, "version_limit")], |node| {
+        facts(node).keys_near_version_limit.push("k".to_owned());
+    });
+    check(&[(Warning, "version_limit")], |node| {
+        facts(node).versions = Usage {
+            used: 8,
+            limit: Some(10),
+        }
+    });
+}
+
+#[test]
+fn an_interrupted_rotation_is_a_warning() {
+    for (runs_rotation, severity) in [(true, Note), (false, Warning)] {
+        check(&[(severity, "root_key_rotation")], |node| {
+            facts(node).secrets = Some(SecretFacts {
+                rotation_is_unfinished: true,
+                runs_rotation,
+                ..SecretFacts::default()
+            });
+        });
+    }
+}
+
+#[test]
+fn the_next_step_follows_from_the_root_keys_of_all_members() {
+    // Each letter is a root key: the active one, a new one, or a former one.
+    for (files, step) in [
+        (["an", "a", "a"], "step 2"),
+        (["an", "an", "an"], "step 3"),
+        (["an", "na", "an"], "put it first on the other nodes"),
+        (["na", "na", "na"], "one, run 'kes cluster root-key rotate"),
+        (["af", "a", "a"], "step 6"),
+        (["fa", "fa", "fa"], "a rotation has replaced the first key"),
+    ] {
+        let [a, b, c] = [0, 1, 2].map(|index| {
+            let mut node = healthy(&"abc"[index..=index]);
+            let root_keys = LoadedSecrets {
+                loaded: files[index].chars().map(String::from).collect(),
+                former: vec!["f".to_owned()],
+            };
+            facts(&mut node).secrets = Some(SecretFacts {
+                active_root_key: "a".to_owned(),
+                root_keys,
+                ..SecretFacts::default()
+            });
+            node
+        });
+        let found = findings_of([survey(a, [("b", Some(b)), ("c", Some(c))])]);
+        assert!(
+            matches!(&found[..], [finding] if finding.action.contains(step)),
+            "{files:?}: {found:?}"
+        );
+    }
+}

@@ -1,0 +1,203 @@
+//! Makes a single request attempt against one address. Follows at most one redirect, and limits the response time and
+//! size.
+
+use http::StatusCode;
+use http::header::LOCATION;
+use keswick_base::os::os_error;
+use keswick_base::secret;
+use keswick_base::trace::TRACEPARENT;
+use keswick_crypto::tls::error_text::cause_text;
+use keswick_telemetry::traces::{child_span, context_of};
+use reqwest::{Client, Response, Url};
+use tokio::time::{Instant, timeout_at};
+use tracing::field::Empty;
+use tracing::{Instrument as _, Span};
+use zeroize::Zeroizing;
+
+use crate::addresses::origin;
+use crate::client::{HttpClient, Redirects};
+use crate::error::RemoteError;
+use crate::http_proxy;
+use crate::request::Request;
+use crate::response::RemoteResponse;
+
+/// Initial buffer size for a response without a `Content-Length`.
+const CAPACITY: usize = 4096;
+
+impl HttpClient {
+    /// Sends `request` to `address` once. If `is_fresh` is set, uses a new connection.
+    pub(crate) async fn attempt(
+        &self,
+        request: &Request,
+        address: &Url,
+        is_fresh: bool,
+        deadline: Instant,
+    ) -> Result<RemoteResponse, RemoteError> {
+        let limit = match request.takes_long {
+            true => self.settings.request_timeout,
+            false => self.settings.attempt_timeout,
+        };
+        let own_deadline = deadline.min(Instant::now() + limit);
+        let client = self.connections.client(is_fresh);
+        let result = timeout_at(own_deadline, self.exchange(request, address, &client)).await;
+        let result = result.unwrap_or_else(|_elapsed| {
+            let origin = origin(address);
+            Err(RemoteError::TimedOut { origin, limit })
+        });
+        if let Err(RemoteError::TimedOut { .. } | RemoteError::Broken { .. }) = result {
+            self.connections.discard_pool(&client, &self.settings);
+        }
+        result
+    }
+
+    async fn exchange(
+        &self,
+        request: &Request,
+        address: &Url,
+        client: &Client,
+    ) -> Result<RemoteResponse, RemoteError> {
+        let base = address.as_str().trim_end_matches('/');
+        let url = Url::parse(&format!("{base}{}", request.path));
+        let url = url.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+        let mut response = self.send_to(&url, request, client).await?;
+        if let Some(next) = self.redirection(&response, &url) {
+            response = self.send_to(&next, request, client).await?;
+        }
+        let answer = read(response, request.answer_bytes_max).await?;
+        Ok(RemoteResponse {
+            status: (self.settings.status_of)(&answer),
+            asked: request.label(),
+            ..answer
+        })
+    }
+
+    async fn send_to(
+        &self,
+        url: &Url,
+        request: &Request,
+        client: &Client,
+    ) -> Result<Response, RemoteError> {
+        let span = client_span(request, url);
+        let mut builder = client
+            .request(request.method.clone(), url.clone())
+            .headers(request.headers.clone());
+        if let Some(place) = context_of(&span) {
+            builder = builder.header(TRACEPARENT, place.to_string());
+        }
+        if let Some(body) = &request.body {
+            builder = builder.body(body.clone());
+        }
+        let response = builder.send().instrument(span.clone()).await;
+        let status = response.as_ref().ok().map(|response| response.status());
+        record_status(&span, status);
+        response.map_err(|error| match convert_reqwest_error(url, &error) {
+            RemoteError::Connect { origin, reason } if self.settings.uses_proxy => {
+                let reason = http_proxy::error_prefix(url) + &reason;
+                RemoteError::Connect { origin, reason }
+            }
+            error => error,
+        })
+    }
+
+    /// Returns the redirect target to follow, if any. Never follows a redirect from HTTPS to HTTP.
+    fn redirection(&self, response: &Response, from: &Url) -> Option<Url> {
+        let redirects = matches!(
+            response.status(),
+            StatusCode::MOVED_PERMANENTLY
+                | StatusCode::FOUND
+                | StatusCode::TEMPORARY_REDIRECT
+                | StatusCode::PERMANENT_REDIRECT
+        );
+        if !redirects {
+            return None;
+        }
+        let location = response.headers().get(LOCATION)?.to_str().ok()?;
+        let to = from.join(location).ok()?;
+        let is_safe = match self.settings.redirects {
+            Redirects::Never => false,
+            Redirects::SameOrigin => to.origin() == from.origin(),
+            Redirects::AnyHost => {
+                to.scheme() == "https" || (from.scheme() == "http" && to.scheme() == "http")
+            }
+        };
+        is_safe.then_some(to)
+    }
+}
+
+/// Creates the tracing span of an outgoing request. It records the server but not the path, which may contain secrets.
+fn client_span(request: &Request, url: &Url) -> Span {
+    let method = request.method.as_str();
+    child_span!(
+        "request",
+        otel.name = method,
+        otel.kind = "client",
+        otel.status_code = Empty,
+        error.type = Empty,
+        http.request.method = method,
+        http.response.status_code = Empty,
+        server.address = url.host_str(),
+        server.port = url.port_or_known_default().map(i64::from),
+    )
+}
+
+fn record_status(span: &Span, status: Option<StatusCode>) {
+    if span.is_disabled() {
+        return;
+    }
+    if let Some(status) = status {
+        span.record("http.response.status_code", i64::from(status.as_u16()));
+    }
+    // The OpenTelemetry conventions treat any status from 400 up as an error in a client span.
+    if status.is_none_or(|status| status.as_u16() >= 400) {
+        span.record("otel.status_code", "ERROR");
+        let kind = status.map(|status| status.as_str().to_owned());
+        span.record("error.type", kind.as_deref().unwrap_or("no_answer"));
+    }
+}
+
+async fn read(mut response: Response, limit: usize) -> Result<RemoteResponse, RemoteError> {
+    let url = response.url().clone();
+    let announced = response
+        .content_length()
+        .and_then(|length| usize::try_from(length).ok());
+    let too_large = || RemoteError::TooLarge {
+        origin: origin(&url),
+        limit,
+    };
+    if announced.is_some_and(|length| length > limit) {
+        return Err(too_large());
+    }
+    let mut body = Zeroizing::new(Vec::with_capacity(announced.unwrap_or(CAPACITY)));
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .map_err(|error| convert_reqwest_error(&url, &error))?
+    {
+        if body.len() + chunk.len() > limit {
+            return Err(too_large());
+        }
+        secret::append(&mut body, &chunk);
+    }
+    Ok(RemoteResponse {
+        status: response.status().as_u16(),
+        headers: std::mem::take(response.headers_mut()),
+        body,
+        asked: String::new(),
+        may_have_been_done: false,
+    })
+}
+
+/// Converts a reqwest error, using the message of its root cause. The outer errors only repeat the URL.
+fn convert_reqwest_error(url: &Url, error: &reqwest::Error) -> RemoteError {
+    let reason = match os_error::root_cause(error) {
+        Some(cause) => os_error::strip_error_number(&cause_text(cause)),
+        None if error.is_builder() => "failed to build the request".to_owned(),
+        None => "unknown reason".to_owned(),
+    };
+    let origin = origin(url);
+    match error.is_connect() {
+        true => RemoteError::Connect { origin, reason },
+        false if error.is_builder() => RemoteError::Unusable(format!("{origin}: {reason}")),
+        false => RemoteError::Broken { origin, reason },
+    }
+}

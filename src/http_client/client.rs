@@ -1,0 +1,389 @@
+//! HTTP client for one remote service, with connection pooling, retries, failover and a circuit breaker.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keswick_base::limits::{REMOTE_ATTEMPT_TIMEOUT, REMOTE_CONNECT_TIMEOUT};
+use keswick_crypto::api_key::ApiKey;
+use reqwest::Url;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use crate::addresses::{Addresses, origin};
+use crate::circuit::{Circuit, CircuitView};
+use crate::connections::Connections;
+use crate::error::RemoteError;
+use crate::limits::{REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX};
+use crate::request::Request;
+use crate::response::RemoteResponse;
+use crate::retry::{self, FailureScope};
+use crate::tls::Credentials;
+use crate::tls::options::{SetUpError, TlsOptions};
+
+/// Timeout for a request to an external keystore, including all retries. It is below `STORE_CALL_TIMEOUT`, so that
+/// the keystore client can report the cause and check whether a create took effect.
+const REMOTE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum number of requests that can queue for an external keystore once `REMOTE_REQUESTS_MAX` is reached. Equal to
+/// `KEY_LOADS_MAX`.
+const REMOTE_REQUESTS_WAITING_MAX: usize = 4096;
+
+/// Maximum number of concurrent health checks per external keystore. They don't count toward the limit for normal
+/// requests.
+const REMOTE_HEALTH_CHECKS_MAX: usize = 8;
+
+/// The redirects that a client follows. Their target receives the credentials.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Redirects {
+    /// No redirect is followed.
+    Never,
+    /// Only to the same scheme, host and port.
+    SameOrigin,
+    /// Also to another host, but not from HTTPS to HTTP.
+    AnyHost,
+}
+
+/// Settings of an `HttpClient`.
+#[derive(Clone, Debug)]
+pub struct ClientSettings {
+    /// Short name of the keystore, for errors and logs.
+    pub store: &'static str,
+    /// Addresses of the service, at least one, with the preferred one first. Each must be able to serve every request,
+    /// because the client uses whichever works. Only scheme, host, port and path are used.
+    pub addresses: Vec<Url>,
+    /// Trusted CAs and the client certificate.
+    pub tls: TlsOptions,
+    /// Which redirect is followed, once, by resending the whole request.
+    pub redirects: Redirects,
+    /// Whether to use the proxy from the environment variables. No proxy is used if all addresses are loopback
+    /// addresses.
+    pub uses_proxy: bool,
+    /// Returns the effective status of a response. For example, some services respond with 400 when they are busy, and
+    /// only the body shows the real cause.
+    pub status_of: fn(&RemoteResponse) -> u16,
+    /// Classifies a response as a failure of the request or of the whole server. Returns `None` if the response is the
+    /// result of the request, which no other address would change.
+    pub failure_of: fn(&RemoteResponse) -> Option<FailureScope>,
+    /// Maximum number of requests in flight. Further requests wait.
+    pub requests_max: usize,
+    /// Timeout for connecting, including the TLS handshake.
+    pub connect_timeout: Duration,
+    /// Timeout for one attempt.
+    pub attempt_timeout: Duration,
+    /// Timeout for a request, including all retries.
+    pub request_timeout: Duration,
+}
+
+impl ClientSettings {
+    /// Returns the default settings for `addresses`.
+    pub fn new(store: &'static str, addresses: Vec<Url>) -> Self {
+        Self {
+            store,
+            addresses,
+            tls: TlsOptions::default(),
+            redirects: Redirects::Never,
+            uses_proxy: true,
+            status_of: |answer| answer.status,
+            failure_of: FailureScope::of_status,
+            requests_max: REMOTE_REQUESTS_MAX,
+            connect_timeout: REMOTE_CONNECT_TIMEOUT,
+            attempt_timeout: REMOTE_ATTEMPT_TIMEOUT,
+            request_timeout: REMOTE_REQUEST_TIMEOUT,
+        }
+    }
+}
+
+/// HTTP client for one service, which may have several addresses.
+pub struct HttpClient {
+    pub(crate) settings: ClientSettings,
+    pub(crate) connections: Connections,
+    addresses: Addresses,
+    /// Number of retries so far.
+    retries: AtomicU64,
+    circuit: Circuit,
+    /// Limits the number of requests in flight, not counting queued requests.
+    slots: Semaphore,
+    places: Semaphore,
+    /// Limits concurrent health checks.
+    questions: Semaphore,
+}
+
+impl HttpClient {
+    /// Creates a client without connecting.
+    ///
+    /// # Errors
+    ///
+    /// [`SetUpError`] if a TLS file can't be used or there is no address.
+    pub fn new(settings: ClientSettings) -> Result<Self, SetUpError> {
+        let tls = settings.tls.load()?;
+        Self::with_tls(settings, tls)
+    }
+
+    /// Creates a client that authenticates with a certificate generated from `key`.
+    ///
+    /// # Errors
+    ///
+    /// [`SetUpError`] if a TLS file can't be used or there is no address.
+    pub fn with_api_key(settings: ClientSettings, key: ApiKey) -> Result<Self, SetUpError> {
+        let tls = settings
+            .tls
+            .load_with_credentials(Credentials::ApiKey(key))?;
+        Self::with_tls(settings, tls)
+    }
+
+    fn with_tls(settings: ClientSettings, tls: rustls::ClientConfig) -> Result<Self, SetUpError> {
+        let addresses = Addresses::new(settings.store, settings.addresses.clone());
+        Ok(Self {
+            addresses: addresses.ok_or_else(|| SetUpError::new("no endpoint specified"))?,
+            connections: Connections::new(&settings, tls)?,
+            retries: AtomicU64::new(0),
+            circuit: Circuit::new(settings.store),
+            slots: Semaphore::new(settings.requests_max),
+            places: Semaphore::new(settings.requests_max + REMOTE_REQUESTS_WAITING_MAX),
+            questions: Semaphore::new(REMOTE_HEALTH_CHECKS_MAX),
+            settings,
+        })
+    }
+
+    /// Sends `request`, with retries where they are safe and useful. Fails over to the next address if one fails.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if there is no response. A response with an error status is returned as `Ok`.
+    pub async fn send(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
+        let permit = self.circuit.enter()?;
+        let result = self.send_with_retries(request, permit.is_probe()).await;
+        match (&result, self.failure_of(&result)) {
+            // Any result shows that the service works, even if it rejects the request.
+            (Ok(_), None) => permit.succeed(),
+            // A service that can't change keys, for example because its disks are full, may still read them.
+            (Ok(answer), Some(FailureScope::Service)) if request.is_read() => {
+                permit.fail(&answer.refused(&request.label(), |_| None));
+            }
+            (Err(error), Some(_)) => permit.fail(error),
+            (Ok(_), Some(_)) | (Err(_), None) => drop(permit),
+        }
+        result
+    }
+
+    /// Sends `request` once to each address until `is_good` accepts a response, and returns the last result. Meant for
+    /// health checks, so it bypasses the circuit breaker.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if the last address didn't respond, or too many checks are in progress.
+    pub async fn probe_addresses(
+        &self,
+        request: &Request,
+        is_good: impl Fn(&RemoteResponse) -> bool,
+    ) -> Result<RemoteResponse, RemoteError> {
+        let deadline = Instant::now() + self.settings.request_timeout;
+        let turn = timeout_at(deadline, self.questions.acquire()).await;
+        let _turn = turn.map_err(|_| RemoteError::Overloaded)?;
+        let first = self.addresses.preferred();
+        let mut last = None;
+        for offset in 0..self.addresses.count() {
+            let address = self.addresses.get(first + offset);
+            let result = self.attempt(request, address, offset > 0, deadline).await;
+            if result.as_ref().is_ok_and(&is_good) {
+                return result;
+            }
+            last = Some(result);
+        }
+        last.unwrap_or_else(|| Err(RemoteError::Unusable("no endpoint specified".to_owned())))
+    }
+
+    /// Runs [`Self::probe_addresses`], and retries it if no response arrives. Meant for startup checks, which the caller
+    /// doesn't retry.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if the last attempt got no response, or too many checks are in progress.
+    pub async fn probe_addresses_with_retries(
+        &self,
+        request: &Request,
+        is_good: impl Fn(&RemoteResponse) -> bool,
+    ) -> Result<RemoteResponse, RemoteError> {
+        for attempt in 1..REMOTE_ATTEMPTS_MAX {
+            let result = self.probe_addresses(request, &is_good).await;
+            let pause = retry::pause(attempt, &result);
+            match pause.filter(|_| result.is_err() && retry::is_retryable(&result)) {
+                Some(pause) => sleep(pause).await,
+                None => return result,
+            }
+        }
+        self.probe_addresses(request, is_good).await
+    }
+
+    /// Sends `request` once to all addresses at the same time, and returns the scheme, host and port of each with its
+    /// result. Bypasses the circuit breaker.
+    pub async fn probe_all(
+        &self,
+        request: &Request,
+    ) -> Vec<(String, Result<RemoteResponse, RemoteError>)> {
+        let deadline = Instant::now() + self.settings.request_timeout;
+        let probe = async |address| {
+            (
+                origin(address),
+                self.attempt(request, address, true, deadline).await,
+            )
+        };
+        join_all(self.settings.addresses.iter().map(probe)).await
+    }
+
+    /// Returns whether the caller should run [`Self::fail_back`] now, because requests have not used the first address
+    /// for `interval`.
+    pub fn is_fail_back_due(&self, interval: Duration) -> bool {
+        self.addresses.begin_fail_back(interval)
+    }
+
+    /// Sends `request` to the addresses that are configured before the one in use. Further requests go to the first of
+    /// them whose response `is_good` accepts.
+    pub async fn fail_back(&self, request: &Request, is_good: impl Fn(&RemoteResponse) -> bool) {
+        let (current, deadline) = (
+            self.addresses.preferred(),
+            Instant::now() + self.settings.request_timeout,
+        );
+        for earlier in 0..current {
+            let result = self
+                .attempt(request, self.addresses.get(earlier), true, deadline)
+                .await;
+            if result.as_ref().is_ok_and(&is_good) {
+                return self.addresses.fail_back(current, earlier);
+            }
+        }
+    }
+
+    /// Sends `request` once to an `address` that the service has advertised. Bypasses the circuit breaker, which only
+    /// covers the configured addresses.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if there is no response, or too many requests are in progress.
+    pub async fn send_once_to(
+        &self,
+        request: &Request,
+        address: &Url,
+    ) -> Result<RemoteResponse, RemoteError> {
+        let (_slots, deadline) = self.acquire_slot().await?;
+        self.attempt(request, address, true, deadline).await
+    }
+
+    /// Returns the state of the circuit breaker and the number of retries.
+    pub fn circuit(&self) -> CircuitView {
+        CircuitView {
+            retries: self.retries.load(Ordering::Relaxed),
+            ..self.circuit.view()
+        }
+    }
+
+    /// Returns the configured addresses.
+    pub fn addresses(&self) -> &[Url] {
+        &self.settings.addresses
+    }
+
+    /// Returns the address that requests currently try first.
+    pub fn preferred_address(&self) -> &Url {
+        self.addresses.get(self.addresses.preferred())
+    }
+
+    async fn send_with_retries(
+        &self,
+        request: &Request,
+        is_probe: bool,
+    ) -> Result<RemoteResponse, RemoteError> {
+        let (_slots, deadline) = self.acquire_slot().await?;
+        let (addresses, first) = (self.addresses.count(), self.addresses.preferred());
+        let attempts = match is_probe {
+            true => addresses,
+            false => addresses.max(REMOTE_ATTEMPTS_MAX),
+        };
+        let mut at = match request.is_read() {
+            true => first,
+            false => self.addresses.first_for_change(),
+        };
+        // `rejection` is the last response of a server that works, but can't serve this request.
+        let (mut may_have_been_done, mut rejection) = (false, None);
+        for attempt in 1.. {
+            let address = self.addresses.get(at);
+            let result = self
+                .attempt(request, address, attempt > addresses, deadline)
+                .await;
+            let (failure, is_allowed) = (
+                self.failure_of(&result),
+                retry::is_retry_allowed(request.repeat, &result),
+            );
+            match failure {
+                None if result.is_ok() => {
+                    self.addresses.fail_over(first, at);
+                    self.addresses.record_success(request.is_read());
+                }
+                None => {}
+                // Keep the preferred address until another one has done better, because all of them may fail this request.
+                Some(FailureScope::Request) if is_allowed => {}
+                Some(FailureScope::Request) => self.addresses.record_failed_change(at),
+                Some(FailureScope::Service) => self.addresses.fail_over(at, at + 1),
+            }
+            at += usize::from(failure.is_some());
+            let pause = match failure {
+                _ if attempt >= attempts || !is_allowed => None,
+                // No pause is needed, because the next address has not been tried yet.
+                Some(_) if attempt < addresses => Some(Duration::ZERO),
+                _ => retry::pause(attempt, &result).filter(|_| retry::is_retryable(&result)),
+            };
+            let Some(again_at) = pause
+                .map(|pause| Instant::now() + pause)
+                .filter(|at| *at < deadline)
+            else {
+                // The service as a whole is not down if one of its servers has responded.
+                let (result, may_have_been_done) =
+                    match rejection.filter(|_| failure == Some(FailureScope::Service)) {
+                        Some(answer) => (
+                            Ok(answer),
+                            may_have_been_done || retry::may_have_been_done(&result),
+                        ),
+                        None => (result, may_have_been_done),
+                    };
+                return match result {
+                    Ok(answer) => Ok(RemoteResponse {
+                        may_have_been_done,
+                        ..answer
+                    }),
+                    Err(error) => Err(error.after_earlier_attempts(may_have_been_done)),
+                };
+            };
+            may_have_been_done |= retry::may_have_been_done(&result);
+            if failure == Some(FailureScope::Request) {
+                rejection = result.ok();
+            }
+            sleep_until(again_at).await;
+            self.retries.fetch_add(1, Ordering::Relaxed);
+        }
+        // Unreachable: the loop always returns.
+        Err(RemoteError::Unusable("no attempt".to_owned()))
+    }
+
+    /// Classifies a failed attempt. Returns `None` if no other address would change the result.
+    fn failure_of(&self, result: &Result<RemoteResponse, RemoteError>) -> Option<FailureScope> {
+        match result {
+            Ok(answer) => (self.settings.failure_of)(answer),
+            Err(error) => error.is_transport_error().then_some(FailureScope::Service),
+        }
+    }
+
+    /// Waits until the concurrency limit allows another request, and returns the deadline of the request. Fails if the
+    /// queue is full or the wait takes too long.
+    async fn acquire_slot(&self) -> Result<([SemaphorePermit<'_>; 2], Instant), RemoteError> {
+        let (began, timeout) = (Instant::now(), self.settings.request_timeout);
+        let place = self.places.try_acquire();
+        let place = place.map_err(|_| RemoteError::Overloaded)?;
+        // Stop waiting early enough that an attempt still ends before the gateway's timeout. The semaphore is never closed.
+        let Ok(Ok(slot)) = timeout_at(began + timeout * 9 / 10, self.slots.acquire()).await else {
+            return Err(RemoteError::Overloaded);
+        };
+        // Leave time for a whole attempt. Otherwise a long wait would look like a timeout of the service.
+        let after_attempt = Instant::now() + self.settings.attempt_timeout.min(timeout);
+        Ok(([place, slot], after_attempt.max(began + timeout)))
+    }
+}

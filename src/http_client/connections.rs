@@ -1,0 +1,78 @@
+//! The connections to a service: a pool for first attempts, and new connections for retries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use reqwest::Client;
+use reqwest::redirect::Policy;
+
+use crate::client::ClientSettings;
+use crate::http_proxy;
+use crate::tls::options::SetUpError;
+
+/// How long an idle connection to an external keystore is kept.
+const REMOTE_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The HTTP clients for one service.
+pub(crate) struct Connections {
+    tls: rustls::ClientConfig,
+    /// Client that reuses connections.
+    pooled: ArcSwap<Client>,
+    /// Client that opens a new connection for each request, which a load balancer can send to another server.
+    fresh: Arc<Client>,
+}
+
+impl Connections {
+    pub(crate) fn new(
+        settings: &ClientSettings,
+        tls: rustls::ClientConfig,
+    ) -> Result<Self, SetUpError> {
+        Ok(Self {
+            pooled: ArcSwap::from_pointee(build_client(settings, &tls, settings.requests_max)?),
+            fresh: Arc::new(build_client(settings, &tls, 0)?),
+            tls,
+        })
+    }
+
+    /// Returns the client that reuses connections, or the one that doesn't if `is_fresh` is set.
+    pub(crate) fn client(&self, is_fresh: bool) -> Arc<Client> {
+        match is_fresh {
+            true => Arc::clone(&self.fresh),
+            false => self.pooled.load_full(),
+        }
+    }
+
+    /// Closes all idle connections of the pool `failed`, unless it has been replaced already.
+    ///
+    /// What has broken one connection, such as the failover of a firewall, has usually broken the other ones too.
+    pub(crate) fn discard_pool(&self, failed: &Arc<Client>, settings: &ClientSettings) {
+        // Keep the pool if no new one can be built. Its connections expire after some time.
+        if Arc::ptr_eq(failed, &self.pooled.load())
+            && let Ok(pool) = build_client(settings, &self.tls, settings.requests_max)
+        {
+            drop(self.pooled.compare_and_swap(failed, Arc::new(pool)));
+        }
+    }
+}
+
+fn build_client(
+    settings: &ClientSettings,
+    tls: &rustls::ClientConfig,
+    idle_max: usize,
+) -> Result<Client, SetUpError> {
+    let builder = Client::builder()
+        .tls_backend_preconfigured(tls.clone())
+        .http1_only()
+        .redirect(Policy::none())
+        .connect_timeout(settings.connect_timeout)
+        .tcp_keepalive(REMOTE_IDLE_TIMEOUT)
+        .pool_idle_timeout(REMOTE_IDLE_TIMEOUT)
+        .pool_max_idle_per_host(idle_max)
+        .user_agent(concat!("keswick/", env!("CARGO_PKG_VERSION")));
+    let builder = match settings.uses_proxy {
+        true => builder.proxy(http_proxy::from_environment()),
+        false => builder.no_proxy(),
+    };
+    builder.build().map_err(SetUpError::new)
+}

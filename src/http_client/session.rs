@@ -1,0 +1,540 @@
+//! Keeps a keystore logged in to its service.
+//!
+//! A background task replaces the token before it expires, and the old token stays in use until the new one arrives. If
+//! the replacement fails, the first request that needs a token logs in, and concurrent requests share the result.
+//!
+//! If the service rejects a token, the session logs in again once. If the new token is rejected too, further logins are
+//! delayed. Failed logins back off exponentially, so that requests can't flood the service with logins.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use keswick_base::secret::SecretString;
+use keswick_base::tasks::backoff::{exponential_backoff, with_jitter};
+use keswick_base::tasks::task;
+use tokio::sync::{Mutex, Notify};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use crate::error::{RemoteError, is_unavailable};
+use crate::response::RemoteResponse;
+
+/// Timeout for logging out of an external keystore. A token that is not revoked in time is left to expire.
+const LOGOUT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Initial backoff after a failed keystore login, with ±50% jitter. Doubles with each failure.
+const LOGIN_PAUSE_MIN: Duration = Duration::from_millis(250);
+
+/// Maximum backoff after a login that got no response. Kept short so that the keystore's recovery is noticed quickly.
+const LOGIN_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Maximum pause after a rejected login. It is long because only an operator can fix the credentials.
+const LOGIN_REFUSED_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Default lifetime for a token whose expiry time is unknown or already appears to have passed. If the token expires
+/// sooner, the service rejects it and the session logs in again.
+const TOKEN_LIFETIME_UNKNOWN: Duration = Duration::from_secs(5 * 60);
+
+/// Maximum backoff between logins if the service also rejects fresh tokens. In that case the credentials are valid but
+/// lack a permission.
+const RELOGIN_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Future returned by a login or token renewal.
+pub type LogInFuture<'a> =
+    Pin<Box<dyn Future<Output = Result<IssuedToken, RemoteError>> + Send + 'a>>;
+
+/// Future returned by a logout.
+pub type LogOutFuture<'a> = Pin<Box<dyn Future<Output = Result<(), RemoteError>> + Send + 'a>>;
+
+/// Future returned by `Authenticator::is_token_valid`.
+pub type TokenCheckFuture<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
+
+/// Service-specific login, token renewal and logout.
+pub trait Authenticator: Send + Sync + 'static {
+    /// Logs in. Must reread credentials that other processes rotate, such as files, on each call.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError::Refused`] with a 4xx status if the credentials are invalid.
+    fn log_in(&self) -> LogInFuture<'_>;
+
+    /// Returns how long to suspend logins after one failed with `error`, or `None` for the normal backoff. For services
+    /// that lock an account after too many rejected logins.
+    fn pause_after(&self, error: &RemoteError) -> Option<Duration> {
+        let _ = error;
+        None
+    }
+
+    /// Extends the lifetime of `token`. Only called for tokens that were issued as renewable.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if the renewal fails. If the service refused it, the session calls [`Self::log_in`] next.
+    fn renew<'a>(&'a self, token: &'a SecretString) -> LogInFuture<'a> {
+        let _ = token;
+        self.log_in()
+    }
+
+    /// Revokes `token`. The default does nothing and lets the token expire.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError`] if the revocation fails. The token may then still be valid.
+    fn log_out<'a>(&'a self, token: &'a SecretString) -> LogOutFuture<'a> {
+        let _ = token;
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Returns whether a token is known to be valid even though the service rejected a request made with it. If so, a
+    /// permission is missing, and logging in again wouldn't help.
+    fn is_token_valid<'a>(&'a self, token: &'a SecretString) -> TokenCheckFuture<'a> {
+        let _ = token;
+        Box::pin(async { false })
+    }
+
+    /// Returns whether `answer` means that the token is invalid or expired.
+    fn is_token_rejection(&self, answer: &RemoteResponse) -> bool {
+        matches!(answer.status, 401 | 403)
+    }
+}
+
+/// Result of a login or token renewal.
+pub struct IssuedToken {
+    /// The token.
+    pub secret: SecretString,
+    /// Token lifetime, measured from the time of the request. `None` if the token never expires, and zero if the
+    /// lifetime is unknown.
+    pub lifetime: Option<Duration>,
+    /// Whether [`Authenticator::renew`] can extend the token.
+    pub renewable: bool,
+}
+
+/// An access token of a session.
+pub struct Token {
+    secret: SecretString,
+    renewable: bool,
+    /// Refresh and expiry times. `None` if the token never expires.
+    times: Option<TokenTimes>,
+}
+
+#[derive(Clone, Copy)]
+struct TokenTimes {
+    refresh_at: Instant,
+    good_until: Instant,
+    lifetime: Duration,
+    /// Token lifetime granted by the last login. If a renewal grants much less, the token is near its maximum age.
+    full_lifetime: Duration,
+}
+
+/// Fraction of a token's lifetime after which it is replaced, with ±10% jitter.
+const REFRESH_AFTER: f64 = 0.75;
+/// Maximum safety margin before a token expires. A token is not used this close to its expiry, because it could expire
+/// during a request.
+const MARGIN_MAX: Duration = Duration::from_secs(5);
+
+impl Token {
+    fn new(issued: IssuedToken, asked_at: Instant, full_lifetime: Option<Duration>) -> Self {
+        let lifetime = match issued.lifetime {
+            Some(Duration::ZERO) => Some(TOKEN_LIFETIME_UNKNOWN),
+            lifetime => lifetime,
+        };
+        let times = lifetime.map(|lifetime| TokenTimes {
+            refresh_at: asked_at + with_jitter(lifetime.mul_f64(REFRESH_AFTER), 0.1),
+            good_until: asked_at + lifetime.saturating_sub((lifetime / 10).min(MARGIN_MAX)),
+            lifetime,
+            full_lifetime: full_lifetime.unwrap_or(lifetime),
+        });
+        Self {
+            secret: issued.secret,
+            renewable: issued.renewable,
+            times,
+        }
+    }
+
+    /// Returns the secret token string.
+    pub fn expose(&self) -> &str {
+        self.secret.expose()
+    }
+
+    fn is_usable(&self) -> bool {
+        self.times
+            .is_none_or(|times| Instant::now() < times.good_until)
+    }
+
+    fn refresh_at(&self) -> Option<Instant> {
+        self.times.map(|times| times.refresh_at)
+    }
+
+    /// Returns whether to renew the token instead of logging in. Returns false once a renewal has granted less time
+    /// than the login, because the token is then near its maximum age.
+    fn may_be_renewed(&self) -> bool {
+        let is_full = |times: TokenTimes| times.lifetime.mul_f64(1.1) >= times.full_lifetime;
+        self.renewable && self.is_usable() && self.times.is_some_and(is_full)
+    }
+}
+
+/// A login session at a service. Dropping it stops its background task.
+pub struct Session<L: Authenticator> {
+    shared: Arc<SessionInner<L>>,
+    keeper: AbortHandle,
+}
+
+struct SessionInner<L> {
+    store: &'static str,
+    login: L,
+    current: ArcSwapOption<Token>,
+    /// Notified when `current` is replaced.
+    replaced: Notify,
+    /// Locked during a login, so that only one runs at a time.
+    gate: Mutex<LoginBackoff>,
+}
+
+/// Backoff state that limits the rate of logins.
+struct LoginBackoff {
+    /// Number of consecutive failed logins.
+    failures: u32,
+    /// Earliest time for the next login or renewal.
+    not_before: Instant,
+    last_error: Option<RemoteError>,
+    /// Set while logins are suspended to avoid an account lockout. Holds the end time and the error that caused the
+    /// suspension. Renewals are still allowed.
+    locked: Option<(Instant, RemoteError)>,
+    /// Number of consecutive token rejections that a new login didn't fix.
+    failed_relogins: u32,
+    /// Earliest time at which a rejected token may trigger another login.
+    no_relogin_before: Instant,
+}
+
+impl<L: Authenticator> Session<L> {
+    /// Creates a session that logs in on first use. Must be called on a Tokio runtime.
+    pub fn new(store: &'static str, login: L) -> Self {
+        let now = Instant::now();
+        let shared = Arc::new(SessionInner {
+            store,
+            login,
+            current: ArcSwapOption::empty(),
+            replaced: Notify::new(),
+            gate: Mutex::new(LoginBackoff {
+                failures: 0,
+                not_before: now,
+                last_error: None,
+                locked: None,
+                failed_relogins: 0,
+                no_relogin_before: now,
+            }),
+        });
+        let keeper = task::spawn(run_token_refresh(Arc::clone(&shared))).abort_handle();
+        Self { shared, keeper }
+    }
+
+    /// Returns an unexpired token, and logs in if there is none.
+    ///
+    /// # Errors
+    ///
+    /// The error of the login. During the backoff after a failed login, that login's error is returned without a new
+    /// attempt.
+    pub async fn token(&self) -> Result<Arc<Token>, RemoteError> {
+        if let Some(token) = self.shared.usable_token() {
+            return Ok(token);
+        }
+        let mut gate = self.shared.gate.lock().await;
+        match self.shared.usable_token() {
+            Some(token) => Ok(token),
+            None => self.shared.log_in(&mut gate).await,
+        }
+    }
+
+    /// Returns a token like [`Self::token`], but retries transient failures for up to `startup_timeout`. Meant for startup,
+    /// which the caller doesn't retry.
+    ///
+    /// # Errors
+    ///
+    /// The error of the last login.
+    pub async fn first_token(&self, startup_timeout: Duration) -> Result<Arc<Token>, RemoteError> {
+        let deadline = Instant::now() + startup_timeout;
+        let mut is_logged = false;
+        loop {
+            let answer = self.token().await;
+            let is_passing = answer.as_ref().is_err_and(RemoteError::is_transient);
+            if !is_passing || Instant::now() >= deadline {
+                return answer;
+            }
+            if !std::mem::replace(&mut is_logged, true) {
+                let seconds = startup_timeout.as_secs();
+                tracing::info!(
+                    store = self.shared.store,
+                    "retrying the keystore login for up to {seconds} s"
+                );
+            }
+            let again_at = self.shared.gate.lock().await.not_before;
+            sleep_until(again_at.min(deadline)).await;
+        }
+    }
+
+    /// Calls `send` with a token. If the service rejects the token, logs in and calls `send` once more.
+    ///
+    /// # Errors
+    ///
+    /// Any error of `send` or [`Self::token`]. A rejection that a new login doesn't fix is returned as an `Ok`
+    /// response.
+    pub async fn call<F>(
+        &self,
+        send: impl Fn(Arc<Token>) -> F,
+    ) -> Result<RemoteResponse, RemoteError>
+    where
+        F: Future<Output = Result<RemoteResponse, RemoteError>>,
+    {
+        let token = self.token().await?;
+        let answer = send(Arc::clone(&token)).await?;
+        if !self.shared.login.is_token_rejection(&answer) {
+            return Ok(answer);
+        }
+        match Arc::clone(&self.shared).replace(&token).await? {
+            None => Ok(answer),
+            Some(new) => {
+                let again = send(new).await;
+                let mut again = again
+                    .map_err(|error| error.after_earlier_attempts(answer.may_have_been_done))?;
+                again.may_have_been_done |= answer.may_have_been_done;
+                let helped = !self.shared.login.is_token_rejection(&again);
+                self.shared.gate.lock().await.record_relogin_result(helped);
+                Ok(again)
+            }
+        }
+    }
+
+    /// Stops the background task and logs out, within [`LOGOUT_TIMEOUT`]. Ignores failures, because the token expires
+    /// anyway. A later request logs in again.
+    pub async fn close(&self) {
+        self.keeper.abort();
+        if timeout(LOGOUT_TIMEOUT, self.shared.log_out())
+            .await
+            .is_err()
+        {
+            tracing::debug!(
+                store = self.shared.store,
+                "timed out revoking the keystore token"
+            );
+        }
+    }
+}
+
+impl<L: Authenticator> Drop for Session<L> {
+    fn drop(&mut self) {
+        self.keeper.abort();
+    }
+}
+
+impl<L: Authenticator> SessionInner<L> {
+    fn usable_token(&self) -> Option<Arc<Token>> {
+        self.current.load_full().filter(|token| token.is_usable())
+    }
+
+    /// Logs in again to replace a rejected token. Returns `None` if that wouldn't help: the token is still valid, or a
+    /// recent login didn't stop the rejections.
+    async fn replace(
+        self: Arc<Self>,
+        refused: &Arc<Token>,
+    ) -> Result<Option<Arc<Token>>, RemoteError> {
+        let mut gate = self.gate.lock().await;
+        match self.usable_token() {
+            // Another request has logged in again in the meantime.
+            Some(current) if !Arc::ptr_eq(&current, refused) => return Ok(Some(current)),
+            Some(_) if Instant::now() < gate.no_relogin_before => return Ok(None),
+            Some(_)
+                if Instant::now() >= gate.not_before
+                    && self.login.is_token_valid(&refused.secret).await =>
+            {
+                gate.record_relogin_result(false);
+                return Ok(None);
+            }
+            _ => {}
+        }
+        tracing::info!(
+            store = self.store,
+            "keystore token rejected; logging in again"
+        );
+        let token = self.log_in(&mut gate).await?;
+        drop(gate);
+        // Revoke the old token, because it may still be valid for a long time.
+        task::spawn_unsupervised(self.revoke(Arc::clone(refused)));
+        Ok(Some(token))
+    }
+
+    /// Revokes a token that is no longer used, within [`LOGOUT_TIMEOUT`].
+    async fn revoke(self: Arc<Self>, token: Arc<Token>) {
+        drop(timeout(LOGOUT_TIMEOUT, self.login.log_out(&token.secret)).await);
+    }
+
+    async fn log_in(&self, gate: &mut LoginBackoff) -> Result<Arc<Token>, RemoteError> {
+        if let Some(error) = gate.backoff_error() {
+            return Err(error);
+        }
+        let asked_at = Instant::now();
+        let issued = self.login.log_in().await;
+        self.record_login_result(gate, asked_at, None, issued)
+    }
+
+    async fn log_out(&self) {
+        // Wait for any login in progress, so that its token is revoked too.
+        let _gate = self.gate.lock().await;
+        let token = self.current.swap(None).filter(|token| token.is_usable());
+        if let Some(token) = token
+            && let Err(error) = self.login.log_out(&token.secret).await
+        {
+            tracing::debug!(store = self.store, %error, "failed to revoke the keystore token");
+        }
+    }
+
+    /// Refreshes the current token when it is due. Renews the token if possible, and otherwise logs in again.
+    async fn refresh(&self) {
+        let mut gate = self.gate.lock().await;
+        let Some(token) = self.current.load_full() else {
+            return;
+        };
+        let now = Instant::now();
+        let again_at = gate.next_attempt_at(token.may_be_renewed());
+        if token.refresh_at().is_none_or(|at| now < at.max(again_at)) {
+            return;
+        }
+        let full_lifetime = token.times.map(|times| times.full_lifetime);
+        let renewed = match token.may_be_renewed() {
+            true => self.login.renew(&token.secret).await,
+            false => return drop(self.log_in(&mut gate).await),
+        };
+        match renewed {
+            Err(error) if is_token_error(&error) => {
+                if gate.failures == 0 {
+                    tracing::info!(
+                        store = self.store,
+                        %error,
+                        "failed to renew the keystore token"
+                    );
+                }
+                match gate.backoff_error() {
+                    // Logins are suspended, so back off and try the renewal again.
+                    Some(_) => gate.record_failure(&error, None),
+                    None => drop(self.log_in(&mut gate).await),
+                }
+            }
+            renewed => drop(self.record_login_result(&mut gate, now, full_lifetime, renewed)),
+        }
+    }
+
+    fn record_login_result(
+        &self,
+        gate: &mut LoginBackoff,
+        asked_at: Instant,
+        full_lifetime: Option<Duration>,
+        result: Result<IssuedToken, RemoteError>,
+    ) -> Result<Arc<Token>, RemoteError> {
+        match result {
+            Ok(issued) => {
+                gate.failures = 0;
+                gate.last_error = None;
+                let token = Arc::new(Token::new(issued, asked_at, full_lifetime));
+                self.current.store(Some(Arc::clone(&token)));
+                self.replaced.notify_one();
+                Ok(token)
+            }
+            Err(error) => {
+                if gate.failures == 0 {
+                    tracing::warn!(
+                        store = self.store,
+                        %error,
+                        "keystore login or token renewal failed"
+                    );
+                }
+                gate.record_failure(&error, self.login.pause_after(&error));
+                Err(error)
+            }
+        }
+    }
+}
+
+impl LoginBackoff {
+    /// Returns the last login error while the backoff lasts, or `None` if another login is allowed.
+    fn backoff_error(&self) -> Option<RemoteError> {
+        let now = Instant::now();
+        let locked = self.locked.as_ref().filter(|(until, _)| now < *until);
+        let paused = self.last_error.as_ref().filter(|_| now < self.not_before);
+        locked.map(|(_, error)| error).or(paused).cloned()
+    }
+
+    /// Returns the earliest time for the next login, or for the next token renewal if `renews` is true.
+    fn next_attempt_at(&self, renews: bool) -> Instant {
+        match &self.locked {
+            Some((until, _)) if !renews => self.not_before.max(*until),
+            _ => self.not_before,
+        }
+    }
+
+    /// Records a failed login or renewal and starts the backoff. If `own` is set, logins are also suspended for that
+    /// service-specific duration.
+    fn record_failure(&mut self, error: &RemoteError, own: Option<Duration>) {
+        let pause_max = match error.is_refusal() {
+            true => LOGIN_REFUSED_PAUSE_MAX,
+            false => LOGIN_PAUSE_MAX,
+        };
+        let pause = match error {
+            // Nothing was sent, and the circuit breaker has its own backoff.
+            RemoteError::CircuitOpen { .. } => with_jitter(LOGIN_PAUSE_MIN / 2, 0.5),
+            _ => with_jitter(
+                exponential_backoff(LOGIN_PAUSE_MIN, self.failures, pause_max),
+                0.5,
+            ),
+        };
+        let now = Instant::now();
+        self.failures = self.failures.saturating_add(1);
+        self.not_before = now + pause;
+        self.last_error = Some(error.clone());
+        if let Some(own) = own {
+            self.locked = Some((now + with_jitter(own, 0.1), error.clone()));
+        }
+    }
+
+    fn record_relogin_result(&mut self, helped: bool) {
+        if helped {
+            self.failed_relogins = 0;
+            return;
+        }
+        let pause = exponential_backoff(LOGIN_PAUSE_MIN, self.failed_relogins, RELOGIN_PAUSE_MAX);
+        self.failed_relogins = self.failed_relogins.saturating_add(1);
+        self.no_relogin_before = Instant::now() + with_jitter(pause, 0.5);
+    }
+}
+
+/// Returns whether a renewal failed because of the token, rather than because the service is unreachable or
+/// unavailable. Most error statuses count: Vault, for example, responds with 500 for a token past its maximum lifetime.
+fn is_token_error(error: &RemoteError) -> bool {
+    match error {
+        RemoteError::Refused { status, .. } => !is_unavailable(*status),
+        RemoteError::Malformed(_) | RemoteError::TooLarge { .. } | RemoteError::Unusable(_) => true,
+        RemoteError::Connect { .. }
+        | RemoteError::Broken { .. }
+        | RemoteError::TimedOut { .. }
+        | RemoteError::CircuitOpen { .. }
+        | RemoteError::Overloaded => false,
+    }
+}
+
+/// Background task that refreshes tokens before they expire. Runs until it is aborted.
+async fn run_token_refresh<L: Authenticator>(shared: Arc<SessionInner<L>>) {
+    loop {
+        let replaced = shared.replaced.notified();
+        let current = shared.current.load_full();
+        let refresh_at = current.as_ref().and_then(|token| token.refresh_at());
+        let renews = current.is_some_and(|token| token.may_be_renewed());
+        match refresh_at {
+            None => replaced.await,
+            Some(at) => {
+                let at = at.max(shared.gate.lock().await.next_attempt_at(renews));
+                if timeout_at(at, replaced).await.is_err() {
+                    shared.refresh().await;
+                }
+            }
+        }
+    }
+}

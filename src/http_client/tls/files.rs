@@ -1,0 +1,58 @@
+//! Reads certificates and private keys from PEM files.
+
+use std::path::Path;
+
+use keswick_base::os::os_error;
+use keswick_crypto::tls::pem;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use zeroize::Zeroizing;
+
+use crate::tls::TlsError;
+
+/// Loads the certificates from a file, or from all files in a directory.
+pub(super) fn load_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    if !path.is_dir() {
+        return certificates(path);
+    }
+    let mut all = Vec::new();
+    let unreadable =
+        |error: &std::io::Error| TlsError::File(os_error::describe("open", path, error));
+    for entry in std::fs::read_dir(path).map_err(|error| unreadable(&error))? {
+        let file = entry.map_err(|error| unreadable(&error))?.path();
+        // Skip subdirectories, such as the `..data` that Kubernetes creates in a mounted volume.
+        if !file.is_dir() {
+            all.extend(certificates(&file)?);
+        }
+    }
+    match all.is_empty() {
+        true => Err(no_certificate(path)),
+        false => Ok(all),
+    }
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    pem::certificates(&read(path)?).map_err(|_| no_certificate(path))
+}
+
+fn no_certificate(path: &Path) -> TlsError {
+    let path = path.display();
+    TlsError::File(format!(
+        "'{path}' does not contain a valid X.509 PEM-encoded certificate"
+    ))
+}
+
+/// Loads a certificate chain and its unencrypted private key.
+pub(super) fn client_certificate(
+    chain: &Path,
+    key: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
+    let chain = certificates(chain)?;
+    let key = pem::private_key(&read(key)?, None)
+        .map_err(|error| TlsError::File(format!("'{}': {error}", key.display())))?;
+    Ok((chain, key))
+}
+
+fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
+    let bytes = std::fs::read(path).map(Zeroizing::new);
+    bytes.map_err(|error| TlsError::File(os_error::describe("open", path, &error)))
+}

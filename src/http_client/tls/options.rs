@@ -1,0 +1,69 @@
+//! TLS settings of remote keystores: trusted CAs and the client certificate.
+
+use std::path::PathBuf;
+
+use crate::tls::{self, Credentials, TrustedRoots};
+
+/// CAs that are trusted to verify the service. Verification can't be disabled.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Roots {
+    /// The system's CAs.
+    #[default]
+    System,
+    /// Only the CAs in this file or directory.
+    Only(PathBuf),
+    /// The system's CAs, plus those in this file or directory.
+    SystemAnd(PathBuf),
+}
+
+/// TLS settings of a service.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TlsOptions {
+    /// CAs that are trusted to verify the service.
+    pub roots: Roots,
+    /// PEM files with the client's certificate chain and private key, in this order.
+    pub client_certificate: Option<(PathBuf, PathBuf)>,
+}
+
+/// Error from creating an HTTP client: a TLS file is unusable, or there is no address.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct SetUpError(String);
+
+impl SetUpError {
+    pub(crate) fn new(problem: impl ToString) -> Self {
+        Self(problem.to_string())
+    }
+}
+
+impl TlsOptions {
+    /// Reads the CA and certificate files, and builds the TLS config. Each new connection reads changed files again.
+    pub(crate) fn load(&self) -> Result<rustls::ClientConfig, SetUpError> {
+        let credentials = match &self.client_certificate {
+            None => Credentials::None,
+            Some((chain, key)) => Credentials::Files {
+                chain: chain.clone(),
+                key: key.clone(),
+            },
+        };
+        self.load_with_credentials(credentials)
+    }
+
+    /// Builds the TLS config with `credentials` instead of the configured client certificate.
+    pub(crate) fn load_with_credentials(
+        &self,
+        credentials: Credentials,
+    ) -> Result<rustls::ClientConfig, SetUpError> {
+        let (system, others) = match &self.roots {
+            Roots::System => (true, None),
+            Roots::Only(path) => (false, Some(path.clone())),
+            Roots::SystemAnd(path) => (true, Some(path.clone())),
+        };
+        let roots = TrustedRoots { system, others };
+        let config = tls::config_for_service(roots, credentials);
+        let mut config = config.map_err(|error| SetUpError(error.to_string()))?;
+        // Use HTTP/1.1, so that a dead connection fails only one request.
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Ok(config)
+    }
+}

@@ -1,0 +1,203 @@
+//! Encrypts and decrypts with one key on a KES server. The key ID reported to Kubernetes is derived from the key
+//! version in use.
+
+use std::future::Future;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use keswick_base::secret::SecretBytes;
+use keswick_client::{Client, ClientError};
+use keswick_crypto::version_mark::version_of;
+use tokio::time::{Instant, timeout};
+
+/// Encryption context, which makes the ciphertexts unusable for other purposes.
+const CONTEXT: &[u8] = b"kubernetes kms v2";
+
+/// Plaintext that the health check encrypts.
+const PROBE: &[u8] = b"kes kubernetes-kms";
+
+/// Total timeout for trying all servers. The Kubernetes API server waits three seconds.
+const TIMEOUT: Duration = Duration::from_millis(2400);
+
+/// How long to wait for a lagging server to catch up with the key version last reported to Kubernetes. Also limits the
+/// check that the other servers can decrypt a ciphertext.
+const LAGGING_SERVER_TIMEOUT: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Error from a provider operation.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProviderError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("no server responds in time")]
+    TimedOut,
+    #[error("the key is being changed: servers do not agree on it")]
+    Unsettled,
+    #[error("the server decrypts to something else than it has encrypted")]
+    Wrong,
+}
+
+/// Client for one key on one or more interchangeable KES servers.
+pub struct Provider {
+    /// One client per server, so that related requests go to the same server.
+    servers: Vec<Client>,
+    /// Index of the server that last responded.
+    preferred: AtomicUsize,
+    key: String,
+    /// Key version that was last reported to Kubernetes.
+    told: Mutex<Option<Version>>,
+}
+
+/// Identifies a key version. The creation time is included because a cluster that lost its state can reuse a version
+/// number.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Version {
+    /// Creation time of the key, in RFC 3339 format.
+    key: String,
+    /// Creation time of the version.
+    created_at: String,
+    number: u32,
+}
+
+impl Provider {
+    /// Creates a provider that uses the key `key` on the servers of `client`.
+    pub fn new(client: Client, key: &str) -> Self {
+        Self {
+            servers: client.servers(),
+            preferred: AtomicUsize::new(0),
+            key: key.to_owned(),
+            told: Mutex::new(None),
+        }
+    }
+
+    /// Checks that the key can encrypt and decrypt. Returns the Kubernetes key ID of the current key version.
+    pub(crate) async fn check(&self) -> Result<String, ProviderError> {
+        let checked = self.call_with_failover(|server| async {
+            let (ciphertext, version) = self.encrypt_at(server, PROBE).await?;
+            let decrypted = server.decrypt(&self.key, &ciphertext, CONTEXT).await?;
+            match decrypted.expose() == PROBE {
+                true => Ok(version),
+                false => Err(ProviderError::Wrong),
+            }
+        });
+        let version = checked.await?;
+        Ok(self.report_key_id(version))
+    }
+
+    /// Encrypts `plaintext`. Returns the ciphertext and the key ID of the version that was used.
+    pub(crate) async fn encrypt(
+        &self,
+        plaintext: &[u8],
+    ) -> Result<(Vec<u8>, String), ProviderError> {
+        let encrypted = self
+            .call_with_failover(|server| self.encrypt_at(server, plaintext))
+            .await?;
+        let (ciphertext, version) = encrypted;
+        self.ensure_all_servers_decrypt(&ciphertext).await?;
+        Ok((ciphertext, self.report_key_id(version)))
+    }
+
+    /// Decrypts a ciphertext from [`Self::encrypt`]. Works for any version of the key.
+    pub(crate) async fn decrypt(&self, ciphertext: &[u8]) -> Result<SecretBytes, ProviderError> {
+        let decrypted = self.call_with_failover(|server| async {
+            Ok(server.decrypt(&self.key, ciphertext, CONTEXT).await?)
+        });
+        decrypted.await
+    }
+
+    /// Runs `call` on one server after another, starting with the one that last responded. Stops at the first success
+    /// or refusal, because other servers would refuse too.
+    async fn call_with_failover<'a, T, F>(
+        &'a self,
+        call: impl Fn(&'a Client) -> F,
+    ) -> Result<T, ProviderError>
+    where
+        F: Future<Output = Result<T, ProviderError>>,
+    {
+        let count = self.servers.len();
+        let each = TIMEOUT / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+        let first = self.preferred.load(Ordering::Relaxed);
+        let mut problem = ProviderError::TimedOut;
+        for at in (first..first + count).map(|at| at % count) {
+            match timeout(each, call(&self.servers[at])).await {
+                Ok(Err(error)) if !is_final(&error) => problem = error,
+                Ok(answer) => {
+                    self.preferred.store(at, Ordering::Relaxed);
+                    return answer;
+                }
+                Err(_elapsed) => {}
+            }
+        }
+        Err(problem)
+    }
+
+    async fn encrypt_at(
+        &self,
+        server: &Client,
+        plaintext: &[u8],
+    ) -> Result<(Vec<u8>, Version), ProviderError> {
+        let began = Instant::now();
+        loop {
+            let ciphertext = server.encrypt(&self.key, plaintext, CONTEXT).await?;
+            // Fetch the key metadata after encrypting, so that it includes the version that was used.
+            let known = server.describe_key_with_versions(&self.key).await?;
+            let number = version_of(&ciphertext);
+            let version = known.versions.iter().find(|known| known.version == number);
+            let created_at = version.map_or(&known.created_at, |version| &version.created_at);
+            let version = Version {
+                created_at: created_at.clone(),
+                number,
+                key: known.created_at,
+            };
+            let is_behind = |told: &Version| told.key == version.key && told.number > number;
+            // Limit the wait: a server may never catch up if it was restored from a snapshot file or is partitioned.
+            if !self.last_reported_version().as_ref().is_some_and(is_behind)
+                || began.elapsed() >= LAGGING_SERVER_TIMEOUT
+            {
+                return Ok((ciphertext, version));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Checks that no server refuses to decrypt `ciphertext`. A stale server could otherwise encrypt with an already
+    /// deleted key, which would lose data.
+    async fn ensure_all_servers_decrypt(&self, ciphertext: &[u8]) -> Result<(), ProviderError> {
+        let asked = self.servers.iter().map(|server| async {
+            let decrypted = timeout(
+                LAGGING_SERVER_TIMEOUT,
+                server.decrypt(&self.key, ciphertext, CONTEXT),
+            );
+            match decrypted.await {
+                Ok(Err(error)) => !error.is_refusal(),
+                // A server that doesn't respond doesn't count as refusing.
+                _ => true,
+            }
+        });
+        match futures_util::future::join_all(asked).await.contains(&false) {
+            true => Err(ProviderError::Unsettled),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the Kubernetes key ID for a key version, and remembers that version as the last one reported.
+    fn report_key_id(&self, version: Version) -> String {
+        let name = format!("{}/{}/{}", self.key, version.created_at, version.number);
+        *self.last_reported_version() = Some(version);
+        name
+    }
+
+    fn last_reported_version(&self) -> MutexGuard<'_, Option<Version>> {
+        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns whether another server would fail the same way.
+fn is_final(error: &ProviderError) -> bool {
+    match error {
+        ProviderError::Client(error) => error.is_refusal(),
+        ProviderError::Wrong => true,
+        ProviderError::TimedOut | ProviderError::Unsettled => false,
+    }
+}

@@ -1,0 +1,180 @@
+//! gRPC service that the Kubernetes API server calls.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::stream::unfold;
+use keswick_base::text::printable::escape_for_display;
+use keswick_client::ClientError;
+use tokio::io::DuplexStream;
+use tokio::net::UnixListener;
+use tonic::transport::Server;
+use tonic::{Request, Response, Status};
+
+use crate::authority_filter::filtered;
+use crate::proto::key_management_service_server::{
+    KeyManagementService, KeyManagementServiceServer,
+};
+use crate::proto::{
+    DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse, StatusRequest, StatusResponse,
+};
+use crate::provider::{Provider, ProviderError};
+use crate::socket::Socket;
+
+/// Version of the Kubernetes KMS API.
+const VERSION: &str = "v2";
+
+/// The only `healthz` value that Kubernetes treats as healthy.
+const HEALTHY: &str = "ok";
+
+/// Maximum number of concurrent calls per connection.
+const CALLS_MAX: usize = 64;
+
+/// Pause after a failed `accept`, because the cause may persist.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Callback that notifies the operator when a problem occurs or is resolved.
+type ProblemReporter = Box<dyn Fn(&str) + Send + Sync>;
+
+struct Service {
+    provider: Provider,
+    tell: ProblemReporter,
+    /// Last key error reported to the operator. Empty if the key is usable.
+    told: Mutex<String>,
+    /// Last reported decryption failure.
+    refused: Mutex<String>,
+}
+
+/// Serves the Kubernetes KMS API on `socket` until `stop` completes. Calls `tell` with a message for the operator when
+/// an error appears, changes or clears.
+///
+/// # Errors
+///
+/// The tonic error if the gRPC server fails.
+pub async fn serve(
+    provider: Provider,
+    socket: &Socket,
+    stop: impl Future<Output = ()>,
+    tell: impl Fn(&str) + Send + Sync + 'static,
+) -> Result<(), tonic::transport::Error> {
+    let service = Service {
+        provider,
+        tell: Box::new(tell),
+        told: Mutex::default(),
+        refused: Mutex::default(),
+    };
+    let connections = unfold(socket.listener(), |listener| async move {
+        Some((accept(listener).await, listener))
+    });
+    Server::builder()
+        .concurrency_limit_per_connection(CALLS_MAX)
+        .serve_with_incoming_shutdown(KeyManagementServiceServer::new(service), connections, stop)
+        .await
+}
+
+async fn accept(listener: &UnixListener) -> std::io::Result<DuplexStream> {
+    loop {
+        match listener.accept().await {
+            Ok((connection, _)) => return Ok(filtered(connection)),
+            Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+        }
+    }
+}
+
+impl Service {
+    /// Converts `result` into a gRPC response, and reports new errors to the operator. Recovery is only reported after
+    /// a successful health check (`is_check`).
+    fn to_grpc_response<T>(
+        &self,
+        result: Result<T, ProviderError>,
+        is_check: bool,
+    ) -> Result<Response<T>, Status> {
+        match &result {
+            Err(error) => self.report_once(&self.told, error.to_string()),
+            Ok(_) if is_check => {
+                let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+                if !std::mem::take(&mut *told).is_empty() {
+                    (self.tell)("the key can be used again");
+                }
+            }
+            Ok(_) => {}
+        }
+        result.map(Response::new).map_err(|error| status(&error))
+    }
+
+    fn report_once(&self, told: &Mutex<String>, problem: String) {
+        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
+        if *told != problem {
+            (self.tell)(&problem);
+            *told = problem;
+        }
+    }
+}
+
+fn status(error: &ProviderError) -> Status {
+    let text = error.to_string();
+    match error {
+        ProviderError::Client(ClientError::Api { status, .. }) => match status {
+            400 => Status::invalid_argument(text),
+            403 => Status::permission_denied(text),
+            404 => Status::not_found(text),
+            _ => Status::unavailable(text),
+        },
+        ProviderError::Wrong => Status::data_loss(text),
+        _ => Status::unavailable(text),
+    }
+}
+
+#[tonic::async_trait]
+impl KeyManagementService for Service {
+    /// Reports the provider's health. An unusable key yields a gRPC error, because the API server would keep writing if
+    /// only `healthz` showed the failure.
+    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+        let checked = self.provider.check().await;
+        self.to_grpc_response(
+            checked.map(|key_id| StatusResponse {
+                version: VERSION.to_owned(),
+                healthz: HEALTHY.to_owned(),
+                key_id,
+            }),
+            true,
+        )
+    }
+
+    async fn encrypt(
+        &self,
+        request: Request<EncryptRequest>,
+    ) -> Result<Response<EncryptResponse>, Status> {
+        let encrypted = self.provider.encrypt(&request.get_ref().plaintext).await;
+        self.to_grpc_response(
+            encrypted.map(|(ciphertext, key_id)| EncryptResponse {
+                ciphertext: ciphertext.into(),
+                key_id,
+                annotations: HashMap::new(),
+            }),
+            false,
+        )
+    }
+
+    async fn decrypt(
+        &self,
+        request: Request<DecryptRequest>,
+    ) -> Result<Response<DecryptResponse>, Status> {
+        let request = request.get_ref();
+        let decrypted = self.provider.decrypt(&request.ciphertext).await;
+        // The failure may affect only one Secret, so don't report it as a problem with the key.
+        let decrypted = decrypted.map_err(|error| {
+            let problem = format!(
+                "failed to decrypt with {}: {error}",
+                escape_for_display(&request.key_id)
+            );
+            self.report_once(&self.refused, problem);
+            status(&error)
+        })?;
+        Ok(Response::new(DecryptResponse {
+            plaintext: decrypted.expose().to_vec().into(),
+        }))
+    }
+}

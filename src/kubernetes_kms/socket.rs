@@ -1,0 +1,178 @@
+//! Unix socket of the KMS provider. By default only its owner may open it, because any process that connects can decrypt.
+
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, chown};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use keswick_base::os::os_error;
+use tokio::net::{UnixListener, UnixSocket};
+
+/// Maximum number of connections that wait to be accepted.
+const BACKLOG: u32 = 1024;
+
+/// Error from creating the socket.
+#[derive(Debug, thiserror::Error)]
+pub enum SocketError {
+    /// Another process is listening at the path.
+    #[error("another process already serves '{}'", .0.display())]
+    InUse(PathBuf),
+    /// The path exists and is not a socket.
+    #[error("'{}' exists and is not a socket", .0.display())]
+    Occupied(PathBuf),
+    /// A system call failed.
+    #[error("failed to {action} '{}': {}", path.display(), os_error::reason(source))]
+    Io {
+        /// The operation that failed.
+        action: &'static str,
+        /// Path of the socket.
+        path: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+}
+
+/// The users other than its owner that may open the socket.
+#[derive(Clone, Copy, Default)]
+pub struct SocketAccess {
+    /// ID of the socket's group. `None` for the group of this process.
+    pub group: Option<u32>,
+    /// Permission bits. `None` allows the owner, and `group` if it is set.
+    pub mode: Option<u32>,
+}
+
+/// A listening Unix socket. Its file is removed on drop.
+pub struct Socket {
+    listener: UnixListener,
+    path: PathBuf,
+}
+
+impl Socket {
+    /// Listens at `path`, replacing a socket that a previous process left behind. Must be called on a Tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// [`SocketError`] if the path is in use or the socket can't be created.
+    pub fn bind(path: &Path, access: SocketAccess) -> Result<Self, SocketError> {
+        if let Ok(found) = path.symlink_metadata() {
+            if !found.file_type().is_socket() {
+                return Err(SocketError::Occupied(path.to_owned()));
+            }
+            match UnixStream::connect(path) {
+                Ok(_) => return Err(SocketError::InUse(path.to_owned())),
+                // Only these errors prove that no process listens.
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
+                    ) => {}
+                Err(source) => {
+                    return Err(SocketError::Io {
+                        action: "check whether another process serves",
+                        path: path.to_owned(),
+                        source,
+                    });
+                }
+            }
+        }
+        // Bind under a temporary name, and listen and rename the socket only after its permissions are restricted.
+        let mut hidden = path.as_os_str().to_owned();
+        hidden.push(format!(".{}", std::process::id()));
+        let hidden = PathBuf::from(hidden);
+        let failed = |action, path: &Path| {
+            let path = path.to_owned();
+            move |source| SocketError::Io {
+                action,
+                path,
+                source,
+            }
+        };
+        let socket = UnixSocket::new_stream()
+            .and_then(|socket| socket.bind(&hidden).map(|()| socket))
+            .map_err(failed("listen on", path))?;
+        let mode = access.mode.unwrap_or(access.group.map_or(0o600, |_| 0o660));
+        let listener = chown(&hidden, None, access.group)
+            .map_err(failed("change the group of", path))
+            .and_then(|()| {
+                std::fs::set_permissions(&hidden, Permissions::from_mode(mode))
+                    .and_then(|()| socket.listen(BACKLOG))
+                    .and_then(|listener| std::fs::rename(&hidden, path).map(|()| listener))
+                    .map_err(failed("create", path))
+            });
+        let listener = listener.inspect_err(|_| drop(std::fs::remove_file(&hidden)))?;
+        Ok(Self {
+            listener,
+            path: path.to_owned(),
+        })
+    }
+
+    pub(crate) fn listener(&self) -> &UnixListener {
+        &self.listener
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        // Ignore the error: the next process replaces a leftover socket.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    fn bind(path: &Path) -> Result<Socket, SocketError> {
+        Socket::bind(path, SocketAccess::default())
+    }
+
+    #[tokio::test]
+    async fn a_group_can_be_allowed_to_open_the_socket() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("kms.sock");
+        let group = Some(rustix::process::getegid().as_raw());
+        for (mode, expected) in [(None, 0o660), (Some(0o620), 0o620)] {
+            let _socket = Socket::bind(&path, SocketAccess { group, mode }).expect("a socket");
+            let file = path.metadata().expect("a file");
+            assert_eq!((Some(file.gid()), file.mode() & 0o777), (group, expected));
+        }
+    }
+
+    #[tokio::test]
+    async fn the_socket_is_owner_only_and_never_replaces_one_in_use() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("kms.sock");
+        let socket = bind(&path).expect("a socket");
+        let mode = path.metadata().expect("a file").permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        assert!(matches!(bind(&path), Err(SocketError::InUse(_))));
+        drop(socket);
+        assert!(!path.exists());
+
+        drop(std::os::unix::net::UnixListener::bind(&path).expect("a socket"));
+        assert!(path.exists(), "left by a process that was killed");
+        drop(bind(&path).expect("a socket"));
+
+        std::fs::write(&path, "text").expect("written");
+        assert!(matches!(bind(&path), Err(SocketError::Occupied(_))));
+        let nowhere = folder.path().join("none/kms.sock");
+        let error = bind(&nowhere).err().expect("no directory");
+        let expected = format!(
+            "failed to listen on '{}': no such file or directory",
+            nowhere.display()
+        );
+        assert_eq!(error.to_string(), expected);
+    }
+
+    #[tokio::test]
+    async fn a_socket_that_may_be_in_use_is_not_replaced() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("kms.sock");
+        // Even root can't connect a stream to a datagram socket.
+        let _other = std::os::unix::net::UnixDatagram::bind(&path).expect("a socket");
+        assert!(matches!(bind(&path), Err(SocketError::Io { .. })));
+    }
+}
