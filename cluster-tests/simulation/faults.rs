@@ -1,6 +1,6 @@
 //! Starts faults of machines, links and disks, and plans their end.
 
-use keswick_machine::level::FINAL_REJECTIONS_LEVEL;
+use keswick_state_machine::level::FINAL_REJECTIONS_LEVEL;
 use keswick_storage::DiskOperation;
 
 use crate::cluster::Cluster;

@@ -6,7 +6,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use keswick_machine::State;
+use keswick_state_machine::State;
 use keswick_storage::{LogId, Member, NodeId, Vote};
 use openraft::{LeaderId, Membership, RaftMetrics, ServerState, StoredMembership};
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use keswick_machine::level::TEST_ONLY_LEVEL;
+use keswick_state_machine::level::TEST_ONLY_LEVEL;
 
 use crate::harness::rng::Rng;
 use crate::world::timeline::{Millis, SECOND};

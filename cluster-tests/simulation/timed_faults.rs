@@ -2,7 +2,7 @@
 //! these situations only once in hundreds or thousands of seeds.
 
 use keswick_base::limits::SNAPSHOT_LOG_KEPT;
-use keswick_machine::level::FINAL_REJECTIONS_LEVEL;
+use keswick_state_machine::level::FINAL_REJECTIONS_LEVEL;
 
 use crate::clients::STALE_READS_MARGIN;
 use crate::cluster::Cluster;

@@ -10,8 +10,8 @@ use keswick_cluster::{RecordSealer, write_snapshot};
 use keswick_crypto::at_rest::{Keyring, RootKey};
 use keswick_crypto::cipher::Cipher;
 use keswick_crypto::key_version::KeyVersion;
-use keswick_machine::level::supported;
-use keswick_machine::{
+use keswick_state_machine::level::supported;
+use keswick_state_machine::{
     Command, KeyRecord, Op, Outcome, Proposal, Sealed, SealedVersion, State, VersionRecord,
     VersionStage, version_id,
 };

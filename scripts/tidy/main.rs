@@ -89,7 +89,7 @@ const ACTORS: &[&str] = &["actor.rs", "messages.rs", "node/"];
 
 /// Directories that must not use the wall clock, because it can jump. `WALL_CLOCK_EXCEPTIONS` lists exceptions, such as
 /// certificates, which have dates.
-const NO_WALL_CLOCK: &[&str] = &["machine/", "storage/", "raft/", "keys/cache/"];
+const NO_WALL_CLOCK: &[&str] = &["state_machine/", "storage/", "raft/", "keys/cache/"];
 const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
     "raft/transport/tls/",
     "raft/transport/tls.rs",
@@ -117,7 +117,7 @@ const UNSAFE: &[&str] = &[
 
 /// Directories that the simulation runs. They must take their time from tokio, and leave threads to the executor of the
 /// storage.
-const SIMULATED: &[&str] = &["machine/", "storage/", "raft/", "cluster/"];
+const SIMULATED: &[&str] = &["state_machine/", "storage/", "raft/", "cluster/"];
 const THREAD_EXCEPTIONS: &[&str] = &[
     "storage/executor.rs",
     // The simulation has no snapshot files and no migrations.

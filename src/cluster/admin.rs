@@ -11,12 +11,12 @@ use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH, RootKey, RootKeyId};
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::CopyState;
-use keswick_machine::level::Level;
-use keswick_machine::{KeyLocation, RecordCounts, Sites, State};
 use keswick_raft::{
     ClusterError, ClusterView, FeatureLevelStatus, MembershipError, RaftHandle,
     ReportedMemberStatus,
 };
+use keswick_state_machine::level::Level;
+use keswick_state_machine::{KeyLocation, RecordCounts, Sites, State};
 use keswick_storage::NodeId;
 use keswick_telemetry::metrics::{ClusterStats, SnapshotStats};
 use keswick_telemetry::request::with_current_request;

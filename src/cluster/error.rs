@@ -6,8 +6,8 @@ use keswick_keystore::StoreError;
 pub(crate) use keswick_keystore::unavailable::{CLUSTER_STORE, cluster_unavailable};
 use keswick_keystore::unavailable::{NodeOutdated, NodeStarting, Unconfirmed};
 use keswick_keystore::versions::unsupported;
-use keswick_machine::Rejection;
 use keswick_raft::{ClusterError, ProposeError};
+use keswick_state_machine::Rejection;
 
 pub(crate) fn unavailable(error: ClusterError) -> StoreError {
     match error {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::{CLUSTER_VERSIONS_MAX, KEY_VERSIONS_MAX};
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_machine::{State, VersionStage};
+use keswick_state_machine::{State, VersionStage};
 use keswick_wire::diagnosis::{
     FormerData, LoadedSecrets, MemberFacts, NodeReport, ReportScope, SecretFacts, SurveyedMember,
     Usage,

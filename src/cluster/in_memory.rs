@@ -19,9 +19,9 @@ use keswick_keystore::{
     Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreFuture,
     VersionedStore,
 };
-use keswick_machine::level::supported;
-use keswick_machine::{AliasTarget, Command, Op, Outcome, Proposal, RequestId, State};
 use keswick_raft::{ClusterError, ProposeError, request_id};
+use keswick_state_machine::level::supported;
+use keswick_state_machine::{AliasTarget, Command, Op, Outcome, Proposal, RequestId, State};
 
 use crate::keys::keystore::{KeyLifecycleSettings, RaftKeyStore};
 use crate::keys::maintenance::{ClusterHourDuration, run_key_maintenance};

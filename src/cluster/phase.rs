@@ -1,8 +1,8 @@
 //! Determines the phase of this node: whether it can serve keys, and if not, why.
 
 use keswick_base::phase::Phase;
-use keswick_machine::KeyLocation;
 use keswick_raft::RaftHandle;
+use keswick_state_machine::KeyLocation;
 
 use crate::admin::ClusterAdmin;
 

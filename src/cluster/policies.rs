@@ -15,10 +15,10 @@ use keswick_access::authz::replicated::{
 use keswick_access::authz::{Authorizer, ClusterPolicySource};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
-use keswick_machine::{
+use keswick_raft::{ClusterError, ProposeError, RaftHandle};
+use keswick_state_machine::{
     AssignmentRecord, Op, PolicyChanges, PolicyRecord, RecordId, RecordKind, Rejection, State,
 };
-use keswick_raft::{ClusterError, ProposeError, RaftHandle};
 use keswick_wire::error::POLICY_IN_USE;
 use tokio::sync::watch;
 

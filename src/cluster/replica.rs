@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_machine::level::level_of_name;
-use keswick_machine::{Op, Outcome, Proposal, Rejection, RequestId, State, UnconfirmedState};
 use keswick_raft::{
     ClusterError, MemberObjection, MembersTime, ProposeError, RaftHandle, Withdrawal,
 };
+use keswick_state_machine::level::level_of_name;
+use keswick_state_machine::{Op, Outcome, Proposal, Rejection, RequestId, State, UnconfirmedState};
 use tokio::time::Instant;
 
 use crate::admin::members_with_old_records;

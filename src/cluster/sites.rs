@@ -1,8 +1,8 @@
 //! The admin's commands for sites, and the facts about sites that the status and a diagnosis show.
 
 use keswick_base::clock::Timestamp;
-use keswick_machine::{Op, Rejection, SiteChange, State};
 use keswick_raft::{ClusterError, MembershipError, ProposeError};
+use keswick_state_machine::{Op, Rejection, SiteChange, State};
 
 use crate::admin::ClusterAdmin;
 

@@ -5,13 +5,13 @@ use std::io::Write;
 use keswick_base::clock::Timestamp;
 use keswick_base::secret::{Key256, SecretBytes};
 use keswick_crypto::at_rest::{Keyring, RootKey, Sealer};
-use keswick_machine::level::KEY_VERSIONS_LEVEL;
-use keswick_machine::level::supported;
-use keswick_machine::{
+use keswick_raft::request_id;
+use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_state_machine::level::supported;
+use keswick_state_machine::{
     AssignmentRecord, Command, KeyRecord, Op, Outcome, PolicyRecord, Proposal, Sealed,
     SealedVersion, State, VersionRecord, VersionStage, image,
 };
-use keswick_raft::request_id;
 
 use crate::keys::versions::seal_version;
 use crate::replica::Replica;

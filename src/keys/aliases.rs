@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::{Freshness, StoreError};
-use keswick_machine::AliasTarget;
+use keswick_state_machine::AliasTarget;
 
 use crate::error::KeyError;
 use crate::gateway::StoreCall;

@@ -4,7 +4,7 @@ use keswick_base::name::KeyName;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::{AliasChange, Change, KeyOrigin};
-use keswick_machine::KeyEdit;
+use keswick_state_machine::KeyEdit;
 
 use crate::changes::ChangeRequest;
 use crate::error::KeyError;

@@ -7,7 +7,7 @@ use keswick_crypto::key_version::{DecodeError, KeyVersion};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::versions::{LastUse, StoredKey, StoredVersion, VersionState};
-use keswick_machine::KeyAttributes;
+use keswick_state_machine::KeyAttributes;
 use keswick_wire::key::{KeyDescription, KeyLastUse, KeyVersionDescription};
 use keswick_wire::transit::VaultOrigin;
 

@@ -4,7 +4,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::name::{KeyName, ListPattern};
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::RemovedKeySummary;
-use keswick_machine::{AliasTarget, KeyAttributes};
+use keswick_state_machine::{AliasTarget, KeyAttributes};
 
 use crate::error::KeyError;
 use crate::gateway::StoreCall;

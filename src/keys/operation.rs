@@ -8,7 +8,7 @@ pub use keswick_keystore::command::{
     AliasChange, Deleted, PurgePrecondition, RestoreMode as RestoreHow,
 };
 use keswick_keystore::versions::RemovedKeySummary;
-use keswick_machine::KeyEdit;
+use keswick_state_machine::KeyEdit;
 
 use crate::error::KeyError;
 

@@ -3,7 +3,7 @@
 use keswick_access::{Guard, Refusal, Request};
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
-use keswick_machine::KeyEdit;
+use keswick_state_machine::KeyEdit;
 
 use crate::error::KeyError;
 use crate::operation::{Encrypt, Generate, KeyRequest, Operation};

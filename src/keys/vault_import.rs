@@ -6,7 +6,7 @@ use keswick_crypto::vault::VaultKey;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::command::Change;
 use keswick_keystore::versions::{StoredKey, StoredVersion, VersionState, import_unsupported};
-use keswick_machine::KeyEdit;
+use keswick_state_machine::KeyEdit;
 
 use crate::changes::ChangeRequest;
 use crate::error::KeyError;

@@ -7,7 +7,7 @@
 use futures_util::TryFutureExt as _;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_base::secret::SecretBytes;
-use keswick_machine::KeyEdit;
+use keswick_state_machine::KeyEdit;
 
 use crate::versions::{
     StoredVersion, attributes_unsupported, import_unsupported, versions_unsupported,

@@ -1,7 +1,7 @@
 //! Features that only some keystores have.
 
 use keswick_base::name::KeyName;
-use keswick_machine::AliasTarget;
+use keswick_state_machine::AliasTarget;
 
 use crate::kes::KesStore;
 use crate::migration::LiveMigration;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use keswick_machine::{KeyUse, LastUse};
+use keswick_state_machine::{KeyUse, LastUse};
 use tokio::sync::Notify;
 
 /// Key uses that have not been reported to the cluster yet.

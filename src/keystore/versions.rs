@@ -9,7 +9,7 @@ use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::{DecodeError, KeyVersion};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_crypto::versioned_key::VersionedKey;
-use keswick_machine::KeyAttributes;
+use keswick_state_machine::KeyAttributes;
 
 use crate::StoreError;
 
@@ -80,7 +80,7 @@ pub enum VersionState {
 pub struct LastUse {
     /// Time of the last use, rounded down to the hour.
     pub at: Timestamp,
-    /// Bit mask of the operations performed in that hour, as in [`KeyUse`](keswick_machine::KeyUse).
+    /// Bit mask of the operations performed in that hour, as in [`KeyUse`](keswick_state_machine::KeyUse).
     pub operations: u8,
 }
 

@@ -27,8 +27,8 @@ use keswick_cluster::{
 };
 use keswick_crypto::at_rest::{Keyring, RootKey, RootKeyId};
 use keswick_keystore::KeyStore;
-use keswick_machine::State;
 use keswick_raft::{ClusterNode, KeystoreProbeResult, NodeEnvironment, RaftHandle, RaftNodeParts};
+use keswick_state_machine::State;
 use keswick_storage::{NoopDiskHooks, OpenError, Storage};
 use tokio::runtime::Handle;
 

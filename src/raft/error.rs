@@ -1,8 +1,8 @@
 //! Errors of proposals.
 
 pub use keswick_base::cluster_error::{ClusterError, RespondingVoterCount};
-use keswick_machine::codec::CodecError;
-use keswick_machine::{Outcome, Rejection};
+use keswick_state_machine::codec::CodecError;
+use keswick_state_machine::{Outcome, Rejection};
 
 /// Reason why a proposal failed.
 #[derive(Clone, Debug, thiserror::Error)]

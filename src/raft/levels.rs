@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keswick_machine::Outcome;
-use keswick_machine::level::MEMBER_RECORDS_LEVEL;
-use keswick_machine::level::{Level, supported};
-use keswick_machine::{MinimumRelease, Op};
+use keswick_state_machine::Outcome;
+use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
+use keswick_state_machine::level::{Level, supported};
+use keswick_state_machine::{MinimumRelease, Op};
 use tokio::time::Instant;
 
 use crate::election::Elections;
@@ -352,8 +352,9 @@ impl FeatureLevels {
     /// Writes a record that requires the test-only feature level, once the cluster has reached that level.
     #[cfg(debug_assertions)]
     async fn write_test_level_record(&self) {
-        let is_due = |state: &keswick_machine::State| {
-            state.level() >= keswick_machine::level::TEST_ONLY_LEVEL && state.note().is_empty()
+        let is_due = |state: &keswick_state_machine::State| {
+            state.level() >= keswick_state_machine::level::TEST_ONLY_LEVEL
+                && state.note().is_empty()
         };
         if self.local.with_state(is_due) {
             let text = format!("written by {}", self.local.settings().name);

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keswick_machine::{PolicyChanges, State, VersionChanges};
+use keswick_state_machine::{PolicyChanges, State, VersionChanges};
 use keswick_storage::{DbError, LogId, StorageHandle, TypeConfig};
 use tokio::sync::watch;
 

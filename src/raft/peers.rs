@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use keswick_base::phase::Phase;
 use keswick_crypto::at_rest::{ClusterId, Epoch, RootKeyId};
-use keswick_machine::Command;
-use keswick_machine::level::Level;
+use keswick_state_machine::Command;
+use keswick_state_machine::level::Level;
 use keswick_storage::{LogId, Member, NodeId};
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use keswick_base::phase::Phase;
 use keswick_base::version::VERSION;
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_machine::Command;
+use keswick_state_machine::Command;
 use keswick_storage::{LogId, Member, NodeId};
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 

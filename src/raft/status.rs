@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use keswick_base::limits::RECENT_PERIOD;
 use keswick_base::phase::Phase;
-use keswick_machine::level::supported;
-use keswick_machine::{KeyLocation, MinimumRelease, State};
+use keswick_state_machine::level::supported;
+use keswick_state_machine::{KeyLocation, MinimumRelease, State};
 use keswick_telemetry::metrics::ClusterStats;
 use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keswick_base::clock::{BootClock, Clock};
 use keswick_crypto::at_rest::Epoch;
-use keswick_machine::level::Level;
+use keswick_state_machine::level::Level;
 use keswick_storage::{Member, NodeId};
 use openraft::{RaftMetrics, ServerState};
 

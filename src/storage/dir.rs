@@ -30,8 +30,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use keswick_base::os::atomic_file::{self, parent_of, with_suffix};
 use keswick_crypto::random;
-use keswick_machine::MinimumRelease;
-use keswick_machine::level::Level;
+use keswick_state_machine::MinimumRelease;
+use keswick_state_machine::level::Level;
 use serde::{Deserialize, Serialize};
 
 use self::version::{VersionError, VersionFile};

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use keswick_base::version::VERSION;
-use keswick_machine::MinimumRelease;
-use keswick_machine::codec::{CodecError, DecodeErrorCause};
-use keswick_machine::image::ImageError;
+use keswick_state_machine::MinimumRelease;
+use keswick_state_machine::codec::{CodecError, DecodeErrorCause};
+use keswick_state_machine::image::ImageError;
 use openraft::{AnyError, StorageIOError};
 
 use crate::dir::{DirError, RECOVERY_ADVICE};

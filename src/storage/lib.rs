@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use keswick_base::os::free_space::free_bytes;
 use keswick_base::tasks::published::Published;
-use keswick_machine::{MinimumRelease, State};
+use keswick_state_machine::{MinimumRelease, State};
 use keswick_telemetry::metrics::StorageStats;
 use tokio::sync::watch;
 

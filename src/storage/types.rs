@@ -1,6 +1,6 @@
 //! The type configuration of openraft, and short aliases for its types.
 
-use keswick_machine::{LoggedCommand, Reply};
+use keswick_state_machine::{LoggedCommand, Reply};
 use serde::{Deserialize, Serialize};
 
 use crate::raft_runtime::RaftRuntime;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use keswick_machine::State;
+use keswick_state_machine::State;
 use keswick_storage::{DiskHooks, Entry, LogId, NoopDiskHooks, Storage, StorageError, Vote};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, StorageHelper};

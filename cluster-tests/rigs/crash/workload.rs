@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::ClusterId;
-use keswick_machine::{
+use keswick_state_machine::{
     Command, KeyRecord, LoggedCommand, Op, Proposal, RootKeyInfo, SealedVersion,
 };
 use keswick_storage::{Entry, LogId, NoopDiskHooks, Storage, TypeConfig, Vote};

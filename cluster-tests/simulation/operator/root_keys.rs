@@ -5,7 +5,7 @@ use std::rc::Rc;
 use keswick_base::name::KeyName;
 use keswick_keystore::KeyStore as _;
 use keswick_keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition};
-use keswick_machine::KeyRecord;
+use keswick_state_machine::KeyRecord;
 
 use super::{Operator, PROCEDURE_LIMIT, log_result, outcome, repeat};
 use crate::clients::VALUE_PREFIX;

@@ -187,7 +187,7 @@ impl Drop for Process {
 /// Makes the program act as a release that supports the feature level `level`.
 fn act_as_release(level: u32) {
     #[cfg(debug_assertions)]
-    keswick_machine::level::override_supported(level);
+    keswick_state_machine::level::override_supported(level);
     #[cfg(not(debug_assertions))]
     panic!("only a build with debug assertions can simulate feature level {level}");
 }

@@ -11,7 +11,7 @@ use keswick_keys::{
     CreateWith, DataKey, Decrypt, Delete, Disable, Edit, Enable, Encrypt, Generate, KeyError,
     Permission, Restore, Rotate, Schedule,
 };
-use keswick_machine::KeyEdit;
+use keswick_state_machine::KeyEdit;
 use keswick_wire::aws_kms::{AwsCryptoResponse, AwsRequest, random_response};
 use keswick_wire::key::KeyDescription;
 use serde_json::json;

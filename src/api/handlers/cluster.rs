@@ -11,9 +11,9 @@ use keswick_keys::KeyError;
 use keswick_keys::gateway::StoreCall;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::PurgePrecondition;
-use keswick_machine::level::supported;
-use keswick_machine::{KeyLocation, MigrationStep, MinimumRelease};
 use keswick_raft::{FeatureLevelStatus, LevelWaitReason, MemberView, MembershipError, Role};
+use keswick_state_machine::level::supported;
+use keswick_state_machine::{KeyLocation, MigrationStep, MinimumRelease};
 use keswick_wire::cluster as wire;
 use keswick_wire::cluster::{
     ClusterHealth, ClusterStatus, MemberRole, MemberStatus, MigrationStatus, PendingFeatureLevel,

@@ -6,7 +6,7 @@ use keswick_keys::{
     Deleted, Disable, Edit, Enable, ListDeleted, Permission, Purge, PurgePrecondition, Remove,
     Restore, RestoreHow, Schedule,
 };
-use keswick_machine::KeyEdit;
+use keswick_state_machine::KeyEdit;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::{
     DeletedKeyDescription, DeletedKeyList, KeyEditRequest, KeyPurgeResponse,

@@ -4,7 +4,7 @@
 use futures_util::stream;
 use keswick_base::clock::Timestamp;
 use keswick_cluster::{MergeReport, RestoreError, SnapshotStream};
-use keswick_machine::RestoreId;
+use keswick_state_machine::RestoreId;
 use keswick_wire::cluster::{
     MergeSummary, RestoreBeginResponse, RestoreSummary, SNAPSHOT_CONTENT_TYPE, SnapshotSummary,
     TruncatedKeyList,

@@ -7,7 +7,7 @@ use keswick_keys::gateway::StoreCall;
 use keswick_keys::{
     Decrypt, Encrypt, Generate, KeyError, Operation, Permission, Rewrap, Transit, offload_if_large,
 };
-use keswick_machine::level::IMPORTED_KEYS_LEVEL;
+use keswick_state_machine::level::IMPORTED_KEYS_LEVEL;
 use keswick_wire::request::{parse_decrypt, parse_encrypt, parse_generate, parse_hmac};
 use keswick_wire::response;
 use keswick_wire::transit::{BackupRequest, HMAC_VERSION_HEADER, TransitQuery};

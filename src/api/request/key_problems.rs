@@ -5,7 +5,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::text::redaction::redact_urls;
 use keswick_keys::{KeyError, Operation};
 use keswick_keystore::StoreError;
-use keswick_machine::VersionStage;
+use keswick_state_machine::VersionStage;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 
 use crate::context::Api;

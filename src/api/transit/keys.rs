@@ -5,7 +5,7 @@ use keswick_base::clock::Timestamp;
 use keswick_crypto::cipher::Cipher;
 use keswick_keys::{Configure, CreateWith, Delete, Describe, KeyError, List, Permission, Rotate};
 use keswick_keystore::StoreError;
-use keswick_machine::KeyEdit;
+use keswick_state_machine::KeyEdit;
 use keswick_wire::key::KeyDescription;
 use keswick_wire::transit::{TransitKeySettings, data_response};
 use serde_json::{Value, json};

@@ -16,9 +16,9 @@ use keswick_http_client::RemoteError;
 use keswick_keystore::bucket::{
     Bucket, ListedObject, ObjectEncryption, ObjectReader, ObjectWriter,
 };
-use keswick_machine::State;
 use keswick_node::keystore::open;
 use keswick_node::open_snapshot;
+use keswick_state_machine::State;
 use keswick_wire::cluster::{MergeSummary, RestoreSummary};
 use keswick_wire::diagnosis::{BucketEncryption, SnapshotState};
 use tokio::runtime::Handle;

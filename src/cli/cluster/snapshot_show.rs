@@ -6,8 +6,8 @@ use std::path::Path;
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
-use keswick_machine::{State, WholeKey};
 use keswick_node::{RootKeyFile, RootKeySettings, open_snapshot_file};
+use keswick_state_machine::{State, WholeKey};
 use serde::Serialize;
 
 use super::args::SnapshotShowArgs;

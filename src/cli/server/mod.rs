@@ -141,7 +141,7 @@ fn apply_test_overrides() {
     }
     let level = std::env::var("KES_TEST_LEVEL").ok();
     if let Some(level) = level.and_then(|level| level.parse().ok()) {
-        keswick_machine::level::override_supported(level);
+        keswick_state_machine::level::override_supported(level);
     }
     let millis = std::env::var("KES_TEST_HOUR_MS").ok();
     if let Some(millis) = millis.and_then(|millis| millis.parse().ok()) {

@@ -11,8 +11,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_keystore::StoreError;
 use keswick_keystore::quota::RetryLater;
-use keswick_machine::{KeyLocation, Op, Outcome, Rejection, RequestId, Reservation, State};
 use keswick_raft::{ClusterError, ProposeError, request_id};
+use keswick_state_machine::{KeyLocation, Op, Outcome, Rejection, RequestId, Reservation, State};
 use tokio::time::Instant;
 
 use crate::error::{cluster_unavailable, propose_error};

@@ -35,10 +35,10 @@ use keswick_keystore::{
     Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
     StoreFuture, VersionedStore,
 };
-use keswick_machine::{
+use keswick_raft::{ClusterError, ProposeError, RaftHandle};
+use keswick_state_machine::{
     AliasTarget, KeyLocation, PendingKeyChange, Rejection, Reservation, Sealed, State,
 };
-use keswick_raft::{ClusterError, ProposeError, RaftHandle};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;

@@ -21,7 +21,7 @@ use keswick_keystore::command::{Change, Deleted, KeyOrigin, PurgePrecondition, R
 use keswick_keystore::testing::contract;
 use keswick_keystore::testing::memory::Rotate as _;
 use keswick_keystore::versions::VersionState;
-use keswick_machine::image;
+use keswick_state_machine::image;
 use proptest::prelude::*;
 
 use self::model::{Model, Origin, Step, StepResult, VersionChange};

@@ -2,8 +2,8 @@
 //! of the current key with the same name.
 
 use keswick_keystore::StoreError;
-use keswick_machine::level::REMOVED_KEY_RULES_LEVEL;
-use keswick_machine::{Op, RequestId, State, VersionStage};
+use keswick_state_machine::level::REMOVED_KEY_RULES_LEVEL;
+use keswick_state_machine::{Op, RequestId, State, VersionStage};
 
 use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;

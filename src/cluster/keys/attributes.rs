@@ -3,9 +3,9 @@
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::AliasChange;
-use keswick_machine::level::KEY_ATTRIBUTES_LEVEL;
-use keswick_machine::{KeyAttributes, KeyEdit, Op, Rejection};
 use keswick_raft::{ProposeError, request_id};
+use keswick_state_machine::level::KEY_ATTRIBUTES_LEVEL;
+use keswick_state_machine::{KeyAttributes, KeyEdit, Op, Rejection};
 
 use crate::error::{cluster_unavailable, propose_error};
 use crate::keys::keystore::RaftKeyStore;

@@ -4,11 +4,11 @@ use keswick_keystore::StoreError;
 use keswick_keystore::command::PurgePrecondition;
 use keswick_keystore::unavailable::no_quorum_for;
 use keswick_keystore::versions::UnconfirmedKey;
-use keswick_machine::level::ESSENTIAL_KEYS_LEVEL;
-use keswick_machine::{
+use keswick_raft::{ProposeError, request_id};
+use keswick_state_machine::level::ESSENTIAL_KEYS_LEVEL;
+use keswick_state_machine::{
     ESSENTIAL_KEYS_MAX, EssentialChange, Op, Rejection, RequestId, State, UnconfirmedState,
 };
-use keswick_raft::{ProposeError, request_id};
 
 use crate::error::{propose_error, unavailable};
 use crate::keys::keystore::RaftKeyStore;

@@ -3,12 +3,12 @@
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::{StoredVersion, VersionState};
-use keswick_machine::level::IMPORTED_KEYS_LEVEL;
-use keswick_machine::{
+use keswick_raft::request_id;
+use keswick_state_machine::level::IMPORTED_KEYS_LEVEL;
+use keswick_state_machine::{
     KeyEdit, KeyRecord, KeySettings, MergedKey, MergedRecord, Op, Sealed, VersionRecord,
     VersionStage,
 };
-use keswick_raft::request_id;
 
 use crate::error::{failed, propose_error};
 use crate::keys::keystore::RaftKeyStore;

@@ -25,12 +25,12 @@ use keswick_keystore::{
     Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
     StoreFuture, VersionedStore, listing,
 };
-use keswick_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
-use keswick_machine::{
+use keswick_raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
+use keswick_state_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
+use keswick_state_machine::{
     AliasTarget, KeyEdit, KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId,
     Sealed, SealedVersion, SettingChange, State, VersionChange,
 };
-use keswick_raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
 use tokio::time::Instant;
 
 use crate::error::{

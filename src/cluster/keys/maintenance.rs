@@ -16,9 +16,11 @@ use keswick_access::audit::{OwnChange, OwnChangeRecorder};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::StoreError;
 use keswick_keystore::recent_uses::UnreportedKeyUses;
-use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use keswick_machine::{DeletedStage, KeyLocation, KeyUse, Op, RequestId, State, VersionStage};
 use keswick_raft::MembersTime;
+use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_state_machine::{
+    DeletedStage, KeyLocation, KeyUse, Op, RequestId, State, VersionStage,
+};
 use tokio::time::Instant;
 
 use crate::error::failed;

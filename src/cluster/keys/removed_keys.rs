@@ -10,12 +10,12 @@ use keswick_keystore::VersionedStore;
 use keswick_keystore::command::{PurgePrecondition, RestoreMode};
 use keswick_keystore::versions::{DeletedPage, RemovedKeySummary, not_restorable};
 use keswick_keystore::{Freshness, StoreError};
-use keswick_machine::level::MEMBER_RECORDS_LEVEL;
-use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use keswick_machine::{
+use keswick_raft::{ClusterError, ProposeError, request_id};
+use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
+use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_state_machine::{
     DeletedStage, KEY_PREDECESSORS_MAX, Op, Rejection, RequestId, SealedVersion, State,
 };
-use keswick_raft::{ClusterError, ProposeError, request_id};
 
 use crate::error::{failed, propose_error, unavailable};
 use crate::keys::added_versions::restorable_versions;
@@ -273,7 +273,7 @@ fn describe_deleted_key(
     state: &State,
     name: &str,
     id: RequestId,
-    deleted: &keswick_machine::RemovedKeyRecord,
+    deleted: &keswick_state_machine::RemovedKeyRecord,
 ) -> Option<RemovedKeySummary> {
     let hours = match deleted.stage {
         DeletedStage::Kept { until } => Some(until.saturating_sub(state.hours())),

@@ -19,12 +19,12 @@ use keswick_keystore::versions::{
     ScheduledRotation, StoredKey, StoredVersion, VersionState, too_many_versions, unsupported,
 };
 use keswick_keystore::{StoreError, versions as stored};
-use keswick_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use keswick_machine::{
+use keswick_raft::{ProposeError, request_id};
+use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_state_machine::{
     KeyRecord, KeySettings, LastUse, Level, MinimumRelease, Op, Outcome, Rejection, RequestId,
     Sealed, State, VersionRecord, VersionStage, WholeKey, version_id,
 };
-use keswick_raft::{ProposeError, request_id};
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::{CLUSTER_STORE, failed, propose_error, unavailable};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use keswick_machine::level::KEPT_AFTER_MIGRATION_LEVEL;
-use keswick_machine::{KeyLocation, Migration, MigrationStep, Op, Rejection, State};
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
+use keswick_state_machine::level::KEPT_AFTER_MIGRATION_LEVEL;
+use keswick_state_machine::{KeyLocation, Migration, MigrationStep, Op, Rejection, State};
 
 use super::cut_over::{CutOverError, join_truncated};
 use crate::admin::ClusterAdmin;

@@ -12,8 +12,8 @@ use keswick_keystore::migration::conflict::ReconcileOutcome;
 use keswick_keystore::migration::progress::CopyProgress;
 use keswick_keystore::migration::rounds::{KeyCopier, compare_all, report_listing_lag};
 use keswick_keystore::{KeyStore, StoreError};
-use keswick_machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
 use keswick_raft::request_id;
+use keswick_state_machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
 use tokio::time::Instant;
 
 use super::cut_over::{MigrationProgress, cut_over_if_requested};

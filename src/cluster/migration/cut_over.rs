@@ -8,8 +8,8 @@ use keswick_base::tasks::task;
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::CopyProgress;
 use keswick_keystore::migration::rounds::{Conflicts, KeyCopier as _, compare_all, compare_some};
-use keswick_machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
 use keswick_raft::request_id;
+use keswick_state_machine::{KeyLocation, Migration, MigrationStep, Op, RequestId, State};
 use tokio::sync::watch;
 
 use super::copier::ClusterKeyCopier;

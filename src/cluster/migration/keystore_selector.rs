@@ -12,7 +12,7 @@ use keswick_keystore::fs::AsyncDirectory;
 use keswick_keystore::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
 };
-use keswick_machine::{KeyLocation, MigrationStep, State};
+use keswick_state_machine::{KeyLocation, MigrationStep, State};
 
 use super::pair::{MigrationPair, MigrationSide};
 use crate::error::{KeyLocationMismatch, cluster_unavailable};

@@ -18,8 +18,8 @@ use keswick_keystore::{
     Extension, Freshness, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError,
     StoreFuture, VersionedStore,
 };
-use keswick_machine::{AliasTarget, KeyLocation, State};
 use keswick_raft::RaftHandle;
+use keswick_state_machine::{AliasTarget, KeyLocation, State};
 
 use crate::error::{
     CLUSTER_STORE, KeyLocationMismatch, cluster_unavailable, is_wrong_key_location, unavailable,

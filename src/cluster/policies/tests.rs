@@ -3,7 +3,7 @@
 mod follower;
 
 use keswick_crypto::at_rest::ClusterId;
-use keswick_machine::{Command, Outcome, Proposal, RootKeyInfo};
+use keswick_state_machine::{Command, Outcome, Proposal, RootKeyInfo};
 
 use super::*;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_machine::State;
+use keswick_state_machine::State;
 use keswick_wire::diagnosis::LoadedSecrets;
 use tokio::time::Instant;
 
@@ -217,7 +217,7 @@ impl RootKeyAvailability {
 
 #[cfg(test)]
 mod tests {
-    use keswick_machine::{Command, Op, Proposal, RootKeyInfo};
+    use keswick_state_machine::{Command, Op, Proposal, RootKeyInfo};
 
     use super::*;
 

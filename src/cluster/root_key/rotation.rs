@@ -7,10 +7,10 @@
 use std::fmt;
 
 use keswick_crypto::at_rest::{Epoch, RootKeyId};
-use keswick_machine::{
+use keswick_raft::{MemberObjection, MemberRootKeys, ProposeError, RaftHandle};
+use keswick_state_machine::{
     Op, Outcome, Rejection, Sealed, State, deleted_id, deleted_version_id, version_id,
 };
-use keswick_raft::{MemberObjection, MemberRootKeys, ProposeError, RaftHandle};
 
 use crate::external::coordinated_keystore::CLAIM_KIND;
 use crate::keys::keystore::KEY_KIND;

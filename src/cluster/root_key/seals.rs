@@ -9,7 +9,7 @@ use keswick_crypto::at_rest::{
     Sealer, TooLarge, epoch_of,
 };
 use keswick_crypto::random::{self, RandomError};
-use keswick_machine::{Op, RootKeyInfo, State};
+use keswick_state_machine::{Op, RootKeyInfo, State};
 use subtle::ConstantTimeEq as _;
 
 /// An error while encrypting or decrypting a record.

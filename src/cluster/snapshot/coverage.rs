@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
-use keswick_machine::State;
 use keswick_raft::RaftHandle;
+use keswick_state_machine::State;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

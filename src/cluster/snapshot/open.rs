@@ -7,9 +7,9 @@ use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX};
 use keswick_crypto::at_rest::{
     ClusterId, Epoch, FIRST_EPOCH, Keyring, RootKeyId, Sealer, SnapshotFormatError, SnapshotHeader,
 };
-use keswick_machine::image::{self, ImageError};
-use keswick_machine::level::supported;
-use keswick_machine::{
+use keswick_state_machine::image::{self, ImageError};
+use keswick_state_machine::level::supported;
+use keswick_state_machine::{
     Command, Digest32, KeySettings, NamedKeys, Op, Outcome, Proposal, RecordCounts, Rejection,
     RemovedKey, RestoreId, RootKeyInfo, State, WholeKey,
 };

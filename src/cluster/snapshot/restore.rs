@@ -19,10 +19,10 @@ use bytes::Bytes;
 use keswick_base::limits::FORWARD_RETRY_PAUSE;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
 use keswick_raft::{
     ClusterError, MemberObjection, ProposeError, RaftHandle, new_proposals, request_id,
 };
+use keswick_state_machine::{Level, Outcome, Proposal, RecordCounts, Rejection, RestoreId, State};
 use keswick_storage::DbError;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};

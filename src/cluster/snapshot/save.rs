@@ -14,9 +14,9 @@ use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{ClusterId, Keyring, RootKeyId, SNAPSHOT_RANDOM_BYTES, Sealer};
 use keswick_crypto::random;
-use keswick_machine::State;
-use keswick_machine::image::{self, ImageError};
 use keswick_raft::{ClusterError, RaftHandle};
+use keswick_state_machine::State;
+use keswick_state_machine::image::{self, ImageError};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 

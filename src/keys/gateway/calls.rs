@@ -12,7 +12,7 @@ use keswick_keystore::command::{ChangeOutcome, KeyCommand};
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::versions::{DeletedPage, StoredKey};
 use keswick_keystore::{Freshness, Page, StoreError};
-use keswick_machine::AliasTarget;
+use keswick_state_machine::AliasTarget;
 use keswick_telemetry::request::with_current_request;
 use keswick_telemetry::traces::child_span;
 use tokio::time::Instant;

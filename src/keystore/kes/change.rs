@@ -4,7 +4,7 @@ use http::Method;
 use keswick_base::name::KeyName;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_http_client::{Request, RetryPolicy};
-use keswick_machine::KeyEdit;
+use keswick_state_machine::KeyEdit;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::{
     self, KeyEditRequest, KeyVersionChangeRequest, RestoreOrPurgeRequest, RotationScheduleRequest,

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use keswick_machine::RequestId;
+use keswick_state_machine::RequestId;
 
 use super::conflict::ReconcileOutcome;
 

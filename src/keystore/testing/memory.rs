@@ -11,7 +11,7 @@ use keswick_base::name::{KeyName, is_metadata_entry};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_http_client::CircuitView;
-use keswick_machine::AliasTarget;
+use keswick_state_machine::AliasTarget;
 
 use crate::command::{Change, ChangeOutcome, KeyCommand};
 use crate::fs::AsyncDirectory;

@@ -10,8 +10,8 @@ use keswick_cluster::{ClusterHourDuration, run_key_maintenance};
 use keswick_keys::cache::KeyCache;
 use keswick_keys::gateway::KeystoreHandle;
 use keswick_keystore::recent_uses::UnreportedKeyUses;
-use keswick_machine::{KeyLocation, State};
 use keswick_raft::RaftHandle;
+use keswick_state_machine::{KeyLocation, State};
 use tokio::sync::watch;
 
 use super::RunningCluster;

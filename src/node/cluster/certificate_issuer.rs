@@ -9,8 +9,8 @@ use std::time::Duration;
 use keswick_base::secret::Key256;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
-use keswick_machine::State;
 use keswick_raft::{MemberRootKeys, NodeAuthorities, RaftHandle, StartError};
+use keswick_state_machine::State;
 
 use crate::secrets::join_secrets::JoinSecrets;
 

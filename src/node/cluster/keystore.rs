@@ -6,7 +6,7 @@ use keswick_cluster::{
     CoordinatedKeyStore, KeyLocationMismatch, MigratableKeyStore, RaftKeyStore, SharedKeyStore,
 };
 use keswick_keystore::KeyStore;
-use keswick_machine::{KeyLocation, State};
+use keswick_state_machine::{KeyLocation, State};
 use tokio::runtime::Handle;
 
 use super::{ExternalKeystore, RunningCluster};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use keswick_cluster::{NotShared, RecordSealer, SealError, SharedKeyStore};
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_keystore::KeyStore;
-use keswick_machine::State;
 use keswick_raft::{StartError, Withdrawal};
+use keswick_state_machine::State;
 
 use super::certificate_issuer::AuthorityPlan;
 use super::keystore::check_key_location;

@@ -11,10 +11,10 @@ use keswick_base::tasks::task;
 use keswick_cluster::{KeyShareCollector, write_snapshot};
 use keswick_config as config;
 use keswick_crypto::at_rest::Keyring;
-use keswick_machine::State;
 use keswick_raft::{
     MemberAccess, MemberObjection, RecoveryObjection, StoredClusterInfo, Survivors, recover_node,
 };
+use keswick_state_machine::State;
 use keswick_storage::{DataDirCopy, NodeId, OpenError, Storage};
 
 use crate::cluster::PreparedCluster;

@@ -6,7 +6,7 @@ use std::path::Path;
 use keswick_base::os::{input_file, os_error};
 use keswick_cluster::{OpenSnapshotError, read_snapshot};
 use keswick_crypto::at_rest::Keyring;
-use keswick_machine::State;
+use keswick_state_machine::State;
 
 /// Verifies the snapshot file at `path`, and returns its content. Blocks.
 ///

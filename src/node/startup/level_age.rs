@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use keswick_machine::level::supported;
+use keswick_state_machine::level::supported;
 use keswick_storage::{DirError, StorageHandle, replace_file};
 
 /// File that stores the supported feature level. Its modification time shows when this node first ran a release that

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use keswick_machine::Level;
+use keswick_state_machine::Level;
 use keswick_storage::NodeId;
 use tokio::time::Instant;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_base::name::is_valid_name;
-use keswick_machine::level::MEMBER_RECORDS_LEVEL;
-use keswick_machine::{MemberRecord, Op, Outcome, SiteChange, State};
+use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
+use keswick_state_machine::{MemberRecord, Op, Outcome, SiteChange, State};
 use keswick_storage::{Member, NodeId};
 use tokio::time::Instant;
 

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_crypto::at_rest::Epoch;
-use keswick_machine::{State, VersionChanges};
+use keswick_state_machine::{State, VersionChanges};
 use keswick_storage::NodeId;
 use tokio::time::Instant;
 

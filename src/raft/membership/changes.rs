@@ -9,7 +9,7 @@ use std::sync::Arc;
 use keswick_base::limits::{FORWARD_RETRY_PAUSE, MEMBERSHIP_TIMEOUT};
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_machine::{KeyLocation, MinimumRelease};
+use keswick_state_machine::{KeyLocation, MinimumRelease};
 use keswick_storage::{LogId, Member, NodeId};
 use openraft::ChangeMembers;
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};

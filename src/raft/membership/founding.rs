@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keswick_base::tasks::published::Published;
 use keswick_crypto::random::RandomError;
-use keswick_machine::{Op, Rejection};
+use keswick_state_machine::{Op, Rejection};
 use keswick_storage::{Member, NodeId};
 
 use crate::election::Elections;

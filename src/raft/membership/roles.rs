@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
-use keswick_machine::level::SITES_LEVEL;
-use keswick_machine::{SiteChange, State};
+use keswick_state_machine::level::SITES_LEVEL;
+use keswick_state_machine::{SiteChange, State};
 use keswick_storage::{LogId, NodeId};
 use openraft::ChangeMembers;
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keswick_machine::Proposal;
+use keswick_state_machine::Proposal;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_merge_counts_as_a_creation() {
         let (name, keys) = ("key".to_owned(), Vec::new());
-        let op = keswick_machine::Op::MergeKeys { name, keys };
+        let op = keswick_state_machine::Op::MergeKeys { name, keys };
         assert!(op.creates_key_or_version());
     }
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use keswick_base::secret::Key256;
-use keswick_machine::MemberRecord;
-use keswick_machine::level::MEMBER_RECORDS_LEVEL;
-use keswick_machine::{Command, Level, Op, Outcome, Proposal, SiteChange, State};
+use keswick_state_machine::MemberRecord;
+use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
+use keswick_state_machine::{Command, Level, Op, Outcome, Proposal, SiteChange, State};
 use keswick_storage::{
     DbError, Entry, LogId, LogStore, Member, NodeId, Storage, StorageError, StorageHandle, Vote,
 };

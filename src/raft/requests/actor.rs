@@ -19,7 +19,7 @@ use actix::{
 use futures_util::future::Either;
 use keswick_base::limits::{BATCH_BYTES_MAX, BATCH_PROPOSALS_MAX, MAILBOX_CAPACITY};
 use keswick_base::tasks::exit::ActorExitGuard;
-use keswick_machine::{Command, Outcome, Proposal, Reply};
+use keswick_state_machine::{Command, Outcome, Proposal, Reply};
 use keswick_storage::{Member, NodeId, TypeConfig};
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{Mutex, MutexGuard, oneshot};

@@ -1,7 +1,7 @@
 //! Messages of the actor that batches proposals.
 
 use actix::Message;
-use keswick_machine::{Outcome, Proposal};
+use keswick_state_machine::{Outcome, Proposal};
 use keswick_storage::{LogId, Member, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keswick_base::limits::BATCH_PROPOSALS_MAX;
 use keswick_crypto::random;
-use keswick_machine::{Op, Outcome, Proposal, RequestId};
+use keswick_state_machine::{Op, Outcome, Proposal, RequestId};
 use keswick_storage::{Member, NodeId};
 use keswick_telemetry::traces::{child_span, current_trace_context};
 use tokio::time::Instant;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_base::text::duration::display_seconds;
-use keswick_machine::level::MEMBER_RECORDS_LEVEL;
-use keswick_machine::{KeyLocation, State};
+use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
+use keswick_state_machine::{KeyLocation, State};
 use keswick_storage::LogId;
 use tokio::sync::watch;
 

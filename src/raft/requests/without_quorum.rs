@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keswick_base::tasks::published::Published;
-use keswick_machine::{LoggedCommand, UnconfirmedState};
+use keswick_state_machine::{LoggedCommand, UnconfirmedState};
 use keswick_storage::{LogId, LogReader};
 use openraft::{EntryPayload, RaftLogReader as _};
 

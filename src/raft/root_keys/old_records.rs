@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use keswick_base::tasks::backoff::random_up_to;
 use keswick_crypto::at_rest::Epoch;
-use keswick_machine::State;
+use keswick_state_machine::State;
 use keswick_storage::{DbError, LogId, OldRecordLocation, RenewalError};
 use tokio::time::Instant;
 

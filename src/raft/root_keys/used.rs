@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use keswick_base::limits::ROOT_KEY_CHECK_INTERVAL;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_machine::State;
+use keswick_state_machine::State;
 use keswick_storage::replace_file;
 
 use crate::root_keys::RootKeys;
@@ -195,7 +195,7 @@ pub(crate) async fn run_root_key_recorder(root_keys: Arc<RootKeys>) {
 #[cfg(test)]
 mod tests {
     use keswick_crypto::at_rest::ClusterId;
-    use keswick_machine::{Command, Op, Proposal, RootKeyInfo};
+    use keswick_state_machine::{Command, Op, Proposal, RootKeyInfo};
 
     use super::*;
 

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keswick_machine::LoggedCommand;
-use keswick_machine::codec::{CodecError, DecodeErrorCause};
+use keswick_state_machine::LoggedCommand;
+use keswick_state_machine::codec::{CodecError, DecodeErrorCause};
 use keswick_storage::{
     Entry, EntryFingerprint, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership,
     TypeConfig, Vote,

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_machine::Command;
-use keswick_machine::level::ROOT_KEY_PROOFS_LEVEL;
+use keswick_state_machine::Command;
+use keswick_state_machine::level::ROOT_KEY_PROOFS_LEVEL;
 use keswick_storage::{
     Contradiction, Entry, EntryFingerprint, LogId, Member, NodeId, StorageHandle, TypeConfig, Vote,
 };

@@ -4,7 +4,7 @@
 //! requests, so it carries one [`PROPOSAL_HEADER`] header for each traced proposal.
 
 use keswick_base::trace::{TRACEPARENT, TraceContext};
-use keswick_machine::RequestId;
+use keswick_state_machine::RequestId;
 use keswick_telemetry::traces::{child_span, context_of, entry_span, resume};
 use tonic::Request;
 use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};

@@ -9,7 +9,7 @@
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use keswick_machine::MinimumRelease;
+use keswick_state_machine::MinimumRelease;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use keswick_machine::level::supported;
+use keswick_state_machine::level::supported;
 
 use super::*;
 

@@ -15,7 +15,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use keswick_machine::level::{Level, MinimumRelease, supported};
+use keswick_state_machine::level::{Level, MinimumRelease, supported};
 
 use super::{DirError, replace_file, temporary_path};
 

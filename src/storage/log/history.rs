@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_machine::{KeyLocation, State};
+use keswick_state_machine::{KeyLocation, State};
 use openraft::EntryPayload;
 use sha2::{Digest, Sha256};
 

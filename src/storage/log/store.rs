@@ -14,7 +14,7 @@ use std::time::Duration;
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::Epoch;
-use keswick_machine::MinimumRelease;
+use keswick_state_machine::MinimumRelease;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use tokio::task::JoinHandle;

@@ -1,14 +1,14 @@
 //! Storage format of the Raft log and its metadata, and the consistency checks at startup.
 //!
-//! Table `log`: index (8 bytes, big endian) → entry. Table `meta`, each value encoded with `machine::codec`:
+//! Table `log`: index (8 bytes, big endian) → entry. Table `meta`, each value encoded with `state_machine::codec`:
 //!
 //! * `vote`
 //! * `purged`
 //! * `leaders`: the leader history up to `purged`; missing if an older version wrote the table
 //! * `committed`: written only by older versions; the witness file holds this log ID
 
-use keswick_machine::LoggedCommand;
-use keswick_machine::codec::{self, CodecError};
+use keswick_state_machine::LoggedCommand;
+use keswick_state_machine::codec::{self, CodecError};
 use openraft::EntryPayload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keswick_base::trace::TraceContext;
-use keswick_machine::{LoggedCommand, RequestId};
+use keswick_state_machine::{LoggedCommand, RequestId};
 use keswick_telemetry::traces::{entry_span, resume};
 use openraft::EntryPayload;
 use tracing::Span;

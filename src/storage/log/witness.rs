@@ -11,7 +11,7 @@
 //! Without it, a node that was killed could treat committed entries as replaceable.
 //!
 //! ```text
-//! the promise: length of the content (2, big endian) ‖ content: `machine::codec` of `WitnessRecord`
+//! the promise: length of the content (2, big endian) ‖ content: `state_machine::codec` of `WitnessRecord`
 //! ‖ SHA-256 of both ‖ zeros up to 256 bytes
 //! the committed position: the same with a `LogId`, or zeros
 //! ```
@@ -21,7 +21,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use keswick_machine::codec;
+use keswick_state_machine::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

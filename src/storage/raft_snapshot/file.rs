@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! magic "kes-snap" ‖ version (1) ‖ length of the metadata (4, big endian)
-//! ‖ metadata: `machine::codec` of openraft's `SnapshotMeta` ‖ SHA-256 of all before
-//! ‖ image of the state (`machine::image`), which ends with a digest of its own
+//! ‖ metadata: `state_machine::codec` of openraft's `SnapshotMeta` ‖ SHA-256 of all before
+//! ‖ image of the state (`state_machine::image`), which ends with a digest of its own
 //! ```
 //!
 //! The digests detect corruption, not forgery: Raft snapshots come only from members, over mutual TLS.
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use keswick_machine::{State, codec, image};
+use keswick_state_machine::{State, codec, image};
 use sha2::{Digest, Sha256};
 
 use crate::error::DbError;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keswick_crypto::at_rest::{Epoch, FIRST_EPOCH};
-use keswick_machine::RootKeyInfo;
+use keswick_state_machine::RootKeyInfo;
 use serde::{Deserialize, Serialize};
 
 use crate::db::Tables;

@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use keswick_base::limits::DISK_FREE_BYTES_MIN;
-use keswick_machine::RootKeyInfo;
+use keswick_state_machine::RootKeyInfo;
 use tokio::time::Instant;
 
 use crate::StorageHandle;

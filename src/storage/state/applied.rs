@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use keswick_machine::{
+use keswick_state_machine::{
     Change, LoggedCommand, PolicyChanges, RecordId, Reply, State, VersionChanges,
 };
 use openraft::EntryPayload;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use keswick_base::tasks::published::Published;
 use keswick_base::version::VERSION;
-use keswick_machine::{
+use keswick_state_machine::{
     LoggedCommand, MinimumRelease, Op, PolicyChanges, Proposal, Reply, VersionChanges,
 };
 use openraft::storage::RaftStateMachine;

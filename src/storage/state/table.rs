@@ -1,7 +1,7 @@
 //! Storage format of the applied state, and the checks made when it is read. `storage::state::writer` decides which
 //! table is written, and when.
 
-use keswick_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
+use keswick_state_machine::{LoggedCommand, PolicyChanges, State, VersionChanges};
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +54,7 @@ pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
     for stored in table.scan_all() {
         let (id, value) = stored?;
         if id == POSITION {
-            let decoded = keswick_machine::codec::decode(&value);
+            let decoded = keswick_state_machine::codec::decode(&value);
             position = decoded.map_err(DbError::codec("the position of the state"))?;
         } else {
             tally.add(&id, &value);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use keswick_base::tasks::task;
-use keswick_machine::{LoggedCommand, State};
+use keswick_state_machine::{LoggedCommand, State};
 use openraft::StorageHelper;
 
 use super::*;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use keswick_machine::codec::{decode, encode};
+use keswick_state_machine::codec::{decode, encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

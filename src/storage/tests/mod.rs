@@ -21,7 +21,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::ClusterId;
-use keswick_machine::{Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion};
+use keswick_state_machine::{Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader};
 

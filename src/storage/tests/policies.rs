@@ -1,6 +1,6 @@
 //! Checks that watchers of policies and identities are notified of those changes, and of no others.
 
-use keswick_machine::{PolicyRecord, RecordId, RecordKind};
+use keswick_state_machine::{PolicyRecord, RecordId, RecordKind};
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! Checks that data from a newer version of this program is rejected by its version number, and left unchanged.
 
-use keswick_machine::MinimumRelease;
-use keswick_machine::codec::VERSION;
-use keswick_machine::level::supported;
+use keswick_state_machine::MinimumRelease;
+use keswick_state_machine::codec::VERSION;
+use keswick_state_machine::level::supported;
 
 use super::*;
 use crate::db::table::{Batch, Table};
@@ -165,8 +165,8 @@ async fn the_version_file_is_updated_before_newer_data_is_written() {
 #[cfg(debug_assertions)]
 async fn an_entry_from_a_newer_release_is_kept_and_halts_applying() {
     use keswick_base::tasks::task;
-    use keswick_machine::LoggedCommand;
-    use keswick_machine::level::TEST_ONLY_LEVEL;
+    use keswick_state_machine::LoggedCommand;
+    use keswick_state_machine::level::TEST_ONLY_LEVEL;
 
     let folder = tempfile::tempdir().expect("folder");
     let mut storage = open(folder.path());

@@ -6,9 +6,9 @@ use std::time::Duration;
 use keswick_base::os::atomic_file::parent_of;
 use keswick_client::Client;
 use keswick_config::ClusterConfig;
-use keswick_machine::level::TAKEOVER_RESTORES_LEVEL;
 use keswick_node::{RecoveryMode, former_directory, recover};
 use keswick_raft::RecoveryError;
+use keswick_state_machine::level::TAKEOVER_RESTORES_LEVEL;
 use keswick_storage::{DataDir, Departure};
 use keswick_wire::cluster::{ClusterStatus, JoinRequest, MemberStatus, MergeSummary};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use keswick_client::Client;
 use keswick_config::ClusterConfig;
-use keswick_machine::level::SITES_LEVEL;
 use keswick_node::{RecoveryMode, RecoveryPreview, recover};
+use keswick_state_machine::level::SITES_LEVEL;
 use keswick_storage::{DataDir, PreparedTakeover};
 use keswick_wire::cluster::ClusterStatus;
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use keswick_base::limits::CLAIMS_INTERVAL;
 use keswick_keystore::remote::{RecentlyDeletedNames, WasDeleted};
-use keswick_machine::{PendingKeyChange, RequestId, State};
+use keswick_state_machine::{PendingKeyChange, RequestId, State};
 use tokio::time::Instant;
 
 use super::CoordinatedKeyStore;
@@ -109,7 +109,7 @@ pub(super) async fn track_deletions<R: Replica>(
 
 #[cfg(test)]
 mod tests {
-    use keswick_machine::{Command, Op, Proposal, Reservation};
+    use keswick_state_machine::{Command, Op, Proposal, Reservation};
 
     use super::*;
     use crate::test_samples;

@@ -5,7 +5,7 @@ use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::{ChangeOutcome, RestoreMode};
 use keswick_keystore::versions::versions_unsupported;
-use keswick_machine::{KeyLocation, RequestId, State};
+use keswick_state_machine::{KeyLocation, RequestId, State};
 
 use super::CoordinatedKeyStore;
 use crate::error::{CLUSTER_STORE, unavailable};

@@ -7,7 +7,7 @@
 use keswick_base::name::KeyName;
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::rounds::other_spellings;
-use keswick_machine::{PendingKeyChange, State};
+use keswick_state_machine::{PendingKeyChange, State};
 use tokio::time::Instant;
 
 use super::CoordinatedKeyStore;

@@ -4,7 +4,7 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::conflict::{Conflict, is_refusal};
-use keswick_machine::{PendingKeyChange, RequestId, State};
+use keswick_state_machine::{PendingKeyChange, RequestId, State};
 use tokio::time::Instant;
 
 use super::{CLAIM_KIND, CoordinatedKeyStore, with_deadline};

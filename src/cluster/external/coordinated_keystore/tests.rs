@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicU64;
 
 use keswick_base::tasks::task;
 use keswick_keystore::testing::contract;
-use keswick_machine::{Op, Outcome};
+use keswick_state_machine::{Op, Outcome};
 use proptest::prelude::*;
 use tokio::task::JoinHandle;
 

@@ -1,7 +1,7 @@
 //! Follows descriptions, tags, aliases and the deletion protection through the lifecycle of a key.
 
 use keswick_keystore::command::AliasChange;
-use keswick_machine::{KeyAttributes, KeyEdit};
+use keswick_state_machine::{KeyAttributes, KeyEdit};
 
 use super::*;
 use crate::snapshot::restore::MergeConflict;

@@ -1,7 +1,7 @@
 //! Tests of opening snapshot files: only a complete one is accepted, and its operations restore the original state.
 
 use keswick_base::limits::BATCH_BYTES_MAX;
-use keswick_machine::image;
+use keswick_state_machine::image;
 
 use super::*;
 use crate::test_samples::{apply, backup, cluster, founded, root_key, rotate, sealed, seals};

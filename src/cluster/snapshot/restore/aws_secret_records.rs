@@ -4,7 +4,7 @@
 //! secrets that the clients have, and could make revoked secrets valid again.
 
 use keswick_crypto::aws_secret_record::{Salts, name_of, parse_name};
-use keswick_machine::State;
+use keswick_state_machine::State;
 
 use crate::keys::versions::decode_first_version;
 use crate::root_key::seals::{RecordSealer, SealError};

@@ -7,7 +7,7 @@ use std::io::BufReader;
 use std::path::Path;
 
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_machine::{State, VersionStage, WholeKey};
+use keswick_state_machine::{State, VersionStage, WholeKey};
 use keswick_wire::diagnosis::FormerSnapshot;
 
 use super::MergeConflict;

@@ -1,6 +1,6 @@
 //! Decides whether an older snapshot file may hold the only copy of something that the cluster has lost.
 
-use keswick_machine::{DeletedStage, RemovedKeyRecord, State};
+use keswick_state_machine::{DeletedStage, RemovedKeyRecord, State};
 
 use super::merge_plan::plan;
 use crate::root_key::seals::{RecordSealer, SealError};

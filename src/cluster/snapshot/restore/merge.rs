@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
-use keswick_machine::{Outcome, Proposal, Rejection, RestoreId, State};
 use keswick_raft::{ClusterError, ProposeError, request_id};
+use keswick_state_machine::{Outcome, Proposal, Rejection, RestoreId, State};
 
 use super::loss::loss_since;
 use super::merge_plan::{MergeConflict, Plan, Step, plan};

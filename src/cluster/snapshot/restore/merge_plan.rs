@@ -11,8 +11,8 @@ use keswick_base::limits::KEY_DELETED_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_machine::level::{KEY_MERGES_LEVEL, REMOVED_KEY_RULES_LEVEL};
-use keswick_machine::{
+use keswick_state_machine::level::{KEY_MERGES_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_state_machine::{
     DeletedStage, KEY_PREDECESSORS_MAX, KeyRecord, KeySettings, MergedKey, MergedRecord, NamedKeys,
     Op, RemovedKey, RemovedKeyRecord, RequestId, Schedule, Sealed, SealedVersion, State,
     VersionRecord, VersionStage, WholeKey,

@@ -3,8 +3,8 @@
 //! That key only derives the secrets of AWS KMS clients. While the cluster has nothing else, no data depends on it.
 
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
-use keswick_machine::{KeyRecord, Op, Proposal, RecordCounts, State};
 use keswick_raft::{ProposeError, new_proposals};
+use keswick_state_machine::{KeyRecord, Op, Proposal, RecordCounts, State};
 
 use crate::keys::versions::decode_first_version;
 use crate::root_key::seals::RecordSealer;

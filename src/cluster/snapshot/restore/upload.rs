@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 
 use keswick_base::limits::SNAPSHOT_BYTES_MAX;
 use keswick_base::os::free_space::free_bytes;
-use keswick_machine::RestoreId;
+use keswick_state_machine::RestoreId;
 use tokio::time::Instant;
 
 use crate::limits::DATA_DISK_RESERVE_BYTES;

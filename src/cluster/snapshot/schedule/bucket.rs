@@ -7,7 +7,7 @@ use std::sync::Arc;
 use keswick_crypto::at_rest::Keyring;
 use keswick_http_client::RemoteError;
 use keswick_keystore::bucket::{Bucket, ObjectEncryption, ObjectWriter};
-use keswick_machine::State;
+use keswick_state_machine::State;
 use keswick_wire::diagnosis::SnapshotState;
 use tokio::runtime::Handle;
 

@@ -17,7 +17,7 @@ use keswick_base::os::atomic_file::sync_directory;
 use keswick_base::os::free_space::free_bytes;
 use keswick_crypto::at_rest::Keyring;
 use keswick_keystore::bucket::ObjectEncryption;
-use keswick_machine::State;
+use keswick_state_machine::State;
 use keswick_storage::NodeId;
 use keswick_wire::diagnosis::SnapshotState;
 

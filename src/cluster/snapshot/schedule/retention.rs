@@ -10,7 +10,7 @@ use jiff::tz::Offset;
 use keswick_base::os::os_error;
 use keswick_crypto::at_rest::{ClusterId, RootKeyId};
 use keswick_keystore::bucket::ObjectEncryption;
-use keswick_machine::State;
+use keswick_state_machine::State;
 use keswick_wire::diagnosis::{BucketEncryption, SnapshotFile, SnapshotState};
 
 use super::storage::{SnapshotStorage, StorageError};

@@ -5,7 +5,7 @@ use std::io;
 
 use keswick_base::os::os_error;
 use keswick_keystore::bucket::ObjectEncryption;
-use keswick_machine::State;
+use keswick_state_machine::State;
 use keswick_wire::diagnosis::SnapshotState;
 
 use crate::root_key::seals::RecordSealer;

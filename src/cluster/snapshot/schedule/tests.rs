@@ -10,8 +10,8 @@ use keswick_base::limits::CLUSTER_RESPONSES_MAX;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::bucket::ObjectEncryption;
 use keswick_keystore::testing::memory_bucket::MemoryBucket;
-use keswick_machine::level::supported;
-use keswick_machine::{KeyEdit, KeyRecord, Op, SealedVersion};
+use keswick_state_machine::level::supported;
+use keswick_state_machine::{KeyEdit, KeyRecord, Op, SealedVersion};
 use tempfile::TempDir;
 
 use super::*;

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use keswick_base::tasks::exit::ActorExitGuard;
-use keswick_machine::{Command, Op, Outcome, Proposal};
+use keswick_state_machine::{Command, Op, Outcome, Proposal};
 use keswick_storage::test_voter::FakeVoter;
 use keswick_storage::{DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Storage, Vote};
 

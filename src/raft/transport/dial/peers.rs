@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use keswick_crypto::at_rest::ClusterId;
-use keswick_machine::{Command, Reply, codec};
+use keswick_state_machine::{Command, Reply, codec};
 use keswick_storage::{LogId, Member, NodeId};
 use keswick_wire::diagnosis::{NodeReport, ReportScope};
 use tokio::time::Instant;

@@ -76,7 +76,7 @@ pub(super) fn without_committed_entries(
 
 #[cfg(test)]
 mod tests {
-    use keswick_machine::{Command, Op, Proposal};
+    use keswick_state_machine::{Command, Op, Proposal};
     use keswick_storage::Vote;
     use openraft::{CommittedLeaderId, Entry, EntryPayload};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use keswick_base::limits::MEMBERSHIP_TIMEOUT;
 use keswick_base::name::is_valid_name;
-use keswick_machine::{LoggedCommand, Reply, codec};
+use keswick_state_machine::{LoggedCommand, Reply, codec};
 use keswick_wire::diagnosis::ReportScope;
 use tonic::{Request, Response, Status};
 use tracing::Instrument as _;

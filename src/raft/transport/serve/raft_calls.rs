@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use keswick_base::log_throttle::LogThrottle;
 use keswick_base::version::VERSION;
-use keswick_machine::LoggedCommand;
-use keswick_machine::codec::CodecError;
+use keswick_state_machine::LoggedCommand;
+use keswick_state_machine::codec::CodecError;
 use keswick_storage::{Entry, LogId, NodeId, TypeConfig};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keswick_machine::{Command, Op, Proposal};
+use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{
     Entry, LeaderHistory, LogId, Member, NodeId, SnapshotMeta, StoredMembership, Vote,
 };

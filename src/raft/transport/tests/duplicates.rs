@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::ClusterId;
-use keswick_machine::{Command, KeyRecord, Op, Outcome, Proposal, RootKeyInfo, SealedVersion};
+use keswick_state_machine::{
+    Command, KeyRecord, Op, Outcome, Proposal, RootKeyInfo, SealedVersion,
+};
 use keswick_storage::{
     DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Snapshot, TypeConfig, Vote,
 };

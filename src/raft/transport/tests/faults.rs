@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::tasks::task;
-use keswick_machine::Command;
+use keswick_state_machine::Command;
 use keswick_storage::{TypeConfig, Vote};
 use openraft::error::RPCError;
 use openraft::network::{RaftNetwork as _, RaftNetworkFactory as _};

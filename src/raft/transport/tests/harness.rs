@@ -10,7 +10,7 @@ use std::time::Duration;
 use keswick_base::secret::Key256;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_machine::{Command, Op, Proposal};
+use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{
     DiskHooks, LogId, Member, NodeId, NoopDiskHooks, Storage, StorageHandle, TypeConfig,
 };

@@ -1,7 +1,7 @@
 //! Tests which entries a new leader sends before it knows how much of its log a member has.
 
 use keswick_base::limits::APPEND_BYTES_MAX;
-use keswick_machine::{Command, Op, Proposal};
+use keswick_state_machine::{Command, Op, Proposal};
 use keswick_storage::{LogId, TypeConfig, Vote};
 use openraft::error::RPCError;
 use openraft::network::RaftNetwork as _;

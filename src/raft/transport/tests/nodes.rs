@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_base::tasks::task;
-use keswick_machine::Command;
+use keswick_state_machine::Command;
 use keswick_storage::{TypeConfig, Vote};
 use openraft::error::{RPCError, Unreachable};
 use openraft::network::RaftNetwork as _;

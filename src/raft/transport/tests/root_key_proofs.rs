@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use keswick_base::secret::Key256;
 use keswick_crypto::at_rest::{ClusterId, FIRST_EPOCH, Keyring, RootKey};
-use keswick_machine::level::ROOT_KEY_PROOFS_LEVEL;
-use keswick_machine::{Command, Op, Proposal, RootKeyInfo};
+use keswick_state_machine::level::ROOT_KEY_PROOFS_LEVEL;
+use keswick_state_machine::{Command, Op, Proposal, RootKeyInfo};
 use keswick_storage::{Entry, LogId, Vote};
 use openraft::network::RaftNetwork as _;
 use openraft::raft::AppendEntriesRequest;

@@ -2,8 +2,8 @@
 
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::ClusterId;
-use keswick_machine::level::KEY_VERSIONS_LEVEL;
-use keswick_machine::{
+use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
+use keswick_state_machine::{
     Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion, VersionRecord, VersionStage,
 };
 use openraft::CommittedLeaderId;

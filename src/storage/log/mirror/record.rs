@@ -2,7 +2,7 @@
 
 use std::io;
 
-use keswick_machine::codec;
+use keswick_state_machine::codec;
 use sha2::{Digest, Sha256};
 
 use crate::types::Vote;

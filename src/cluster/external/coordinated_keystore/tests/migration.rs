@@ -4,9 +4,9 @@
 use keswick_base::tasks::task;
 use keswick_keystore::command::{Change, Deleted, KeyCommand, PurgePrecondition, RestoreMode};
 use keswick_keystore::testing::memory::Rotate as _;
-use keswick_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
-use keswick_machine::{KeyLocation, MigrationStep};
 use keswick_raft::request_id;
+use keswick_state_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
+use keswick_state_machine::{KeyLocation, MigrationStep};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

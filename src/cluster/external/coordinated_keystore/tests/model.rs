@@ -17,8 +17,8 @@ use keswick_keystore::{
     Extension, KeyStore, KeystoreGuarantees, Page, StoreDescription, StoreError, StoreFuture,
     listing,
 };
-use keswick_machine::{Command, Op, Outcome, Proposal, RequestId, State};
 use keswick_raft::{ClusterError, ProposeError};
+use keswick_state_machine::{Command, Op, Outcome, Proposal, RequestId, State};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
