@@ -63,8 +63,8 @@ async fn replace_secrets(run: &TestDirectory, ports: &[u16]) -> (AwsClient, AwsC
     assert_eq!(accepted(&old, ports).await, all);
 
     change(run, ports[0], &["--keep-old", "0s"]).expect("ended");
-    let revived = change(run, ports[0], &["--keep-old", "1h"]).expect_err("refused");
-    assert!(revived.contains("stay invalid"), "{revived}");
+    let restored = change(run, ports[0], &["--keep-old", "1h"]).expect_err("refused");
+    assert!(restored.contains("stay invalid"), "{restored}");
     let admin = ClientSettings::named(ports[0], "admin");
     let path = "/v1/key/delete/aws-kms-clients--aws-secrets-1";
     assert_eq!(send(&admin, "DELETE", path, &Value::Null).await.status, 409);

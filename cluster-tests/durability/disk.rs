@@ -120,8 +120,8 @@ async fn a_node_with_a_cluster_id_waits_for_its_volume_or_the_bootstrap_command(
     node.start();
     node.server().until_logged(&["mount the volumes"]);
     assert_eq!(node.call("PUT", "/v1/key/create/app").await.status, 503);
-    let founded = node.kes(&["cluster", "bootstrap", "-k"]);
-    assert!(founded.status.success(), "{founded:?}");
+    let bootstrapped = node.kes(&["cluster", "bootstrap", "-k"]);
+    assert!(bootstrapped.status.success(), "{bootstrapped:?}");
     assert_eq!(hmac(node, "app").await.0, 404);
     let repeated = node.call("POST", "/v1/cluster/bootstrap").await;
     assert_eq!(repeated.status, 409, "{}", repeated.text());

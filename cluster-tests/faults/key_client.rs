@@ -196,7 +196,7 @@ fn kes_change(group: &KeyGroup, name: &str, step: Step) -> Request {
         Step::Setting(_, SettingChange::RotateEvery(hours)) => {
             ("schedule", json!({ "every_hours": hours }))
         }
-        Step::Erase(_, version) => ("purge", json!({ "version": version })),
+        Step::PurgeVersion(_, version) => ("purge", json!({ "version": version })),
         Step::Restore(_, _, RestoreMode::OriginalName) => ("restore", json!({ "id": id })),
         Step::Restore(_, _, RestoreMode::As(to)) => {
             ("restore", json!({"id": id, "as": group.name(to)}))

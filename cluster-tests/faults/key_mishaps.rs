@@ -34,7 +34,7 @@ const VERSION_PURGE: (&[Step], &[Step]) = (
         Step::Rotate("a"),
         Step::Version("a", 1, VersionChange::Disable),
         Step::Version("a", 1, VersionChange::Remove),
-        Step::Erase("a", 1),
+        Step::PurgeVersion("a", 1),
     ],
     &[
         Step::Version("a", 1, VersionChange::Restore),

@@ -81,9 +81,9 @@ impl KeyGroup {
             let percent = match step {
                 _ if step.changed_name().is_none() => 0,
                 _ if !self.is_valid(step) => 1,
-                Step::Purge(..) | Step::Erase(..) | Step::Version(_, _, VersionChange::Remove) => {
-                    100
-                }
+                Step::Purge(..)
+                | Step::PurgeVersion(..)
+                | Step::Version(_, _, VersionChange::Remove) => 100,
                 Step::Restore(..) | Step::Version(..) | Step::AddAgain(..) => 40,
                 _ => 15,
             };
@@ -107,7 +107,7 @@ impl KeyGroup {
     pub(crate) fn purge_after(&self, step: Step) -> Option<Step> {
         let purge = match step {
             Step::Delete(of) => Step::Purge(of, self.removed_uids(of).len()),
-            Step::Version(of, number, VersionChange::Remove) => Step::Erase(of, number),
+            Step::Version(of, number, VersionChange::Remove) => Step::PurgeVersion(of, number),
             _ => return None,
         };
         self.is_valid(step).then_some(purge)
@@ -158,7 +158,7 @@ impl KeyGroup {
             }
             // A purge is rejected while a member may still use the key.
             ChangeResult::Rejected(message) => {
-                let is_purge = matches!(step, Step::Purge(..) | Step::Erase(..));
+                let is_purge = matches!(step, Step::Purge(..) | Step::PurgeVersion(..));
                 expected != StepResult::Done || (is_purge && message.contains("member"))
             }
             ChangeResult::Unknown => {

@@ -120,7 +120,7 @@ fn change_and_check(cluster: &mut Cluster, node: usize, group: &mut KeyGroup, st
     if let Some(of) = group.usable_key_after(step) {
         encrypt(cluster, node, group, of);
     }
-    if matches!(step, Step::Purge(..) | Step::Erase(..)) {
+    if matches!(step, Step::Purge(..) | Step::PurgeVersion(..)) {
         count("key lifecycle: purges");
         look_for_purged_versions(cluster, group);
     }

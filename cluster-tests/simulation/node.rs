@@ -261,7 +261,7 @@ impl Program {
             keyring: seals.keyring(),
             root_keys: root_key_ids.clone(),
             can_migrate: Published::new(false),
-            found: Arc::new(move || founder.founding_op(false)),
+            found: Arc::new(move || founder.bootstrap_op(false)),
         };
         let (failure, mut has_failed) = watch::channel(false);
         let guard = move |component| {

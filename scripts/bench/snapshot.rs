@@ -54,7 +54,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     };
     let seals = RecordSealer::new(keyring()?);
     let mut state = State::default();
-    apply(&mut state, 1, seals.founding_op(false)?)?;
+    apply(&mut state, 1, seals.bootstrap_op(false)?)?;
     let level = supported();
     apply(&mut state, 2, Op::RaiseLevel { level })?;
     for number in 0..args.keys {

@@ -87,7 +87,7 @@ pub const CLUSTER_KEYS_MAX: usize = 1_000_000;
 
 /// Maximum number of removed (deleted but restorable) keys per name. A health check may create and delete the same key
 /// every minute.
-pub const KEY_DELETED_MAX: usize = 100;
+pub const KEY_REMOVED_MAX: usize = 100;
 
 /// Highest allowed key version number. All versions are loaded when a key is used, and their metadata must fit into one
 /// response.

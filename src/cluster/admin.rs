@@ -74,7 +74,7 @@ pub enum Health {
 /// Status of the cluster as this node sees it.
 #[derive(Clone, Debug)]
 pub struct ClusterStatusView {
-    /// ID of the cluster, or `None` until the cluster is founded.
+    /// ID of the cluster, or `None` until the cluster is bootstrapped.
     pub cluster_id: Option<ClusterId>,
     /// Name of this node.
     pub node: String,
@@ -228,7 +228,7 @@ impl ClusterAdmin {
         (&self.raft.local().settings().name, self.raft.local().view())
     }
 
-    /// Returns the ID of the cluster, or `None` if the cluster is not founded or its keys are in an external keystore,
+    /// Returns the ID of the cluster, or `None` if the cluster is not bootstrapped or its keys are in an external keystore,
     /// which other clusters may use too.
     ///
     /// Hot path.
@@ -342,7 +342,7 @@ impl ClusterAdmin {
             complete_as_of: self.complete_as_of(),
             // Different settings don't make the cluster degraded, because they also occur during a rolling restart.
             problem: problem
-                .or_else(|| self.raft.founding().bootstrap_wait_reason())
+                .or_else(|| self.raft.bootstrapper().bootstrap_wait_reason())
                 .or_else(|| self.raft.reads().read_deadline_warning())
                 .or_else(|| self.raft.members().settings_difference())
                 .or_else(|| key_limit_warning(state.counts().keys)),
@@ -355,7 +355,7 @@ impl ClusterAdmin {
     ///
     /// [`MembershipError`] unless all initial members respond and have no data.
     pub async fn bootstrap(&self) -> Result<(), MembershipError> {
-        self.raft.founding().bootstrap().await
+        self.raft.bootstrapper().bootstrap().await
     }
 
     /// Adds the new node at `address` to the cluster, under the given `name`.

@@ -33,7 +33,7 @@ pub(crate) fn propose_error(error: ProposeError) -> StoreError {
             unavailable(ClusterError::Restoring)
         }
         ProposeError::Rejected(Rejection::AwaitsMerge) => awaits_merge(),
-        ProposeError::Rejected(Rejection::NotFounded) => unavailable(ClusterError::NotMember),
+        ProposeError::Rejected(Rejection::NotBootstrapped) => unavailable(ClusterError::NotMember),
         ProposeError::Rejected(Rejection::OtherPlace) => {
             cluster_unavailable(KeyLocationMismatch::Moved)
         }

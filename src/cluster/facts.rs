@@ -12,7 +12,7 @@ use keswick_wire::diagnosis::{
 };
 
 use crate::admin::ClusterAdmin;
-use crate::keys::removed_keys::deleted_keys_newest_first;
+use crate::keys::removed_keys::removed_keys_newest_first;
 
 impl ClusterAdmin {
     /// Returns the facts about this node as a member of its cluster.
@@ -101,7 +101,7 @@ impl ClusterAdmin {
 
     /// Returns why this node is not a member yet. Returns `None` if it is one, or has only just started to wait.
     pub fn bootstrap_wait_reason(&self) -> Option<String> {
-        self.raft().founding().bootstrap_wait_reason()
+        self.raft().bootstrapper().bootstrap_wait_reason()
     }
 
     /// Returns whether this node's disk is too full to accept changes.
@@ -122,7 +122,7 @@ impl ClusterAdmin {
         let removed = self
             .raft()
             .local()
-            .with_state(|state| deleted_keys_newest_first(state, name));
+            .with_state(|state| removed_keys_newest_first(state, name));
         removed
             .iter()
             .find_map(|key| Some((key.deleted_at, key.hours?)))

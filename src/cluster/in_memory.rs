@@ -63,7 +63,7 @@ impl InMemoryKeyStore {
         let seals = RecordSealer::new(Keyring::new(vec![RootKey::generate()?])?);
         let replica = SingleReplica::default();
         let level = supported();
-        for op in [seals.founding_op(false)?, Op::RaiseLevel { level }] {
+        for op in [seals.bootstrap_op(false)?, Op::RaiseLevel { level }] {
             replica.apply(request_id()?, op)?;
         }
         let store = RaftKeyStore::new(replica, Arc::new(seals));

@@ -62,7 +62,7 @@ impl ClusterAdmin {
     /// Returns this node's phase (whether it can serve keys), or `None` if that depends on a quorum check.
     fn phase_without_quorum_check(&self) -> Option<Phase> {
         let raft = self.raft();
-        let (is_founded, is_restoring, is_open) = raft.local().with_state(|state| {
+        let (is_bootstrapped, is_restoring, is_open) = raft.local().with_state(|state| {
             (
                 state.cluster_id().is_some(),
                 state.restore_in_progress().is_some(),
@@ -72,7 +72,7 @@ impl ClusterAdmin {
         match () {
             () if raft.recovery().is_excluded() => Some(Phase::Excluded),
             () if raft.recovery().is_removed() => Some(Phase::Removed),
-            () if !is_founded || !raft.local().view().is_member() => Some(Phase::Starting),
+            () if !is_bootstrapped || !raft.local().view().is_member() => Some(Phase::Starting),
             () if is_restoring => Some(Phase::Restoring),
             () if raft.local().is_outdated() => Some(Phase::Outdated),
             () if !is_open => Some(Phase::Sealed),

@@ -84,7 +84,7 @@ impl From<ProposeError> for PolicyChangeError {
             ProposeError::Rejected(Rejection::RestoreInProgress) => {
                 Self::Propose(ClusterError::Restoring.into())
             }
-            ProposeError::Rejected(Rejection::NotFounded) => {
+            ProposeError::Rejected(Rejection::NotBootstrapped) => {
                 Self::Propose(ClusterError::NotMember.into())
             }
             error => Self::Propose(error),
@@ -427,7 +427,7 @@ fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
         RecordKind::Identity => Some(identity_change(name, state.identity(name))),
         RecordKind::Header
         | RecordKind::Key
-        | RecordKind::Reservation
+        | RecordKind::ClaimRecord
         | RecordKind::Answer
         | RecordKind::Member
         | RecordKind::Essential
@@ -436,7 +436,7 @@ fn change_of(state: &State, id: &RecordId) -> Option<ReplicatedChange> {
         | RecordKind::Settings
         | RecordKind::Use
         | RecordKind::Deleted
-        | RecordKind::DeletedVersion
+        | RecordKind::RemovedVersion
         | RecordKind::Attributes => None,
     }
 }

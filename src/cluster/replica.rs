@@ -46,7 +46,7 @@ pub trait Replica: Send + Sync + 'static {
     /// Waits until this node has applied everything that the leader has committed. See [`keswick_raft::Reads::read_barrier`].
     fn read_barrier(&self) -> impl Future<Output = Result<(), ClusterError>> + Send;
 
-    /// Waits until a cluster that has just been founded has its feature level. See [`keswick_raft::FeatureLevels::until_first_level`].
+    /// Waits until a cluster that has just been bootstrapped has its feature level. See [`keswick_raft::FeatureLevels::until_first_level`].
     fn until_first_level(&self) -> impl Future<Output = Result<(), ClusterError>> + Send {
         std::future::ready(Ok(()))
     }

@@ -6,8 +6,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::secret::{Key256, SecretBytes};
 use keswick_crypto::at_rest::{Keyring, RootKey, Sealer};
 use keswick_raft::request_id;
-use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
-use keswick_state_machine::level::supported;
+use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, supported};
 use keswick_state_machine::{
     AssignmentRecord, Command, KeyRecord, Op, Outcome, PolicyRecord, Proposal, Sealed,
     SealedVersion, State, VersionRecord, VersionStage, image,
@@ -39,15 +38,19 @@ pub(crate) fn apply(state: &mut State, request_id: u128, op: Op) {
 }
 
 /// Returns the state of a newly initialized, empty cluster.
-pub(crate) fn founded(seals: &RecordSealer) -> State {
+pub(crate) fn bootstrapped(seals: &RecordSealer) -> State {
     let mut state = State::default();
-    apply(&mut state, 1, seals.founding_op(false).expect("a proposal"));
+    apply(
+        &mut state,
+        1,
+        seals.bootstrap_op(false).expect("a proposal"),
+    );
     state
 }
 
 /// Returns the state of a cluster with one policy, one identity, and `keys` keys of `bytes` bytes each.
 pub(crate) fn cluster(seals: &RecordSealer, keys: u32, bytes: usize) -> State {
-    let mut state = founded(seals);
+    let mut state = bootstrapped(seals);
     for number in 0..keys {
         let name = format!("key-{number}");
         let sealed = seals.seal(&state, "key", &name, &vec![7; bytes]);

@@ -104,7 +104,7 @@ impl VersionedKey {
 
     /// Merges the removed key `other` into this key, so that its ciphertexts can be decrypted. If `gives_hmac` is set,
     /// HMACs are computed with `other` from now on.
-    pub fn add_deleted(&mut self, other: Self, gives_hmac: bool) {
+    pub fn add_removed(&mut self, other: Self, gives_hmac: bool) {
         if gives_hmac {
             self.hmac_of = Some(self.added.len());
         }

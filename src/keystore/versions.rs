@@ -185,7 +185,7 @@ impl StoredKey {
             }
         }
         for (added, gives_hmac) in &self.added {
-            key.add_deleted(added.decode()?, *gives_hmac);
+            key.add_removed(added.decode()?, *gives_hmac);
         }
         if self.is_disabled {
             key.disable();

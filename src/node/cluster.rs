@@ -165,7 +165,7 @@ impl RunningCluster {
         let keys_elsewhere = external.is_some();
         check_key_location(&state, keys_elsewhere, can_migrate)?;
         let founder = Arc::clone(&seals);
-        let found = Arc::new(move || founder.founding_op(keys_elsewhere));
+        let found = Arc::new(move || founder.bootstrap_op(keys_elsewhere));
         let root_keys = Published::new(ids(&seals.keyring()));
         let can_migrate_seen = Published::new(can_migrate);
         let authority_seeds = join_secrets.authority_seeds(&seals.keyring());
@@ -191,7 +191,7 @@ impl RunningCluster {
             .await
             .map_err(|error| NodeError::Cluster(error.to_string()))?;
         if is_alone && !awaits_volume {
-            node.until_founded().await;
+            node.until_bootstrapped().await;
         }
         let running = Self {
             snapshots: SnapshotTask::start(

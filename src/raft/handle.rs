@@ -7,7 +7,7 @@ use crate::levels::FeatureLevels;
 use crate::local_node::LocalNode;
 use crate::members::Members;
 use crate::membership::Membership;
-use crate::membership::founding::Founding;
+use crate::membership::bootstrapper::Bootstrapper;
 use crate::recovery::Recovery;
 use crate::requests::propose::Writes;
 use crate::requests::reads::Reads;
@@ -32,7 +32,7 @@ pub(crate) struct Components {
     pub(crate) levels: Arc<FeatureLevels>,
     pub(crate) old_records: Arc<OldRecords>,
     pub(crate) root_keys: Arc<RootKeys>,
-    pub(crate) founding: Arc<Founding>,
+    pub(crate) bootstrapper: Arc<Bootstrapper>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) status_sources: StatusSources,
 }
@@ -92,9 +92,9 @@ impl RaftHandle {
         &self.0.root_keys
     }
 
-    /// Returns the component that founds a cluster.
-    pub fn founding(&self) -> &Arc<Founding> {
-        &self.0.founding
+    /// Returns the component that bootstraps a cluster.
+    pub fn bootstrapper(&self) -> &Arc<Bootstrapper> {
+        &self.0.bootstrapper
     }
 
     /// Returns the component that changes the members.

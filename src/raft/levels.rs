@@ -7,10 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keswick_state_machine::Outcome;
-use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
-use keswick_state_machine::level::{Level, supported};
-use keswick_state_machine::{MinimumRelease, Op};
+use keswick_state_machine::level::{Level, MEMBER_RECORDS_LEVEL, supported};
+use keswick_state_machine::{MinimumRelease, Op, Outcome};
 use tokio::time::Instant;
 
 use crate::election::Elections;
@@ -43,7 +41,7 @@ const NEVER: Duration = Duration::from_secs(u64::MAX);
 pub(crate) struct LevelSupport {
     /// Highest supported level.
     pub(crate) level: Level,
-    /// How long the node has supported this level. Longer than any delay if the node founded the cluster with it.
+    /// How long the node has supported this level. Longer than any delay if the node bootstrapped the cluster with it.
     pub(crate) age: Duration,
     /// The node's `cluster.raise_level_after`, or [`NEVER`]. Zero if the node doesn't report it.
     pub(crate) delay: Duration,
@@ -110,7 +108,7 @@ impl FeatureLevelTracker {
     }
 
     /// Records that this process took part in founding the cluster, so the level can be raised without a delay.
-    pub(crate) fn record_founding(&self) {
+    pub(crate) fn record_bootstrap(&self) {
         self.is_new.store(true, Ordering::Relaxed);
     }
 
@@ -237,7 +235,7 @@ impl FeatureLevels {
         })
     }
 
-    /// Waits until a cluster that has just been founded has its feature level. Returns immediately in other clusters.
+    /// Waits until a cluster that has just been bootstrapped has its feature level. Returns immediately in other clusters.
     ///
     /// Without the level, the cluster would reject rotations and restores, and deletions would be final.
     ///
@@ -448,7 +446,7 @@ mod tests {
         };
         let settings = [Some(Duration::ZERO), Some(2 * HOUR), None];
         assert_eq!(settings.map(with_other), [Some(HOUR), Some(2 * HOUR), None]);
-        own.record_founding();
+        own.record_bootstrap();
         let immediately = Some(Duration::ZERO);
         assert_eq!(settings.map(with_other), [immediately, immediately, None]);
     }
@@ -457,7 +455,7 @@ mod tests {
     fn a_restarted_founder_does_not_wait_for_a_founder_that_still_runs() {
         let restarted = FeatureLevelTracker::new(Duration::MAX, Some(HOUR));
         let running = FeatureLevelTracker::new(Duration::ZERO, Some(HOUR));
-        running.record_founding();
+        running.record_bootstrap();
         let others = others(&[Some(running.support())]);
         let delay = restarted.raise_delay(&others);
         let next = next_level(0, restarted.support(), &others, delay);
@@ -468,10 +466,10 @@ mod tests {
     fn a_new_cluster_raises_its_level_immediately_unless_disabled() {
         let levels = FeatureLevelTracker::new(Duration::ZERO, Some(HOUR));
         assert_eq!(levels.raise_delay(&[]), Some(HOUR));
-        levels.record_founding();
+        levels.record_bootstrap();
         assert_eq!(levels.raise_delay(&[]), Some(Duration::ZERO));
         let held = FeatureLevelTracker::new(Duration::ZERO, None);
-        held.record_founding();
+        held.record_bootstrap();
         assert_eq!(held.raise_delay(&[]), None);
     }
 }

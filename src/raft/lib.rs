@@ -42,8 +42,8 @@ pub use members::snapshot_status::SnapshotStatus;
 pub use members::survey::MemberObjection;
 pub use members::withdrawals::Withdrawal;
 pub use membership::Membership;
+pub use membership::bootstrapper::Bootstrapper;
 pub use membership::changes::MembershipError;
-pub use membership::founding::Founding;
 pub use recovery::Recovery;
 pub use recovery::single_node::{
     MemberAccess, RecoveryError, RecoveryObjection, RejectingMember, StoredClusterInfo, Survivors,

@@ -62,7 +62,7 @@ pub(crate) struct NodeDescription {
     pub renews_database: bool,
     /// Names of peers that the node has found to belong to a second cluster with the same ID.
     pub duplicates: Vec<String>,
-    /// Whether the node's configuration names a cluster, so that no new cluster may be founded with it.
+    /// Whether the node's configuration names a cluster, so that no new cluster may be bootstrapped with it.
     pub expects_cluster: bool,
     /// Whether the node rejects the leader, because it has committed log entries that the leader lacks.
     pub rejects_leader: bool,

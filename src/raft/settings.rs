@@ -25,7 +25,7 @@ pub struct Settings {
     pub cluster_address: String,
     /// URL at which clients reach this node. May be empty.
     pub api_address: String,
-    /// ID of the cluster that this node belongs to, if it is configured. No new cluster is then founded with this node.
+    /// ID of the cluster that this node belongs to, if it is configured. No new cluster is then bootstrapped with this node.
     pub cluster_id: Option<ClusterId>,
     /// A former data directory next to the current one. It prevents the founding of a new cluster, like `cluster_id`.
     pub former_directory: Option<PathBuf>,

@@ -10,8 +10,7 @@ use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
-use keswick_storage::Departure;
-use keswick_storage::{OpenError, Storage, StorageHandle};
+use keswick_storage::{Departure, OpenError, Storage, StorageHandle};
 use openraft::storage::RaftLogStorage as _;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
@@ -31,7 +30,7 @@ use crate::members::Members;
 use crate::members::records::MemberRecorder;
 use crate::members::settings::watch_members;
 use crate::membership::Membership;
-use crate::membership::founding::{Founding, FoundingOpFn, join_or_found_cluster};
+use crate::membership::bootstrapper::{BootstrapOpFn, Bootstrapper, join_or_bootstrap_cluster};
 use crate::membership::joint_consensus::finish_membership_changes;
 use crate::peers::PeerClient;
 use crate::recovery::Recovery;
@@ -153,8 +152,8 @@ pub struct RaftNodeParts {
     pub root_keys: Published<Vec<RootKeyId>>,
     /// Whether the node can take part in a key migration.
     pub can_migrate: Published<bool>,
-    /// Builds the operation that founds the cluster.
-    pub found: FoundingOpFn,
+    /// Builds the operation that bootstraps the cluster.
+    pub found: BootstrapOpFn,
 }
 
 impl ClusterNode {
@@ -288,7 +287,9 @@ impl ClusterNode {
         let root_keys = RootKeys::new(&local, &members, &reads, tls.clone(), root_keys);
         let node = RaftHandle::new(Components {
             old_records: OldRecords::new(&local, &members, &elections, &recovery),
-            founding: Founding::new(&local, &elections, &writes, &levels, &root_keys, peers),
+            bootstrapper: Bootstrapper::new(
+                &local, &elections, &writes, &levels, &root_keys, peers,
+            ),
             membership: Membership::new(
                 &local, &members, &elections, &recovery, &reads, &records, dialer,
             ),
@@ -328,7 +329,7 @@ impl ClusterNode {
             task::spawn_on(runtime, tls.clone().keep_renewed()),
             task::spawn_on(
                 runtime,
-                join_or_found_cluster(node.founding().clone(), found, was_empty),
+                join_or_bootstrap_cluster(node.bootstrapper().clone(), found, was_empty),
             ),
             task::spawn_on(runtime, monitor_disk_space(node.elections().clone())),
             task::spawn_on(runtime, manage_feature_level(node.levels().clone())),
@@ -377,8 +378,8 @@ impl ClusterNode {
 
     /// Waits until the cluster has an ID and an up-to-date leader, for at most [`PROPOSE_TIMEOUT`]. A single-node
     /// cluster gets both immediately, and is thus ready when it starts serving.
-    pub async fn until_founded(&self) {
-        let founded = async {
+    pub async fn until_bootstrapped(&self) {
+        let bootstrapped = async {
             while self.handle.local().view().leader.is_none()
                 || self.handle.local().contact_age().is_none()
                 || self
@@ -390,7 +391,7 @@ impl ClusterNode {
             }
         };
         // Ignore a timeout: the node starts anyway, and responds with 503.
-        let _ = tokio::time::timeout(PROPOSE_TIMEOUT, founded).await;
+        let _ = tokio::time::timeout(PROPOSE_TIMEOUT, bootstrapped).await;
     }
 
     /// Returns the handle through which other modules use Raft.

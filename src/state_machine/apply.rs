@@ -12,7 +12,7 @@ use keswick_crypto::at_rest::{ClusterId, Epoch, FIRST_EPOCH};
 use crate::codec;
 use crate::command::{Command, Op, Proposal, RequestId, RestoreId};
 use crate::keys::attributes::KeyAttributes;
-use crate::keys::deleted_keys::{DeletedVersion, RemovedKeyRecord};
+use crate::keys::removed_keys::{RemovedKeyRecord, RemovedVersion};
 use crate::keys::settings::{KeySettings, SettingChange};
 use crate::keys::uses::LastUse;
 use crate::level::Level;
@@ -71,7 +71,7 @@ impl Batch<'_> {
 
     fn perform(&mut self, id: RequestId, op: &Op) -> Result<Outcome, Rejection> {
         match op {
-            Op::Found {
+            Op::Bootstrap {
                 cluster_id,
                 root,
                 keys_elsewhere,
@@ -95,22 +95,22 @@ impl Batch<'_> {
                 sealed,
             } => self.reseal(name, *version, expected, sealed),
             Op::EndRootRotation { epoch } => self.end_rotation(*epoch),
-            Op::Reserve { name, reservation } => self.reserve(id, name, reservation),
-            Op::Release { name, holder } => self.release(name, *holder),
-            Op::TakeOver { name, holder } => self.take_over(id, name, *holder),
-            Op::ResealReservation {
+            Op::AcquireClaim { name, claim_record } => self.acquire_claim(id, name, claim_record),
+            Op::ReleaseClaim { name, holder } => self.release(name, *holder),
+            Op::TakeOverClaim { name, holder } => self.take_over(id, name, *holder),
+            Op::ResealClaim {
                 name,
                 expected,
                 sealed,
-            } => self.reseal_reservation(name, expected, sealed),
+            } => self.reseal_claim(name, expected, sealed),
             Op::BeginRestore {
                 restore_id,
                 cluster_id,
                 roots,
             } => self.begin_restore(*restore_id, *cluster_id, roots),
-            Op::RestoreKey { name, record, .. } => self.restore_key(name, record),
-            Op::RestorePolicy { name, policy, .. } => self.put_policy(name, policy),
-            Op::RestoreIdentity {
+            Op::LoadKey { name, record, .. } => self.load_key(name, record),
+            Op::LoadPolicy { name, policy, .. } => self.put_policy(name, policy),
+            Op::LoadIdentity {
                 identity,
                 assignment,
                 ..
@@ -125,7 +125,7 @@ impl Batch<'_> {
             Op::RaiseLevel { level } => Ok(self.raise_level(*level)),
             Op::Exclude { nodes } => self.exclude(nodes),
             Op::PutMember { record } => self.put_member(record),
-            Op::RetireMember { node } => self.retire_member(*node),
+            Op::ConfirmMemberStopped { node } => self.confirm_member_stopped(*node),
             Op::ExpireMember { node } => self.expire_member(*node),
             Op::ChangeEssentialKey { name, change } => self.change_essential(id, name, *change),
             Op::ChangeSites { change } => self.change_sites(change),
@@ -137,18 +137,18 @@ impl Batch<'_> {
                 record,
             } => self.add_version(id, name, *key, *number, record),
             Op::UseVersion { name, key, number } => self.use_version(name, *key, *number),
-            Op::RestoreVersion {
+            Op::LoadVersion {
                 name,
                 number,
                 record,
                 ..
-            } => self.restore_version(name, *number, record),
-            Op::RestoreSettings { name, settings, .. } => {
+            } => self.load_version(name, *number, record),
+            Op::LoadSettings { name, settings, .. } => {
                 self.state.key(name).ok_or(Rejection::NotFound)?;
                 self.put_settings(name, *settings)?;
                 Ok(Outcome::Done)
             }
-            Op::RestoreHours { hours, .. } => {
+            Op::LoadHours { hours, .. } => {
                 let header = Header::clone(&self.state.header);
                 let hours = *hours;
                 self.set_header(Header { hours, ..header });
@@ -163,83 +163,83 @@ impl Batch<'_> {
                 number,
                 change,
             } => self.change_version(name, *key, *number, *change),
-            Op::EraseVersion {
+            Op::PurgeVersion {
                 name,
                 key,
                 number,
                 first,
                 wipes,
-            } => self.erase_version(name, *key, *number, first.as_ref(), *wipes),
-            Op::RestoreDeleted { name, deleted, .. } => self.restore_deleted(name, deleted),
-            Op::RestoreDeletedVersion {
+            } => self.purge_version(name, *key, *number, first.as_ref(), *wipes),
+            Op::LoadRemovedKey { name, deleted, .. } => self.load_removed_key(name, deleted),
+            Op::LoadRemovedVersion {
                 name,
                 key,
                 number,
                 record,
                 ..
-            } => self.restore_deleted_version(name, *key, *number, record),
-            Op::RetireKey {
+            } => self.load_removed_version(name, *key, *number, record),
+            Op::RemoveKey {
                 name,
                 deleted_at,
                 hours,
             }
-            | Op::RetireCopy {
+            | Op::RemoveCopy {
                 name,
                 deleted_at,
                 hours,
                 ..
-            } => self.retire_key(name, *deleted_at, *hours),
-            Op::RetireKeyRestorably {
+            } => self.remove_key(name, *deleted_at, *hours),
+            Op::RemoveKeyRestorably {
                 name,
                 deleted_at,
                 hours,
-            } => self.retire_key_restorably(name, *deleted_at, *hours),
-            Op::MoveDeletedKeys {
+            } => self.remove_key_restorably(name, *deleted_at, *hours),
+            Op::RestoreKeyGroupAs {
                 name,
                 key,
                 to,
                 sealed,
-            } => self.move_deleted_keys(id, name, *key, to, sealed),
+            } => self.restore_key_group_as(id, name, *key, to, sealed),
             Op::RestoreAddedVersion { name, key, number } => {
                 self.restore_added_version(name, *key, *number)
             }
-            Op::EraseAddedVersion {
+            Op::PurgeAddedVersion {
                 name,
                 key,
                 number,
                 first,
                 wipes,
-            } => self.erase_added_version(name, *key, *number, first.as_ref(), *wipes),
-            Op::ReviveKey { name, key } => self.revive_key(name, *key),
-            Op::ReviveKeyDisabled { name, key } => {
-                self.revive_key(name, *key)?;
+            } => self.purge_added_version(name, *key, *number, first.as_ref(), *wipes),
+            Op::RestoreKey { name, key } => self.restore_key(name, *key),
+            Op::RestoreKeyDisabled { name, key } => {
+                self.restore_key(name, *key)?;
                 self.change_setting(name, *key, SettingChange::Disable)
             }
-            Op::MoveDeletedKey {
+            Op::RestoreKeyAs {
                 name,
                 key,
                 to,
                 sealed,
-            } => self.move_deleted_key(id, name, *key, to, sealed),
-            Op::AddDeletedKey {
+            } => self.restore_key_as(id, name, *key, to, sealed),
+            Op::AddRemovedKey {
                 name,
                 key,
                 to,
                 gives_hmac,
-            } => self.add_deleted_key(name, *key, *to, *gives_hmac),
+            } => self.add_removed_key(name, *key, *to, *gives_hmac),
             Op::PurgeKey { name, key, wipes } => self.purge_key(name, *key, *wipes),
-            Op::ResealDeleted {
+            Op::ResealRemoved {
                 name,
                 key,
                 version,
                 expected,
                 sealed,
-            } => self.reseal_deleted(name, *key, *version, expected, sealed),
+            } => self.reseal_removed(name, *key, *version, expected, sealed),
             Op::EditKey { name, key, edit } => self.edit_key(name, *key, edit),
             Op::ChangeAlias { alias, from, to } => {
                 self.change_alias(alias, from.as_deref(), to.as_ref())
             }
-            Op::RestoreAttributes {
+            Op::LoadAttributes {
                 name,
                 key,
                 attributes,
@@ -288,26 +288,26 @@ impl Batch<'_> {
     fn admit(&self, id: RequestId, op: &Op) -> Result<(), Rejection> {
         let header = &self.state.header;
         match op {
-            Op::Found { .. } => Ok(()),
-            _ if header.cluster_id.is_none() => Err(Rejection::NotFounded),
+            Op::Bootstrap { .. } => Ok(()),
+            _ if header.cluster_id.is_none() => Err(Rejection::NotBootstrapped),
             Op::RaiseLevel { .. } => Ok(()),
             // Some member might be unable to read the format that this operation writes.
             op if op.level() > header.level => Err(Rejection::LevelTooLow),
             Op::PutMember { .. }
-            | Op::RetireMember { .. }
+            | Op::ConfirmMemberStopped { .. }
             | Op::ExpireMember { .. }
             | Op::ChangeSites { .. }
             | Op::BeginRestore { .. }
             | Op::EndRestore { .. } => Ok(()),
-            Op::RestoreKey { restore_id, .. }
-            | Op::RestoreVersion { restore_id, .. }
-            | Op::RestoreSettings { restore_id, .. }
-            | Op::RestoreDeleted { restore_id, .. }
-            | Op::RestoreDeletedVersion { restore_id, .. }
-            | Op::RestoreHours { restore_id, .. }
-            | Op::RestoreAttributes { restore_id, .. }
-            | Op::RestorePolicy { restore_id, .. }
-            | Op::RestoreIdentity { restore_id, .. } => match header.restoring {
+            Op::LoadKey { restore_id, .. }
+            | Op::LoadVersion { restore_id, .. }
+            | Op::LoadSettings { restore_id, .. }
+            | Op::LoadRemovedKey { restore_id, .. }
+            | Op::LoadRemovedVersion { restore_id, .. }
+            | Op::LoadHours { restore_id, .. }
+            | Op::LoadAttributes { restore_id, .. }
+            | Op::LoadPolicy { restore_id, .. }
+            | Op::LoadIdentity { restore_id, .. } => match header.restoring {
                 Some(in_progress) if in_progress == *restore_id => Ok(()),
                 _ => Err(Rejection::NotRestoring),
             },
@@ -334,8 +334,8 @@ impl Batch<'_> {
             let same =
                 known == cluster_id && header.roots.first() == Some(root) && header.place == place;
             return match same {
-                true => Ok(Outcome::Founded),
-                false => Err(Rejection::AlreadyFounded),
+                true => Ok(Outcome::Bootstrapped),
+                false => Err(Rejection::AlreadyBootstrapped),
             };
         }
         if root.epoch != FIRST_EPOCH {
@@ -347,7 +347,7 @@ impl Batch<'_> {
             place,
             ..Header::default()
         });
-        Ok(Outcome::Founded)
+        Ok(Outcome::Bootstrapped)
     }
 
     fn create_key(
@@ -374,13 +374,13 @@ impl Batch<'_> {
     pub(crate) fn delete_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let created_by = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.check_deletion_allowed(name)?;
-        self.remove_predecessors(name, created_by)?;
-        self.remove_key(name)
+        self.drop_added_keys(name, created_by)?;
+        self.drop_key(name)
     }
 
     /// Deletes the key `name` with its versions, settings and usage times. Removed (restorable) keys with the same name
     /// are not affected.
-    pub(crate) fn remove_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
+    pub(crate) fn drop_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let created_by = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.remove_uses(name)?;
         self.put_settings(name, KeySettings::default())?;
@@ -525,12 +525,12 @@ impl Batch<'_> {
         self.clear::<KeySettings>();
         self.clear::<LastUse>();
         self.clear::<RemovedKeyRecord>();
-        self.clear::<DeletedVersion>();
+        self.clear::<RemovedVersion>();
         self.clear::<KeyAttributes>();
         Ok(Outcome::Done)
     }
 
-    fn restore_key(&mut self, name: &str, record: &KeyRecord) -> Result<Outcome, Rejection> {
+    fn load_key(&mut self, name: &str, record: &KeyRecord) -> Result<Outcome, Rejection> {
         self.check_versions(&record.versions)?;
         self.put(name, record.clone())?;
         Ok(Outcome::Done)

@@ -8,16 +8,16 @@ use keswick_crypto::at_rest::{ClusterId, Epoch};
 use serde::{Deserialize, Serialize};
 
 use crate::keys::attributes::{KeyAttributes, KeyEdit};
-use crate::keys::deleted_keys::RemovedKeyRecord;
 use crate::keys::essential::EssentialChange;
 use crate::keys::merge::MergedKey;
+use crate::keys::removed_keys::RemovedKeyRecord;
 use crate::keys::settings::{KeySettings, SettingChange};
 use crate::keys::uses::KeyUse;
 use crate::keys::versions::VersionChange;
 use crate::level::Level;
 use crate::members::MemberRecord;
 use crate::record::{
-    AssignmentRecord, Digest32, KeyRecord, PolicyRecord, Reservation, RootKeyInfo, Sealed,
+    AssignmentRecord, ClaimRecord, Digest32, KeyRecord, PolicyRecord, RootKeyInfo, Sealed,
     SealedVersion, StoredTimestamp, VersionRecord,
 };
 use crate::sites::SiteChange;
@@ -46,8 +46,8 @@ impl Command {
                     | Op::AssignIdentity { .. }
                     | Op::DeleteIdentity { .. }
                     | Op::BeginRestore { .. }
-                    | Op::RestorePolicy { .. }
-                    | Op::RestoreIdentity { .. }
+                    | Op::LoadPolicy { .. }
+                    | Op::LoadIdentity { .. }
             )
         })
     }
@@ -74,12 +74,12 @@ impl Proposal {
 ///
 /// Each variant lists its specific rejections. Any operation can also be rejected for an invalid or oversized name or
 /// record, for exceeding a limit, with [`RestoreInProgress`](crate::Rejection::RestoreInProgress) during a restore, or
-/// with [`NotFounded`](crate::Rejection::NotFounded) before the cluster is bootstrapped.
+/// with [`NotBootstrapped`](crate::Rejection::NotBootstrapped) before the cluster is bootstrapped.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Op {
-    /// Bootstraps the cluster. A retry yields `Founded` again. A bootstrap with different parameters is rejected with
-    /// `AlreadyFounded`.
-    Found {
+    /// Bootstraps the cluster. A retry yields `Bootstrapped` again. A bootstrap with different parameters is rejected with
+    /// `AlreadyBootstrapped`.
+    Bootstrap {
         /// Random ID, chosen by the node that bootstraps the cluster.
         cluster_id: ClusterId,
         /// The first root key.
@@ -162,18 +162,18 @@ pub enum Op {
     ///
     /// Rejections: `WrongEpoch` if the value is encrypted with a root key that is not in use, `Changed` if this
     /// proposal's claim has already been released, `Paused` while a migration starts or ends.
-    Reserve {
+    AcquireClaim {
         /// Name of the key.
         name: String,
         /// The change to make while the name is locked. Its `request_id` and `holder` are overwritten with the
         /// proposal's request ID.
-        reservation: Reservation,
+        claim_record: ClaimRecord,
     },
     /// Releases a claim (lock on a key name). Releasing a claim for a deletion also invalidates cached keys, by
     /// incrementing the delete epoch.
     ///
     /// Rejections: `NotFound` if there is no claim, `Changed` if it has another holder.
-    Release {
+    ReleaseClaim {
         /// Name of the key.
         name: String,
         /// Current lock holder, identified by the request ID that acquired or last took over the lock.
@@ -191,9 +191,9 @@ pub enum Op {
         /// Root keys of the cluster that the snapshot file was taken from.
         roots: Vec<RootKeyInfo>,
     },
-    /// Restores a key from the snapshot file. Like every restore step, it is rejected with `NotRestoring` if no restore
+    /// Writes a key from the snapshot file. Like every restore step, it is rejected with `NotRestoring` if no restore
     /// with this ID is in progress.
-    RestoreKey {
+    LoadKey {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
@@ -202,7 +202,7 @@ pub enum Op {
         record: KeyRecord,
     },
     /// Writes a policy from the snapshot file.
-    RestorePolicy {
+    LoadPolicy {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the policy.
@@ -210,8 +210,8 @@ pub enum Op {
         /// The policy to store.
         policy: PolicyRecord,
     },
-    /// Writes a policy assignment from the snapshot file. The policy must be restored first.
-    RestoreIdentity {
+    /// Writes a policy assignment from the snapshot file. The policy must be written first.
+    LoadIdentity {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// The identity.
@@ -230,14 +230,14 @@ pub enum Op {
     /// Takes over a claim (lock on a key name) from its current holder.
     ///
     /// Rejections: `NotFound` if there is no claim, `Changed` if it now has another holder.
-    TakeOver {
+    TakeOverClaim {
         /// Name of the key.
         name: String,
         /// Current lock holder, identified by the request ID that acquired or last took over the lock.
         holder: RequestId,
     },
     /// Replaces the ciphertext stored in a claim (lock on a key name) during a root key rotation. See [`Self::Reseal`].
-    ResealReservation {
+    ResealClaim {
         /// Name of the key.
         name: String,
         /// SHA-256 of the ciphertext to replace.
@@ -326,8 +326,8 @@ pub enum Op {
         /// Version number.
         number: u32,
     },
-    /// Writes a key version from the snapshot file. The key must be restored first. Requires level 2.
-    RestoreVersion {
+    /// Writes a key version from the snapshot file. The key must be written first. Requires level 2.
+    LoadVersion {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
@@ -337,8 +337,8 @@ pub enum Op {
         /// The version, with its original request ID.
         record: VersionRecord,
     },
-    /// Writes a key's settings from the snapshot file. The key must be restored first. Requires level 2.
-    RestoreSettings {
+    /// Writes a key's settings from the snapshot file. The key must be written first. Requires level 2.
+    LoadSettings {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
@@ -347,7 +347,7 @@ pub enum Op {
         settings: KeySettings,
     },
     /// Writes a removed key from the snapshot file. Requires level 2.
-    RestoreDeleted {
+    LoadRemovedKey {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
@@ -357,7 +357,7 @@ pub enum Op {
     },
     /// Writes a version of a removed key from the snapshot file. The removed key must be written first. Requires
     /// level 2.
-    RestoreDeletedVersion {
+    LoadRemovedVersion {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
@@ -370,7 +370,7 @@ pub enum Op {
         record: VersionRecord,
     },
     /// Sets the cluster clock to its value in the snapshot file. Requires level 2.
-    RestoreHours {
+    LoadHours {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Value of the cluster clock, in hours.
@@ -378,7 +378,7 @@ pub enum Op {
     },
     /// Removes a key but keeps it restorable. If there is no space for another removed key, the key is deleted
     /// permanently. Rejections are the same as for [`Self::DeleteKey`]. Requires level 2.
-    RetireKey {
+    RemoveKey {
         /// Name of the key.
         name: String,
         /// When the removal was requested.
@@ -391,7 +391,7 @@ pub enum Op {
     ///
     /// Rejections: `NotFound` if there is no such removed key, `Exists` if another key has the name, `Changed` if the
     /// removed key has become part of another key.
-    ReviveKey {
+    RestoreKey {
         /// Name of the key.
         name: String,
         /// Request ID of the proposal that created the removed key.
@@ -399,9 +399,9 @@ pub enum Op {
     },
     /// Restores a removed key under a new name. Requires level 2.
     ///
-    /// Rejections: those of [`Self::ReviveKey`], `HasPredecessors` if other removed keys have been added to this key,
+    /// Rejections: those of [`Self::RestoreKey`], `HasAddedKeys` if other removed keys have been added to this key,
     /// `InvalidRecord` if `sealed` lacks one of its secrets.
-    MoveDeletedKey {
+    RestoreKeyAs {
         /// Name of the removed key.
         name: String,
         /// Request ID of the proposal that created the removed key.
@@ -416,7 +416,7 @@ pub enum Op {
     ///
     /// Rejections: `NotFound` if either key doesn't exist, `Changed` if the name now belongs to another key, `TooMany`
     /// if the current key would have too many added keys.
-    AddDeletedKey {
+    AddRemovedKey {
         /// Name shared by the removed key and the current key.
         name: String,
         /// Request ID of the proposal that created the removed key.
@@ -440,7 +440,7 @@ pub enum Op {
     },
     /// Replaces the ciphertext of one version of a removed key, as [`Self::Reseal`] does for a current key. Requires
     /// level 2.
-    ResealDeleted {
+    ResealRemoved {
         /// Name of the key.
         name: String,
         /// Request ID of the proposal that created the removed key.
@@ -482,7 +482,7 @@ pub enum Op {
     /// Rejections: those of [`Self::ChangeSetting`], `NotRemoved` if the version is not removed, `Changed` if its
     /// retention period has not ended and `wipes` is false, `InvalidRecord` if it is the first version and `first` is
     /// missing.
-    EraseVersion {
+    PurgeVersion {
         /// Name of the key.
         name: String,
         /// Request ID of the proposal that created the key.
@@ -530,12 +530,12 @@ pub enum Op {
         /// The version to store.
         record: VersionRecord,
     },
-    /// Removes a key like [`Self::RetireKey`], but only if it stays restorable and no other removed key has to be purged
+    /// Removes a key like [`Self::RemoveKey`], but only if it stays restorable and no other removed key has to be purged
     /// for it. Requires level 3.
     ///
     /// Rejections: those of [`Self::DeleteKey`], `TooMany` if there is no space for another removed key,
     /// `InvalidRecord` if `hours` is 0.
-    RetireKeyRestorably {
+    RemoveKeyRestorably {
         /// Name of the key.
         name: String,
         /// When the removal was requested, by the proposer's clock.
@@ -546,8 +546,8 @@ pub enum Op {
     },
     /// Restores a removed key under a new name, together with the removed keys that are part of it. Requires level 3.
     ///
-    /// Rejections: those of [`Self::ReviveKey`], `InvalidRecord` if `sealed` lacks one of the secrets.
-    MoveDeletedKeys {
+    /// Rejections: those of [`Self::RestoreKey`], `InvalidRecord` if `sealed` lacks one of the secrets.
+    RestoreKeyGroupAs {
         /// Name of the removed key.
         name: String,
         /// Request ID of the proposal that created the removed key.
@@ -569,9 +569,9 @@ pub enum Op {
         /// Version number.
         number: u32,
     },
-    /// Erases a removed version like [`Self::EraseVersion`], in a removed key that is part of another key. Requires
+    /// Purges a removed version like [`Self::PurgeVersion`], in a removed key that is part of another key. Requires
     /// level 3.
-    EraseAddedVersion {
+    PurgeAddedVersion {
         /// Name of the key.
         name: String,
         /// Request ID of the proposal that created the removed key.
@@ -594,11 +594,11 @@ pub enum Op {
         #[serde(with = "StoredTimestamp")]
         at: Timestamp,
     },
-    /// Removes a key like [`Self::RetireKey`], during a migration. The proposer must hold the claim (lock) on the key
+    /// Removes a key like [`Self::RemoveKey`], during a migration. The proposer must hold the claim (lock) on the key
     /// name. Requires level 3.
     ///
     /// Rejections: those of [`Self::DeleteCopy`].
-    RetireCopy {
+    RemoveCopy {
         /// Current lock holder, identified by the request ID that acquired or last took over the lock.
         holder: RequestId,
         /// Name of the key.
@@ -634,7 +634,7 @@ pub enum Op {
     },
     /// Writes the attributes of a current or removed key from the snapshot file. The key must be written first. Requires
     /// level 3.
-    RestoreAttributes {
+    LoadAttributes {
         /// ID of the restore, from [`Self::BeginRestore`].
         restore_id: RestoreId,
         /// Name of the key.
@@ -655,8 +655,8 @@ pub enum Op {
         /// The attributes to store.
         attributes: KeyAttributes,
     },
-    /// Restores a removed key like [`Self::ReviveKey`], and disables it. Requires level 3.
-    ReviveKeyDisabled {
+    /// Restores a removed key like [`Self::RestoreKey`], and disables it. Requires level 3.
+    RestoreKeyDisabled {
         /// Name of the key.
         name: String,
         /// Request ID of the proposal that created the key.
@@ -668,7 +668,7 @@ pub enum Op {
         record: MemberRecord,
     },
     /// Records that a former member has stopped serving keys. Only the address of an excluded member is kept. Requires level 4.
-    RetireMember {
+    ConfirmMemberStopped {
         /// ID of the former member.
         node: u64,
     },
@@ -681,7 +681,7 @@ pub enum Op {
         /// Request ID of the proposal that created the key.
         key: RequestId,
     },
-    /// Retires a former member like [`Self::RetireMember`], because its `cluster.stale_reads` has passed. It has not confirmed
+    /// Ends the record of a former member like [`Self::ConfirmMemberStopped`], because its `cluster.stale_reads` has passed. It has not confirmed
     /// that it stopped serving, and may still use the essential keys. Requires level 4.
     ExpireMember {
         /// ID of the former member.

@@ -22,7 +22,7 @@ use crate::codec::CodecError;
 use crate::keys::attributes::KeyAttributes;
 use crate::keys::essential::ESSENTIAL_KEYS_MAX;
 use crate::limits::{
-    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX,
+    CLUSTER_CLAIMS_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_REMOVED_MAX,
     RECORD_BYTES_MAX,
 };
 use crate::members::MemberRecord;
@@ -171,7 +171,7 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> 
             RecordKind::Policy => counts.policies = number,
             RecordKind::Identity => counts.identities = number,
             RecordKind::Key => counts.keys = number,
-            RecordKind::Reservation => counts.reservations = number,
+            RecordKind::ClaimRecord => counts.claims = number,
             RecordKind::Version => counts.versions = number,
             RecordKind::Deleted => counts.deleted = number,
             RecordKind::Header
@@ -182,7 +182,7 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> 
             | RecordKind::Member
             | RecordKind::Essential
             | RecordKind::Sites
-            | RecordKind::DeletedVersion => {}
+            | RecordKind::RemovedVersion => {}
         }
     }
     Ok(counts)
@@ -209,7 +209,7 @@ fn count(state: &State, kind: RecordKind) -> u64 {
         RecordKind::Policy => counts.policies,
         RecordKind::Identity => counts.identities,
         RecordKind::Key => counts.keys,
-        RecordKind::Reservation => counts.reservations,
+        RecordKind::ClaimRecord => counts.claims,
         RecordKind::Answer => state.answers.size(),
         RecordKind::Version => counts.versions,
         RecordKind::Settings => state.settings.size(),
@@ -219,7 +219,7 @@ fn count(state: &State, kind: RecordKind) -> u64 {
         RecordKind::Sites => state.sites.size(),
         RecordKind::Attributes => state.attributes.size(),
         RecordKind::Deleted => counts.deleted,
-        RecordKind::DeletedVersion => state.deleted_versions.size(),
+        RecordKind::RemovedVersion => state.removed_versions.size(),
     };
     count as u64
 }
@@ -232,12 +232,12 @@ fn count_max(kind: RecordKind) -> u64 {
         RecordKind::Policy => CLUSTER_POLICIES_MAX as u64,
         RecordKind::Identity => CLUSTER_IDENTITIES_MAX as u64,
         RecordKind::Key => CLUSTER_KEYS_MAX as u64,
-        RecordKind::Reservation => CLUSTER_RESERVATIONS_MAX as u64,
+        RecordKind::ClaimRecord => CLUSTER_CLAIMS_MAX as u64,
         RecordKind::Answer => CLUSTER_RESPONSES_MAX as u64,
-        RecordKind::Version | RecordKind::DeletedVersion => CLUSTER_VERSIONS_MAX as u64,
+        RecordKind::Version | RecordKind::RemovedVersion => CLUSTER_VERSIONS_MAX as u64,
         RecordKind::Settings => CLUSTER_KEYS_MAX as u64,
         RecordKind::Use => (CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX) as u64,
-        RecordKind::Deleted => CLUSTER_DELETED_MAX as u64,
+        RecordKind::Deleted => CLUSTER_REMOVED_MAX as u64,
         RecordKind::Attributes => KeyAttributes::COUNT_MAX as u64,
     }
 }

@@ -8,6 +8,7 @@
 //! `command.rs`, then read `apply.rs`.
 
 mod apply;
+mod claims;
 pub mod codec;
 mod command;
 pub mod image;
@@ -21,7 +22,6 @@ mod op_properties;
 mod outcome;
 mod recent_changes;
 mod record;
-mod reservations;
 mod sites;
 mod state;
 #[cfg(test)]
@@ -29,12 +29,12 @@ mod test_samples;
 mod unconfirmed;
 
 pub use command::{Command, Op, Proposal, RequestId, RestoreId};
-pub use keys::added_keys::KEY_PREDECESSORS_MAX;
+pub use keys::added_keys::ADDED_KEYS_MAX;
 pub use keys::aliases::AliasTarget;
 pub use keys::attributes::{KeyAttributes, KeyEdit};
-pub use keys::deleted_keys::{DeletedStage, RemovedKeyRecord, deleted_id, deleted_version_id};
 pub use keys::essential::{ESSENTIAL_KEYS_MAX, EssentialChange, EssentialMark};
 pub use keys::merge::{MergedKey, MergedRecord};
+pub use keys::removed_keys::{RemovedKeyRecord, RemovedStage, removed_id, removed_version_id};
 pub use keys::settings::{KeySettings, Schedule, SettingChange};
 pub use keys::uses::{KeyUse, LastUse};
 pub use keys::versions::{VersionChange, version_id};
@@ -45,8 +45,8 @@ pub use members::MemberRecord;
 pub use outcome::{Outcome, Rejection, Reply};
 pub use recent_changes::{PolicyChanges, VersionChanges};
 pub use record::{
-    AssignmentRecord, Digest32, KeyLocation, KeyRecord, Migration, MigrationStep, PendingKeyChange,
-    PolicyRecord, RecordId, RecordKind, Reservation, RootKeyInfo, Sealed, SealedVersion,
+    AssignmentRecord, ClaimRecord, Digest32, KeyLocation, KeyRecord, Migration, MigrationStep,
+    PendingKeyChange, PolicyRecord, RecordId, RecordKind, RootKeyInfo, Sealed, SealedVersion,
     VersionRecord, VersionStage,
 };
 pub use sites::{SiteChange, Sites};

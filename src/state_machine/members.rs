@@ -61,10 +61,10 @@ impl Batch<'_> {
         if record.stale_reads.is_some() {
             self.add_former_user(&record.name.clone())?;
         }
-        self.retire_member(node)
+        self.confirm_member_stopped(node)
     }
 
-    pub(crate) fn retire_member(&mut self, node: u64) -> Result<Outcome, Rejection> {
+    pub(crate) fn confirm_member_stopped(&mut self, node: u64) -> Result<Outcome, Rejection> {
         match self.state.member_record(node) {
             Some(record) if self.state.excludes(node) => self.put_member(&MemberRecord {
                 stale_reads: None,
@@ -142,11 +142,11 @@ mod tests {
         let put = [1, 2].map(|node| Op::PutMember {
             record: record(node),
         });
-        let retire = [1, 2].map(|node| Op::RetireMember { node });
+        let removal = [1, 2].map(|node| Op::ConfirmMemberStopped { node });
         let ops = put
             .into_iter()
             .chain([Op::Exclude { nodes: vec![2] }])
-            .chain(retire);
+            .chain(removal);
         let state = state_after(MEMBER_RECORDS_LEVEL, ops);
         let expected = MemberRecord {
             stale_reads: None,

@@ -11,7 +11,7 @@ use crate::command::{Op, RequestId};
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::level::KEPT_AFTER_MIGRATION_LEVEL;
-use crate::limits::CLUSTER_DELETED_MAX;
+use crate::limits::CLUSTER_REMOVED_MAX;
 use crate::op_properties::KeyEffect;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::{Header, KeyLocation, KeyRecord, Migration, MigrationStep};
@@ -27,7 +27,7 @@ impl State {
         // Each claim (lock on a key name) may still create a key before the migration ends.
         let counts = self.counts();
         self.level() >= KEPT_AFTER_MIGRATION_LEVEL
-            && counts.deleted + counts.keys + counts.reservations <= CLUSTER_DELETED_MAX
+            && counts.deleted + counts.keys + counts.claims <= CLUSTER_REMOVED_MAX
     }
 }
 
@@ -46,11 +46,11 @@ impl Batch<'_> {
         let is_admitted = match op.key_effect() {
             KeyEffect::Create | KeyEffect::Change => place == KeyLocation::InCluster,
             KeyEffect::Claim { name, .. } => {
-                place != KeyLocation::InCluster || self.state.reservation(name).is_some()
+                place != KeyLocation::InCluster || self.state.claim_record(name).is_some()
             }
             KeyEffect::Copy { holder, name } => {
                 let is_migrating = matches!(place, KeyLocation::Migrating(_));
-                let claim = self.state.reservation(name);
+                let claim = self.state.claim_record(name);
                 if is_migrating && claim.is_none_or(|claim| claim.holder != holder) {
                     return Err(Rejection::Changed);
                 }
@@ -139,7 +139,7 @@ impl Batch<'_> {
         let KeyLocation::Migrating(migration) = self.state.key_location() else {
             return;
         };
-        if self.state.counts().reservations > 0 {
+        if self.state.counts().claims > 0 {
             return;
         }
         let into_cluster = match migration.step {

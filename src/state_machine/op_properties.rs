@@ -7,10 +7,10 @@ use crate::command::{Op, RequestId};
 use crate::keys::merge::MergedKey;
 #[cfg(debug_assertions)]
 use crate::level::TEST_ONLY_LEVEL;
-use crate::level::{ESSENTIAL_KEYS_LEVEL, MEMBER_RECORDS_LEVEL, SITES_LEVEL};
 use crate::level::{
-    KEPT_AFTER_MIGRATION_LEVEL, KEY_ATTRIBUTES_LEVEL, KEY_MERGES_LEVEL, KEY_VERSIONS_LEVEL, Level,
-    REMOVED_KEY_RULES_LEVEL, level_of_name,
+    ESSENTIAL_KEYS_LEVEL, KEPT_AFTER_MIGRATION_LEVEL, KEY_ATTRIBUTES_LEVEL, KEY_MERGES_LEVEL,
+    KEY_VERSIONS_LEVEL, Level, MEMBER_RECORDS_LEVEL, REMOVED_KEY_RULES_LEVEL, SITES_LEVEL,
+    level_of_name,
 };
 use crate::record::{Sealed, SealedVersion};
 
@@ -55,33 +55,33 @@ impl Op {
             | Self::MergeVersion { .. } => KeyEffect::Create,
             Self::DeleteKey { .. }
             | Self::UseVersion { .. }
-            | Self::RetireKey { .. }
-            | Self::ReviveKey { .. }
-            | Self::MoveDeletedKey { .. }
-            | Self::AddDeletedKey { .. }
+            | Self::RemoveKey { .. }
+            | Self::RestoreKey { .. }
+            | Self::RestoreKeyAs { .. }
+            | Self::AddRemovedKey { .. }
             | Self::ChangeSetting { .. }
             | Self::ChangeVersion { .. }
-            | Self::EraseVersion { .. }
-            | Self::RetireKeyRestorably { .. }
-            | Self::MoveDeletedKeys { .. }
+            | Self::PurgeVersion { .. }
+            | Self::RemoveKeyRestorably { .. }
+            | Self::RestoreKeyGroupAs { .. }
             | Self::RestoreAddedVersion { .. }
-            | Self::EraseAddedVersion { .. }
+            | Self::PurgeAddedVersion { .. }
             | Self::MergeAttributes { .. }
-            | Self::ReviveKeyDisabled { .. }
+            | Self::RestoreKeyDisabled { .. }
             | Self::EditKey { .. }
             | Self::ChangeEssentialKey { .. }
             | Self::ChangeAlias { .. } => KeyEffect::Change,
-            Self::Reserve { name, reservation } => KeyEffect::Claim {
+            Self::AcquireClaim { name, claim_record } => KeyEffect::Claim {
                 name,
-                creates: matches!(reservation.change, PendingKeyChange::Create(_)),
+                creates: matches!(claim_record.change, PendingKeyChange::Create(_)),
             },
             Self::CreateCopy { holder, name, .. }
             | Self::DeleteCopy { holder, name }
-            | Self::RetireCopy { holder, name, .. } => KeyEffect::Copy {
+            | Self::RemoveCopy { holder, name, .. } => KeyEffect::Copy {
                 holder: *holder,
                 name,
             },
-            Self::Found { .. }
+            Self::Bootstrap { .. }
             | Self::PutPolicy { .. }
             | Self::DeletePolicy { .. }
             | Self::AssignIdentity { .. }
@@ -89,31 +89,31 @@ impl Op {
             | Self::BeginRootRotation { .. }
             | Self::Reseal { .. }
             | Self::EndRootRotation { .. }
-            | Self::Release { .. }
+            | Self::ReleaseClaim { .. }
             | Self::BeginRestore { .. }
-            | Self::RestoreKey { .. }
-            | Self::RestorePolicy { .. }
-            | Self::RestoreIdentity { .. }
+            | Self::LoadKey { .. }
+            | Self::LoadPolicy { .. }
+            | Self::LoadIdentity { .. }
             | Self::EndRestore { .. }
-            | Self::TakeOver { .. }
-            | Self::ResealReservation { .. }
+            | Self::TakeOverClaim { .. }
+            | Self::ResealClaim { .. }
             | Self::BeginMigration { .. }
             | Self::CompleteMigration { .. }
             | Self::EndMigration { .. }
             | Self::CutOver { .. }
             | Self::RaiseLevel { .. }
             | Self::Exclude { .. }
-            | Self::RestoreVersion { .. }
-            | Self::RestoreSettings { .. }
-            | Self::RestoreDeleted { .. }
-            | Self::RestoreDeletedVersion { .. }
-            | Self::RestoreHours { .. }
-            | Self::RestoreAttributes { .. }
+            | Self::LoadVersion { .. }
+            | Self::LoadSettings { .. }
+            | Self::LoadRemovedKey { .. }
+            | Self::LoadRemovedVersion { .. }
+            | Self::LoadHours { .. }
+            | Self::LoadAttributes { .. }
             | Self::PurgeKey { .. }
-            | Self::ResealDeleted { .. }
+            | Self::ResealRemoved { .. }
             | Self::NoteUses { .. }
             | Self::PutMember { .. }
-            | Self::RetireMember { .. }
+            | Self::ConfirmMemberStopped { .. }
             | Self::CompleteDeletion { .. }
             | Self::ExpireMember { .. }
             | Self::ChangeSites { .. }
@@ -130,33 +130,33 @@ impl Op {
             Self::Exclude { .. } => 1,
             Self::ExpireMember { .. } | Self::ChangeEssentialKey { .. } => ESSENTIAL_KEYS_LEVEL,
             Self::ChangeSites { .. } => SITES_LEVEL,
-            Self::PutMember { .. } | Self::RetireMember { .. } | Self::CompleteDeletion { .. } => {
-                MEMBER_RECORDS_LEVEL
-            }
+            Self::PutMember { .. }
+            | Self::ConfirmMemberStopped { .. }
+            | Self::CompleteDeletion { .. } => MEMBER_RECORDS_LEVEL,
             Self::CreateKey { name, record }
             | Self::CreateCopy { name, record, .. }
-            | Self::RestoreKey { name, record, .. } => level_of_name(name).max(record.level()),
-            Self::Reserve { name, .. } => level_of_name(name),
-            Self::RestoreDeleted { name, deleted, .. } => deleted
+            | Self::LoadKey { name, record, .. } => level_of_name(name).max(record.level()),
+            Self::AcquireClaim { name, .. } => level_of_name(name),
+            Self::LoadRemovedKey { name, deleted, .. } => deleted
                 .stage
                 .level()
                 .max(level_of_name(name))
                 .max(deleted.key.level()),
-            Self::MoveDeletedKey { to, .. } => KEY_VERSIONS_LEVEL.max(level_of_name(to)),
+            Self::RestoreKeyAs { to, .. } => KEY_VERSIONS_LEVEL.max(level_of_name(to)),
             Self::AddVersion { .. }
             | Self::UseVersion { .. }
-            | Self::RestoreVersion { .. }
-            | Self::RestoreSettings { .. }
-            | Self::RestoreDeletedVersion { .. }
-            | Self::RestoreHours { .. }
-            | Self::RetireKey { .. }
-            | Self::ReviveKey { .. }
-            | Self::AddDeletedKey { .. }
+            | Self::LoadVersion { .. }
+            | Self::LoadSettings { .. }
+            | Self::LoadRemovedVersion { .. }
+            | Self::LoadHours { .. }
+            | Self::RemoveKey { .. }
+            | Self::RestoreKey { .. }
+            | Self::AddRemovedKey { .. }
             | Self::PurgeKey { .. }
-            | Self::ResealDeleted { .. }
+            | Self::ResealRemoved { .. }
             | Self::ChangeSetting { .. }
             | Self::ChangeVersion { .. }
-            | Self::EraseVersion { .. }
+            | Self::PurgeVersion { .. }
             | Self::NoteUses { .. }
             | Self::PassHour { .. } => KEY_VERSIONS_LEVEL,
             Self::MergeKeys { keys, .. } => keys
@@ -164,19 +164,19 @@ impl Op {
                 .map(|key| key.key().level())
                 .fold(KEY_MERGES_LEVEL, Level::max),
             Self::MergeVersion { .. } => KEY_MERGES_LEVEL,
-            Self::RetireKeyRestorably { .. }
-            | Self::MoveDeletedKeys { .. }
+            Self::RemoveKeyRestorably { .. }
+            | Self::RestoreKeyGroupAs { .. }
             | Self::RestoreAddedVersion { .. }
-            | Self::ReviveKeyDisabled { .. }
-            | Self::EraseAddedVersion { .. } => REMOVED_KEY_RULES_LEVEL,
+            | Self::RestoreKeyDisabled { .. }
+            | Self::PurgeAddedVersion { .. } => REMOVED_KEY_RULES_LEVEL,
             Self::EditKey { .. }
             | Self::ChangeAlias { .. }
-            | Self::RestoreAttributes { .. }
+            | Self::LoadAttributes { .. }
             | Self::MergeAttributes { .. } => KEY_ATTRIBUTES_LEVEL,
-            Self::CutOver { .. } | Self::RetireCopy { .. } => KEPT_AFTER_MIGRATION_LEVEL,
+            Self::CutOver { .. } | Self::RemoveCopy { .. } => KEPT_AFTER_MIGRATION_LEVEL,
             #[cfg(debug_assertions)]
             Self::Note { .. } => TEST_ONLY_LEVEL,
-            Self::Found { .. }
+            Self::Bootstrap { .. }
             | Self::DeleteKey { .. }
             | Self::PutPolicy { .. }
             | Self::DeletePolicy { .. }
@@ -185,13 +185,13 @@ impl Op {
             | Self::BeginRootRotation { .. }
             | Self::Reseal { .. }
             | Self::EndRootRotation { .. }
-            | Self::Release { .. }
+            | Self::ReleaseClaim { .. }
             | Self::BeginRestore { .. }
-            | Self::RestorePolicy { .. }
-            | Self::RestoreIdentity { .. }
+            | Self::LoadPolicy { .. }
+            | Self::LoadIdentity { .. }
             | Self::EndRestore { .. }
-            | Self::TakeOver { .. }
-            | Self::ResealReservation { .. }
+            | Self::TakeOverClaim { .. }
+            | Self::ResealClaim { .. }
             | Self::BeginMigration { .. }
             | Self::CompleteMigration { .. }
             | Self::EndMigration { .. }
@@ -208,27 +208,27 @@ impl Op {
                 merged = keys;
                 (&[], None)
             }
-            Self::MoveDeletedKeys { sealed, .. } => {
+            Self::RestoreKeyGroupAs { sealed, .. } => {
                 moved = sealed;
                 (&[], None)
             }
             Self::CreateKey { record, .. }
             | Self::CreateCopy { record, .. }
-            | Self::RestoreKey { record, .. } => (&record.versions, None),
+            | Self::LoadKey { record, .. } => (&record.versions, None),
             Self::Reseal { sealed, .. }
-            | Self::ResealReservation { sealed, .. }
-            | Self::ResealDeleted { sealed, .. } => (&[], Some(sealed)),
-            Self::MoveDeletedKey { sealed, .. } => (sealed, None),
-            Self::EraseVersion { first, .. } | Self::EraseAddedVersion { first, .. } => {
+            | Self::ResealClaim { sealed, .. }
+            | Self::ResealRemoved { sealed, .. } => (&[], Some(sealed)),
+            Self::RestoreKeyAs { sealed, .. } => (sealed, None),
+            Self::PurgeVersion { first, .. } | Self::PurgeAddedVersion { first, .. } => {
                 (&[], first.as_ref())
             }
-            Self::Reserve { reservation, .. } => (&[], reservation.sealed()),
-            Self::RestoreDeleted { deleted, .. } => (&deleted.key.versions, None),
+            Self::AcquireClaim { claim_record, .. } => (&[], claim_record.sealed()),
+            Self::LoadRemovedKey { deleted, .. } => (&deleted.key.versions, None),
             Self::AddVersion { record, .. }
             | Self::MergeVersion { record, .. }
-            | Self::RestoreVersion { record, .. }
-            | Self::RestoreDeletedVersion { record, .. } => (&[], Some(&record.sealed)),
-            Self::Found { .. }
+            | Self::LoadVersion { record, .. }
+            | Self::LoadRemovedVersion { record, .. } => (&[], Some(&record.sealed)),
+            Self::Bootstrap { .. }
             | Self::DeleteKey { .. }
             | Self::PutPolicy { .. }
             | Self::DeletePolicy { .. }
@@ -236,12 +236,12 @@ impl Op {
             | Self::DeleteIdentity { .. }
             | Self::BeginRootRotation { .. }
             | Self::EndRootRotation { .. }
-            | Self::Release { .. }
+            | Self::ReleaseClaim { .. }
             | Self::BeginRestore { .. }
-            | Self::RestorePolicy { .. }
-            | Self::RestoreIdentity { .. }
+            | Self::LoadPolicy { .. }
+            | Self::LoadIdentity { .. }
             | Self::EndRestore { .. }
-            | Self::TakeOver { .. }
+            | Self::TakeOverClaim { .. }
             | Self::BeginMigration { .. }
             | Self::CompleteMigration { .. }
             | Self::EndMigration { .. }
@@ -249,26 +249,26 @@ impl Op {
             | Self::RaiseLevel { .. }
             | Self::Exclude { .. }
             | Self::UseVersion { .. }
-            | Self::RestoreSettings { .. }
-            | Self::RestoreHours { .. }
-            | Self::RetireKey { .. }
-            | Self::ReviveKey { .. }
-            | Self::AddDeletedKey { .. }
+            | Self::LoadSettings { .. }
+            | Self::LoadHours { .. }
+            | Self::RemoveKey { .. }
+            | Self::RestoreKey { .. }
+            | Self::AddRemovedKey { .. }
             | Self::PurgeKey { .. }
             | Self::ChangeSetting { .. }
             | Self::ChangeVersion { .. }
             | Self::NoteUses { .. }
-            | Self::RetireKeyRestorably { .. }
+            | Self::RemoveKeyRestorably { .. }
             | Self::RestoreAddedVersion { .. }
             | Self::CutOver { .. }
-            | Self::RetireCopy { .. }
-            | Self::ReviveKeyDisabled { .. }
+            | Self::RemoveCopy { .. }
+            | Self::RestoreKeyDisabled { .. }
             | Self::EditKey { .. }
             | Self::ChangeAlias { .. }
-            | Self::RestoreAttributes { .. }
+            | Self::LoadAttributes { .. }
             | Self::MergeAttributes { .. }
             | Self::PutMember { .. }
-            | Self::RetireMember { .. }
+            | Self::ConfirmMemberStopped { .. }
             | Self::CompleteDeletion { .. }
             | Self::ExpireMember { .. }
             | Self::ChangeEssentialKey { .. }
@@ -293,56 +293,54 @@ impl Op {
             + match self {
                 Self::CreateKey { name, record }
                 | Self::CreateCopy { name, record, .. }
-                | Self::RestoreKey { name, record, .. } => {
+                | Self::LoadKey { name, record, .. } => {
                     let sealed = record.versions.iter().map(|version| version.sealed.len());
                     name.len() + record.created_by.len() + sealed.sum::<usize>()
                 }
-                Self::PutPolicy { name, policy } | Self::RestorePolicy { name, policy, .. } => {
+                Self::PutPolicy { name, policy } | Self::LoadPolicy { name, policy, .. } => {
                     let patterns = policy.allow.iter().chain(&policy.deny);
                     name.len() + patterns.map(|pattern| pattern.len() + 4).sum::<usize>()
                 }
                 Self::Reseal { name, sealed, .. }
-                | Self::ResealReservation { name, sealed, .. }
-                | Self::ResealDeleted { name, sealed, .. } => name.len() + sealed.len(),
-                Self::RestoreDeleted { deleted, .. } => {
+                | Self::ResealClaim { name, sealed, .. }
+                | Self::ResealRemoved { name, sealed, .. } => name.len() + sealed.len(),
+                Self::LoadRemovedKey { deleted, .. } => {
                     let sealed = deleted.key.versions.iter();
                     let sealed = sealed.map(|version| version.sealed.len());
                     FIXED + sealed.sum::<usize>()
                 }
-                Self::MoveDeletedKey { sealed, .. } => {
+                Self::RestoreKeyAs { sealed, .. } => {
                     let sealed = sealed.iter().map(|version| version.sealed.len() + 4);
                     FIXED + sealed.sum::<usize>()
                 }
-                Self::EraseVersion { first, .. } | Self::EraseAddedVersion { first, .. } => {
+                Self::PurgeVersion { first, .. } | Self::PurgeAddedVersion { first, .. } => {
                     FIXED + first.as_ref().map_or(0, |sealed| sealed.len())
                 }
                 Self::NoteUses { uses } => {
                     let names = uses.iter().map(|used| used.name.len() + 8);
                     names.sum()
                 }
-                Self::Reserve { name, reservation } => {
-                    name.len() + reservation.sealed().map_or(0, |sealed| sealed.len())
+                Self::AcquireClaim { name, claim_record } => {
+                    name.len() + claim_record.sealed().map_or(0, |sealed| sealed.len())
                 }
                 Self::AddVersion { name, record, .. }
                 | Self::MergeVersion { name, record, .. }
-                | Self::RestoreVersion { name, record, .. }
-                | Self::RestoreDeletedVersion { name, record, .. } => {
-                    name.len() + record.sealed.len()
-                }
-                Self::MergeKeys { .. } | Self::MoveDeletedKeys { .. } => {
+                | Self::LoadVersion { name, record, .. }
+                | Self::LoadRemovedVersion { name, record, .. } => name.len() + record.sealed.len(),
+                Self::MergeKeys { .. } | Self::RestoreKeyGroupAs { .. } => {
                     self.sealed().map(|sealed| FIXED + sealed.len()).sum()
                 }
                 Self::BeginRestore { roots, .. } => roots.len() * 48,
-                Self::Found { .. }
+                Self::Bootstrap { .. }
                 | Self::DeleteKey { .. }
                 | Self::DeletePolicy { .. }
                 | Self::AssignIdentity { .. }
-                | Self::RestoreIdentity { .. }
+                | Self::LoadIdentity { .. }
                 | Self::DeleteIdentity { .. }
                 | Self::BeginRootRotation { .. }
                 | Self::EndRootRotation { .. }
-                | Self::Release { .. }
-                | Self::TakeOver { .. }
+                | Self::ReleaseClaim { .. }
+                | Self::TakeOverClaim { .. }
                 | Self::BeginMigration { .. }
                 | Self::CompleteMigration { .. }
                 | Self::EndMigration { .. }
@@ -350,21 +348,21 @@ impl Op {
                 | Self::RaiseLevel { .. }
                 | Self::Exclude { .. }
                 | Self::UseVersion { .. }
-                | Self::RestoreSettings { .. }
-                | Self::RestoreHours { .. }
-                | Self::RetireKey { .. }
-                | Self::ReviveKey { .. }
-                | Self::AddDeletedKey { .. }
+                | Self::LoadSettings { .. }
+                | Self::LoadHours { .. }
+                | Self::RemoveKey { .. }
+                | Self::RestoreKey { .. }
+                | Self::AddRemovedKey { .. }
                 | Self::PurgeKey { .. }
                 | Self::ChangeSetting { .. }
                 | Self::ChangeVersion { .. }
                 | Self::PassHour { .. }
-                | Self::RetireKeyRestorably { .. }
+                | Self::RemoveKeyRestorably { .. }
                 | Self::RestoreAddedVersion { .. }
                 | Self::CutOver { .. }
-                | Self::RetireCopy { .. }
-                | Self::ReviveKeyDisabled { .. }
-                | Self::RetireMember { .. }
+                | Self::RemoveCopy { .. }
+                | Self::RestoreKeyDisabled { .. }
+                | Self::ConfirmMemberStopped { .. }
                 | Self::CompleteDeletion { .. }
                 | Self::ExpireMember { .. }
                 | Self::ChangeEssentialKey { .. }
@@ -373,7 +371,7 @@ impl Op {
                 Self::PutMember { record } => record.name.len() + record.address.len(),
                 Self::EditKey { edit, .. } => FIXED + edit.bytes(),
                 Self::ChangeAlias { alias, .. } => FIXED + alias.len(),
-                Self::RestoreAttributes { attributes, .. }
+                Self::LoadAttributes { attributes, .. }
                 | Self::MergeAttributes { attributes, .. } => FIXED + attributes.bytes(),
                 #[cfg(debug_assertions)]
                 Self::Note { text } => FIXED + text.len(),

@@ -10,7 +10,7 @@ pub struct Reply(pub Vec<Outcome>);
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
     /// The cluster is bootstrapped with the proposal's cluster ID and root key.
-    Founded,
+    Bootstrapped,
     /// The key was created by this request.
     Created,
     /// The item existed and was deleted.
@@ -18,7 +18,7 @@ pub enum Outcome {
     /// The requested change is in effect.
     Done,
     /// The key name is claimed (locked) for a change in the external keystore.
-    Reserved {
+    Claimed {
         /// Whether this proposal holds the lock on the key name.
         own: bool,
     },
@@ -40,10 +40,10 @@ pub enum Rejection {
     PolicyNotFound,
     /// The cluster was already bootstrapped with different parameters.
     #[error("cluster is already bootstrapped")]
-    AlreadyFounded,
+    AlreadyBootstrapped,
     /// The cluster is not bootstrapped yet.
     #[error("cluster is not bootstrapped yet")]
-    NotFounded,
+    NotBootstrapped,
     /// The root key epoch is not valid for this operation. Encrypt the record again with the current root key.
     #[error("the root key is not in use")]
     WrongEpoch,
@@ -103,7 +103,7 @@ pub enum Rejection {
     #[error(
         "the deleted key includes others, and can be restored under another name only from feature level 3 on; run 'kes cluster upgrade'"
     )]
-    HasPredecessors,
+    HasAddedKeys,
     /// The key is protected against deletion. Exists since level 3.
     #[error(
         "deletion is not allowed for this key; allow it with 'kes key edit --deletion-allowed true NAME'"

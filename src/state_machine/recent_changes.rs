@@ -45,8 +45,8 @@ impl TrackedKinds for Versions {
             RecordKind::Version
             | RecordKind::Settings
             | RecordKind::Deleted
-            | RecordKind::DeletedVersion => true,
-            RecordKind::Reservation => change.value.is_none(),
+            | RecordKind::RemovedVersion => true,
+            RecordKind::ClaimRecord => change.value.is_none(),
             _ => false,
         }
     }

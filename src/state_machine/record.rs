@@ -14,8 +14,8 @@ use sha2::{Digest, Sha256};
 
 use crate::codec::{self, CodecError};
 use crate::command::{RequestId, RestoreId};
-use crate::keys::deleted_keys::{parse_deleted_id, parse_deleted_version_id};
 use crate::keys::id_stem::split_id;
+use crate::keys::removed_keys::{parse_removed_id, parse_removed_version_id};
 use crate::keys::versions::parse_version_id;
 use crate::level::{IMPORTED_KEYS_LEVEL, Level};
 use crate::outcome::Outcome;
@@ -244,7 +244,7 @@ pub struct RootKeyInfo {
 /// A claim: an exclusive lock on a key name in the external keystore. Only its holder may change that key. Another node
 /// can take the claim over and release it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Reservation {
+pub struct ClaimRecord {
     /// ID of the request that first acquired this lock.
     pub request_id: RequestId,
     /// Current lock holder, identified by the request ID that acquired or last took over the lock. Only the node that
@@ -257,7 +257,7 @@ pub struct Reservation {
     pub created_at: Timestamp,
 }
 
-/// The pending change for which a [`Reservation`] locks a key name.
+/// The pending change for which a [`ClaimRecord`] locks a key name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PendingKeyChange {
     /// Store this encrypted value, unless the key exists.
@@ -268,7 +268,7 @@ pub enum PendingKeyChange {
     Copy,
 }
 
-impl Reservation {
+impl ClaimRecord {
     /// Returns the encrypted value of the key being created, or `None` for any other change.
     pub fn sealed(&self) -> Option<&Sealed> {
         match &self.change {
@@ -456,8 +456,8 @@ pub enum RecordKind {
     Identity,
     /// A [`KeyRecord`], stored by key name.
     Key,
-    /// A [`Reservation`], stored by key name.
-    Reservation,
+    /// A [`ClaimRecord`], stored by key name.
+    ClaimRecord,
     /// The outcome of a past request, stored by hex-encoded request ID.
     Answer,
     /// A [`VersionRecord`], stored by [`version_id`](crate::version_id).
@@ -466,11 +466,11 @@ pub enum RecordKind {
     Settings,
     /// The [`LastUse`](crate::LastUse) of a key version, stored by [`version_id`](crate::version_id).
     Use,
-    /// A [`RemovedKeyRecord`](crate::RemovedKeyRecord), stored by [`deleted_id`](crate::deleted_id).
+    /// A [`RemovedKeyRecord`](crate::RemovedKeyRecord), stored by [`removed_id`](crate::removed_id).
     Deleted,
-    /// A version of a removed key, stored by `deleted_id` and version number.
-    DeletedVersion,
-    /// [`KeyAttributes`](crate::KeyAttributes) of a current or removed key, stored by `deleted_id`.
+    /// A version of a removed key, stored by `removed_id` and version number.
+    RemovedVersion,
+    /// [`KeyAttributes`](crate::KeyAttributes) of a current or removed key, stored by `removed_id`.
     Attributes,
     /// A [`MemberRecord`](crate::MemberRecord), stored by hex-encoded node ID.
     Member,
@@ -487,13 +487,13 @@ impl RecordKind {
         Self::Policy,
         Self::Identity,
         Self::Key,
-        Self::Reservation,
+        Self::ClaimRecord,
         Self::Answer,
         Self::Version,
         Self::Settings,
         Self::Use,
         Self::Deleted,
-        Self::DeletedVersion,
+        Self::RemovedVersion,
         Self::Attributes,
         Self::Member,
         Self::Essential,
@@ -507,12 +507,12 @@ impl RecordKind {
             Self::Policy | Self::Identity | Self::Member | Self::Answer | Self::Sites => {
                 is_valid_name(name)
             }
-            Self::Key | Self::Reservation | Self::Settings | Self::Essential => {
+            Self::Key | Self::ClaimRecord | Self::Settings | Self::Essential => {
                 is_valid_key_name(name)
             }
             Self::Version | Self::Use => parse_version_id(name).is_some(),
-            Self::Deleted | Self::Attributes => parse_deleted_id(name).is_some(),
-            Self::DeletedVersion => parse_deleted_version_id(name).is_some(),
+            Self::Deleted | Self::Attributes => parse_removed_id(name).is_some(),
+            Self::RemovedVersion => parse_removed_version_id(name).is_some(),
         }
     }
 
@@ -523,13 +523,13 @@ impl RecordKind {
             Self::Policy => 2,
             Self::Identity => 3,
             Self::Key => 4,
-            Self::Reservation => 5,
+            Self::ClaimRecord => 5,
             Self::Answer => 6,
             Self::Version => 7,
             Self::Settings => 8,
             Self::Use => 9,
             Self::Deleted => 10,
-            Self::DeletedVersion => 11,
+            Self::RemovedVersion => 11,
             Self::Attributes => 12,
             Self::Member => 13,
             Self::Essential => 14,
@@ -566,13 +566,13 @@ impl RecordId {
             | RecordKind::Sites
             | RecordKind::Member => None,
             RecordKind::Key
-            | RecordKind::Reservation
+            | RecordKind::ClaimRecord
             | RecordKind::Settings
             | RecordKind::Essential => Some(&self.name),
             RecordKind::Version
             | RecordKind::Use
             | RecordKind::Deleted
-            | RecordKind::DeletedVersion
+            | RecordKind::RemovedVersion
             | RecordKind::Attributes => Some(split_id(&self.name)?.0),
         }
     }
@@ -602,7 +602,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::keys::deleted_keys::{deleted_id, deleted_version_id};
+    use crate::keys::removed_keys::{removed_id, removed_version_id};
     use crate::keys::versions::version_id;
 
     #[test]
@@ -648,10 +648,10 @@ mod tests {
                     RecordId::new(kind, &version_id(&name, number))
                 }
                 kind @ (RecordKind::Deleted | RecordKind::Attributes) => {
-                    RecordId::new(kind, &deleted_id(&name, number.into()))
+                    RecordId::new(kind, &removed_id(&name, number.into()))
                 }
-                kind @ RecordKind::DeletedVersion => {
-                    RecordId::new(kind, &deleted_version_id(&name, number.into(), number))
+                kind @ RecordKind::RemovedVersion => {
+                    RecordId::new(kind, &removed_version_id(&name, number.into(), number))
                 }
                 kind => RecordId::new(kind, &name),
             };

@@ -127,20 +127,20 @@ impl Batch<'_> {
         }
         let is_unknown = |name: &str| self.state.key(name).is_none();
         let must_wait = match op {
-            Op::ReviveKey { name, .. } | Op::ReviveKeyDisabled { name, .. }
+            Op::RestoreKey { name, .. } | Op::RestoreKeyDisabled { name, .. }
                 if self.state.level() >= TAKEOVER_RESTORES_LEVEL
-                    && self.state.deleted_keys_of(name).next().is_some() =>
+                    && self.state.removed_keys_of(name).next().is_some() =>
             {
                 false
             }
             Op::DeleteKey { name }
-            | Op::RetireKey { name, .. }
-            | Op::RetireKeyRestorably { name, .. }
-            | Op::ReviveKey { name, .. }
-            | Op::ReviveKeyDisabled { name, .. }
-            | Op::MoveDeletedKey { to: name, .. }
-            | Op::MoveDeletedKeys { to: name, .. } => is_unknown(name),
-            Op::ChangeVersion { name, number, .. } | Op::EraseVersion { name, number, .. } => {
+            | Op::RemoveKey { name, .. }
+            | Op::RemoveKeyRestorably { name, .. }
+            | Op::RestoreKey { name, .. }
+            | Op::RestoreKeyDisabled { name, .. }
+            | Op::RestoreKeyAs { to: name, .. }
+            | Op::RestoreKeyGroupAs { to: name, .. } => is_unknown(name),
+            Op::ChangeVersion { name, number, .. } | Op::PurgeVersion { name, number, .. } => {
                 self.state.stage(name, *number).is_none()
             }
             // The data of the excluded members needs the current root key, and a cluster that stores its keys itself.

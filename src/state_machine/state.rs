@@ -17,21 +17,21 @@ use crate::codec::{self, CodecError};
 use crate::command::{RequestId, RestoreId};
 use crate::image;
 use crate::keys::attributes::KeyAttributes;
-use crate::keys::deleted_keys::{DeletedVersion, RemovedKeyRecord};
 use crate::keys::essential::EssentialMark;
+use crate::keys::removed_keys::{RemovedKeyRecord, RemovedVersion};
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::level::{
     IMPORTED_KEYS_LEVEL, KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name,
 };
 use crate::limits::{
-    CLUSTER_DELETED_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_RESERVATIONS_MAX,
+    CLUSTER_CLAIMS_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_REMOVED_MAX,
     RECORD_BYTES_MAX,
 };
 use crate::members::MemberRecord;
 use crate::record::{
-    AssignmentRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord, RecordId, RecordKind,
-    Reservation, RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,
+    AssignmentRecord, ClaimRecord, Digest32, Header, KeyLocation, KeyRecord, PolicyRecord,
+    RecordId, RecordKind, RootKeyInfo, Sealed, StoredRequestOutcome, VersionRecord,
 };
 use crate::sites::Sites;
 
@@ -47,13 +47,13 @@ pub struct State {
     /// Index of `identities` as (policy, identity) pairs, to look up the identities assigned to a policy.
     pub(crate) assignees: RedBlackTreeSetSync<(String, String)>,
     pub(crate) keys: Map<KeyRecord>,
-    pub(crate) reservations: Map<Reservation>,
+    pub(crate) claims: Map<ClaimRecord>,
     pub(crate) answers: Map<StoredRequestOutcome>,
     pub(crate) versions: Map<VersionRecord>,
     pub(crate) settings: Map<KeySettings>,
     pub(crate) uses: Map<LastUse>,
     pub(crate) deleted: Map<RemovedKeyRecord>,
-    pub(crate) deleted_versions: Map<DeletedVersion>,
+    pub(crate) removed_versions: Map<RemovedVersion>,
     pub(crate) attributes: Map<KeyAttributes>,
     pub(crate) members: Map<MemberRecord>,
     pub(crate) essential: Map<EssentialMark>,
@@ -90,7 +90,7 @@ pub struct RecordCounts {
     /// Number of keys.
     pub keys: usize,
     /// Number of claims (locks on key names in an external keystore).
-    pub reservations: usize,
+    pub claims: usize,
     /// Number of key version records. A key's first version only has such a record if it is disabled, removed or
     /// erased.
     pub versions: usize,
@@ -240,13 +240,13 @@ impl State {
     }
 
     /// Returns the claim (lock) on the key `name` in the external keystore, if there is one.
-    pub fn reservation(&self, name: &str) -> Option<&Reservation> {
-        self.reservations.get(name)
+    pub fn claim_record(&self, name: &str) -> Option<&ClaimRecord> {
+        self.claims.get(name)
     }
 
     /// Iterates over all claims (locks on key names) in bytewise order of the names.
-    pub fn reservations(&self) -> impl Iterator<Item = (&str, &Reservation)> {
-        iter_by_name(&self.reservations)
+    pub fn claims(&self) -> impl Iterator<Item = (&str, &ClaimRecord)> {
+        iter_by_name(&self.claims)
     }
 
     /// Returns the number of records of each kind.
@@ -255,7 +255,7 @@ impl State {
             policies: self.policies.size(),
             identities: self.identities.size(),
             keys: self.keys.size(),
-            reservations: self.reservations.size(),
+            claims: self.claims.size(),
             versions: self.versions.size(),
             deleted: self.deleted.size(),
         }
@@ -328,11 +328,11 @@ impl State {
             versions: self.versions.clone(),
             settings: self.settings.clone(),
             deleted: self.deleted.clone(),
-            deleted_versions: self.deleted_versions.clone(),
+            removed_versions: self.removed_versions.clone(),
             attributes: self.attributes.clone(),
             aliases: self.aliases.clone(),
             attribute_bytes: self.attribute_bytes,
-            reservations: Map::default(),
+            claims: Map::default(),
             answers: Map::default(),
             uses: Map::default(),
             members: Map::default(),
@@ -373,7 +373,7 @@ impl State {
         }
         Self {
             keys,
-            reservations: self.reservations.clone(),
+            claims: self.claims.clone(),
             answers,
             ..self.content(header)
         }
@@ -390,13 +390,13 @@ impl State {
             .chain(records_of(&self.policies))
             .chain(records_of(&self.identities))
             .chain(records_of(&self.keys))
-            .chain(records_of(&self.reservations))
+            .chain(records_of(&self.claims))
             .chain(records_of(&self.answers))
             .chain(records_of(&self.versions))
             .chain(records_of(&self.settings))
             .chain(records_of(&self.uses))
             .chain(records_of(&self.deleted))
-            .chain(records_of(&self.deleted_versions))
+            .chain(records_of(&self.removed_versions))
             .chain(records_of(&self.attributes))
             .chain(records_of(&self.members))
             .chain(records_of(&self.essential))
@@ -413,14 +413,14 @@ impl State {
         let deleted = self.deleted.values().map(|deleted| &deleted.key);
         let keys = self.keys.values().chain(deleted);
         let versions = keys.flat_map(|key| &key.versions);
-        let reserved = self.reservations.values().filter_map(Reservation::sealed);
-        let deleted = self.deleted_versions.values().map(|version| &version.0);
+        let claimed = self.claims.values().filter_map(ClaimRecord::sealed);
+        let deleted = self.removed_versions.values().map(|version| &version.0);
         let later = self.versions.values().chain(deleted);
         // An erased version has no ciphertext.
         let later = later.map(|version| &version.sealed);
         let later = later.filter(|sealed| !sealed.is_empty());
         let versions = versions.map(|version| &version.sealed);
-        versions.chain(reserved).chain(later)
+        versions.chain(claimed).chain(later)
     }
 
     /// Rebuilds a state from the encoded IDs and values of its records, in any order.
@@ -458,7 +458,7 @@ impl State {
                 self.identities.insert_mut(name, assignment);
             }
             RecordKind::Key => self.keys.insert_mut(name, codec::decode(value)?),
-            RecordKind::Reservation => self.reservations.insert_mut(name, codec::decode(value)?),
+            RecordKind::ClaimRecord => self.claims.insert_mut(name, codec::decode(value)?),
             RecordKind::Answer => self.answers.insert_mut(name, codec::decode(value)?),
             RecordKind::Version => self.versions.insert_mut(name, codec::decode(value)?),
             RecordKind::Settings => self.settings.insert_mut(name, codec::decode(value)?),
@@ -472,8 +472,8 @@ impl State {
                 KeyAttributes::index(self, &name, Some(&attributes));
                 self.attributes.insert_mut(name, attributes);
             }
-            RecordKind::DeletedVersion => {
-                self.deleted_versions
+            RecordKind::RemovedVersion => {
+                self.removed_versions
                     .insert_mut(name, codec::decode(value)?);
             }
         }
@@ -541,12 +541,12 @@ impl Record for KeyRecord {
     }
 }
 
-impl Record for Reservation {
-    const KIND: RecordKind = RecordKind::Reservation;
-    const COUNT_MAX: usize = CLUSTER_RESERVATIONS_MAX;
+impl Record for ClaimRecord {
+    const KIND: RecordKind = RecordKind::ClaimRecord;
+    const COUNT_MAX: usize = CLUSTER_CLAIMS_MAX;
 
     fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.reservations
+        &mut state.claims
     }
 }
 
@@ -588,19 +588,19 @@ impl Record for LastUse {
 
 impl Record for RemovedKeyRecord {
     const KIND: RecordKind = RecordKind::Deleted;
-    const COUNT_MAX: usize = CLUSTER_DELETED_MAX;
+    const COUNT_MAX: usize = CLUSTER_REMOVED_MAX;
 
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.deleted
     }
 }
 
-impl Record for DeletedVersion {
-    const KIND: RecordKind = RecordKind::DeletedVersion;
+impl Record for RemovedVersion {
+    const KIND: RecordKind = RecordKind::RemovedVersion;
     const COUNT_MAX: usize = CLUSTER_VERSIONS_MAX;
 
     fn map(state: &mut State) -> &mut Map<Self> {
-        &mut state.deleted_versions
+        &mut state.removed_versions
     }
 }
 

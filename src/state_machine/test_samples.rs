@@ -14,7 +14,7 @@ use crate::level::{KEY_VERSIONS_LEVEL, SITES_LEVEL};
 use crate::members::MemberRecord;
 use crate::outcome::Outcome;
 use crate::record::{
-    AssignmentRecord, KeyRecord, PendingKeyChange, PolicyRecord, RecordId, RecordKind, Reservation,
+    AssignmentRecord, ClaimRecord, KeyRecord, PendingKeyChange, PolicyRecord, RecordId, RecordKind,
     RootKeyInfo, Sealed, SealedVersion, VersionRecord, VersionStage,
 };
 use crate::state::State;
@@ -78,12 +78,12 @@ pub(crate) fn assignment(policy: &str) -> AssignmentRecord {
     }
 }
 
-pub(crate) fn reservation(epoch: Epoch, filling: u8) -> Reservation {
+pub(crate) fn claim_record(epoch: Epoch, filling: u8) -> ClaimRecord {
     claim(PendingKeyChange::Create(sealed(epoch, filling)))
 }
 
-pub(crate) fn claim(change: PendingKeyChange) -> Reservation {
-    Reservation {
+pub(crate) fn claim(change: PendingKeyChange) -> ClaimRecord {
+    ClaimRecord {
         request_id: 0,
         holder: 0,
         change,
@@ -144,7 +144,7 @@ pub(crate) fn new_version(key: RequestId, number: u32) -> Op {
 pub(crate) fn rotated_key() -> (State, RequestId) {
     let (mut state, level) = (State::default(), SITES_LEVEL);
     let start = [
-        founding_proposal().op,
+        bootstrap_proposal().op,
         Op::RaiseLevel { level },
         new_key("key"),
     ];
@@ -172,8 +172,8 @@ pub(crate) fn member(node: u64) -> MemberRecord {
 }
 
 /// Returns a proposal that bootstraps a cluster without an external keystore.
-pub(crate) fn founding_proposal() -> Proposal {
-    founding_proposal_with(false)
+pub(crate) fn bootstrap_proposal() -> Proposal {
+    bootstrap_proposal_with(false)
 }
 
 /// Returns the proposal that raises the feature level to allow key versions.
@@ -183,9 +183,9 @@ pub(crate) fn raise_level_proposal() -> Proposal {
 }
 
 /// Returns a proposal that bootstraps a cluster, with an external keystore if `keys_elsewhere` is set.
-pub(crate) fn founding_proposal_with(keys_elsewhere: bool) -> Proposal {
+pub(crate) fn bootstrap_proposal_with(keys_elsewhere: bool) -> Proposal {
     let (cluster_id, root) = (CLUSTER, root(1));
-    let found = Op::Found {
+    let found = Op::Bootstrap {
         cluster_id,
         root,
         keys_elsewhere,
@@ -194,8 +194,8 @@ pub(crate) fn founding_proposal_with(keys_elsewhere: bool) -> Proposal {
 }
 
 /// Inserts a claim (lock on a key name) directly into `state`, even if the cluster has no external keystore.
-pub(crate) fn put_claim(state: &mut State, name: &str, claim: &Reservation) {
-    let id = RecordId::new(RecordKind::Reservation, name);
+pub(crate) fn put_claim(state: &mut State, name: &str, claim: &ClaimRecord) {
+    let id = RecordId::new(RecordKind::ClaimRecord, name);
     let value = codec::encode(claim).expect("an encoding");
     state.load(&id.to_bytes(), &value).expect("a claim");
 }
@@ -205,11 +205,11 @@ pub(crate) fn put_claim(state: &mut State, name: &str, claim: &Reservation) {
 pub(crate) fn proposals() -> impl Strategy<Value = Vec<Proposal>> {
     let again = prop::option::weighted(0.2, any::<prop::sample::Index>());
     let many = prop::collection::vec((op(), again), 0..60);
-    let founding = prop::option::weighted(0.95, any::<bool>());
+    let bootstrap = prop::option::weighted(0.95, any::<bool>());
     let raised = prop::bool::weighted(0.9);
-    (founding, raised, many).prop_map(|(founded, raised, ops)| {
+    (bootstrap, raised, many).prop_map(|(bootstrapped, raised, ops)| {
         let mut proposals = Vec::new();
-        proposals.extend(founded.map(founding_proposal_with));
+        proposals.extend(bootstrapped.map(bootstrap_proposal_with));
         proposals.extend(raised.then(raise_level_proposal));
         for (request_id, (mut op, again)) in (1..).zip(ops) {
             let earlier = again.filter(|_| !proposals.is_empty());
@@ -244,15 +244,17 @@ fn link_to_earlier(op: &mut Op, earlier: &[Proposal]) {
         }
         return;
     }
-    let (Op::Release { name, holder }
-    | Op::TakeOver { name, holder }
+    let (Op::ReleaseClaim { name, holder }
+    | Op::TakeOverClaim { name, holder }
     | Op::CreateCopy { name, holder, .. }
     | Op::DeleteCopy { name, holder }) = op
     else {
         return;
     };
     let claim = earlier.iter().rfind(|proposal| match &proposal.op {
-        Op::Reserve { name: claimed, .. } | Op::TakeOver { name: claimed, .. } => claimed == name,
+        Op::AcquireClaim { name: claimed, .. } | Op::TakeOverClaim { name: claimed, .. } => {
+            claimed == name
+        }
         _ => false,
     });
     if let (Some(claim), 2..) = (claim, *holder) {
@@ -266,7 +268,7 @@ fn op() -> impl Strategy<Value = Op> {
         20 => version_op(),
         10 => policy_op(),
         6 => rotation_op(),
-        12 => reservation_op(),
+        12 => claim_op(),
         3 => restore_op(),
         14 => migration_op(),
     ]
@@ -352,16 +354,16 @@ fn rotation_op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn reservation_op() -> impl Strategy<Value = Op> {
+fn claim_op() -> impl Strategy<Value = Op> {
     prop_oneof![
-        3 => (name(), some_change()).prop_map(|(name, change)| Op::Reserve {
+        3 => (name(), some_change()).prop_map(|(name, change)| Op::AcquireClaim {
             name,
-            reservation: claim(change),
+            claim_record: claim(change),
         }),
-        2 => (name(), 1..4_u128).prop_map(|(name, holder)| Op::Release { name, holder }),
-        1 => (name(), 1..4_u128).prop_map(|(name, holder)| Op::TakeOver { name, holder }),
+        2 => (name(), 1..4_u128).prop_map(|(name, holder)| Op::ReleaseClaim { name, holder }),
+        1 => (name(), 1..4_u128).prop_map(|(name, holder)| Op::TakeOverClaim { name, holder }),
         1 => (name(), some_sealed(), some_sealed()).prop_map(|(name, old, sealed)| {
-            Op::ResealReservation {
+            Op::ResealClaim {
                 name,
                 expected: old.digest(),
                 sealed,
@@ -403,27 +405,27 @@ fn restore_op() -> impl Strategy<Value = Op> {
             roots,
         }),
         (restore_id.clone(), name(), some_key()).prop_map(|(restore_id, name, record)| {
-            Op::RestoreKey {
+            Op::LoadKey {
                 restore_id,
                 name,
                 record,
             }
         }),
         (restore_id.clone(), name(), 1..4_u32).prop_map(|(restore_id, name, number)| {
-            Op::RestoreVersion {
+            Op::LoadVersion {
                 restore_id,
                 name,
                 number,
                 record: version(1, 0),
             }
         }),
-        (restore_id.clone(), name()).prop_map(|(restore_id, name)| Op::RestorePolicy {
+        (restore_id.clone(), name()).prop_map(|(restore_id, name)| Op::LoadPolicy {
             restore_id,
             name,
             policy: policy("/v1/*"),
         }),
         (restore_id.clone(), name(), name()).prop_map(|(restore_id, identity, policy)| {
-            Op::RestoreIdentity {
+            Op::LoadIdentity {
                 restore_id,
                 identity,
                 assignment: assignment(&policy),

@@ -37,7 +37,7 @@ fn log_id(term: u64, index: u64) -> LogId {
 pub(super) fn entry(term: u64, index: u64) -> Entry {
     let op = match index {
         0 => None,
-        1 => Some(Op::Found {
+        1 => Some(Op::Bootstrap {
             cluster_id: ClusterId([1; 16]),
             keys_elsewhere: false,
             root: RootKeyInfo {

@@ -33,7 +33,7 @@ impl Operator {
             let state = cluster.observer.state();
             let keys = state.keys_from("").map(|(_, key)| key);
             let deleted = state
-                .deleted_keys_from("")
+                .removed_keys_from("")
                 .map(|(_, _, deleted)| &deleted.key);
             self.old_records
                 .borrow_mut()
@@ -70,7 +70,7 @@ impl Operator {
 
     /// Asks the node `at` to purge a removed key, if there is one.
     pub(crate) fn start_purge(&self, cluster: &Cluster, at: usize) {
-        let Some((name, id, deleted)) = cluster.observer.state().deleted_keys_from("").next()
+        let Some((name, id, deleted)) = cluster.observer.state().removed_keys_from("").next()
         else {
             return;
         };

@@ -294,7 +294,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
         identities: count(overview.counts.identities),
         keys_elsewhere: overview.place != KeyLocation::InCluster,
         migration: migration_status(overview),
-        pending: count(overview.counts.reservations),
+        pending: count(overview.counts.claims),
         root_key: overview.root.map_or_else(RootKeyStatus::default, |root| {
             let (epoch, key_id, rotating) = root;
             RootKeyStatus {

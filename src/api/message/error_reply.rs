@@ -288,7 +288,7 @@ fn snapshot_error(error: &SaveSnapshotError) -> (u16, Cow<'static, str>) {
     let status = match error {
         SaveSnapshotError::Cluster(_)
         | SaveSnapshotError::Busy
-        | SaveSnapshotError::Seal(SealError::NotFounded) => 503,
+        | SaveSnapshotError::Seal(SealError::NotBootstrapped) => 503,
         SaveSnapshotError::Seal(_) | SaveSnapshotError::Write(_) => 500,
     };
     (status, error.to_string().into())

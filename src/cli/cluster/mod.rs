@@ -395,8 +395,8 @@ impl Request<'_> {
                 Ok(warn_about_voters(client).await)
             }
             Self::Bootstrap => {
-                let founded = client.bootstrap_cluster().await;
-                without_output(founded.or_failure("failed to bootstrap the cluster: "))
+                let bootstrapped = client.bootstrap_cluster().await;
+                without_output(bootstrapped.or_failure("failed to bootstrap the cluster: "))
             }
             Self::Leave(force) => leave(client, *force).await,
             Self::Reset(directory, if_removed) => {

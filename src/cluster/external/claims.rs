@@ -1,6 +1,6 @@
 //! Claims: exclusive, time-limited locks on key names in an external keystore.
 //!
-//! A claim is stored in the replicated state ([`Reservation`]), so only one node can hold it. The holder may use its
+//! A claim is stored in the replicated state ([`ClaimRecord`]), so only one node can hold it. The holder may use its
 //! claim for [`CLAIM_LEASE`] after proposing it. Another node may take the claim over once it has seen the same holder
 //! for [`CLAIM_TAKEOVER_AFTER`], which is longer. Each node measures these durations locally, so clocks need not be
 //! synchronized.
@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use keswick_keystore::StoreError;
 use keswick_keystore::quota::RetryLater;
 use keswick_raft::{ClusterError, ProposeError, request_id};
-use keswick_state_machine::{KeyLocation, Op, Outcome, Rejection, RequestId, Reservation, State};
+use keswick_state_machine::{ClaimRecord, KeyLocation, Op, Outcome, Rejection, RequestId, State};
 use tokio::time::Instant;
 
 use crate::error::{cluster_unavailable, propose_error};
@@ -20,13 +20,13 @@ use crate::limits::{CLAIM_LEASE, CLAIM_TAKEOVER_AFTER};
 use crate::replica::{Replica, check_name_level};
 
 /// Exclusive lock on a key name in the external keystore. Only its holder may change the key.
-pub(crate) struct KeyNameLock {
+pub(crate) struct HeldClaim {
     name: String,
     holder: RequestId,
     until: Instant,
 }
 
-impl KeyNameLock {
+impl HeldClaim {
     /// Creates a claim (key name lock) for a new proposal. The lease starts now, because the proposal may commit
     /// immediately.
     fn begin(name: &str) -> Result<Self, ProposeError> {
@@ -90,9 +90,9 @@ impl<R: Replica> Claims<R> {
     }
 
     /// Returns the claim (lock) on a key name, if this node knows of one.
-    pub(crate) fn find(&self, name: &str) -> Option<Reservation> {
+    pub(crate) fn find(&self, name: &str) -> Option<ClaimRecord> {
         self.replica
-            .with_state(|state| state.reservation(name).cloned())
+            .with_state(|state| state.claim_record(name).cloned())
     }
 
     /// Tries to lock a key name. Returns `None` if another request holds the lock.
@@ -101,19 +101,19 @@ impl<R: Replica> Claims<R> {
     pub(crate) async fn try_claim(
         &self,
         name: &str,
-        reservation: Reservation,
-    ) -> Result<Option<KeyNameLock>, ProposeError> {
+        claim_record: ClaimRecord,
+    ) -> Result<Option<HeldClaim>, ProposeError> {
         check_name_level(&self.replica, name).await?;
         loop {
             // Read the index before proposing, so that any later change ends the wait.
             let index = self.replica.applied_index();
-            let claim = KeyNameLock::begin(name)?;
-            let op = Op::Reserve {
+            let claim = HeldClaim::begin(name)?;
+            let op = Op::AcquireClaim {
                 name: name.to_owned(),
-                reservation: reservation.clone(),
+                claim_record: claim_record.clone(),
             };
             match self.replica.propose(claim.holder, op).await {
-                Ok(Outcome::Reserved { own }) => return Ok(own.then_some(claim)),
+                Ok(Outcome::Claimed { own }) => return Ok(own.then_some(claim)),
                 Ok(other) => return Err(ProposeError::unexpected(&other)),
                 Err(ProposeError::Rejected(Rejection::Paused)) => {
                     self.until_not_paused(index).await?;
@@ -144,12 +144,12 @@ impl<R: Replica> Claims<R> {
         &self,
         name: &str,
         holder: RequestId,
-    ) -> Result<Option<KeyNameLock>, StoreError> {
-        let claim = KeyNameLock::begin(name).map_err(propose_error)?;
+    ) -> Result<Option<HeldClaim>, StoreError> {
+        let claim = HeldClaim::begin(name).map_err(propose_error)?;
         let name = name.to_owned();
-        let op = Op::TakeOver { name, holder };
+        let op = Op::TakeOverClaim { name, holder };
         match self.replica.propose(claim.holder, op).await {
-            Ok(Outcome::Reserved { .. }) => Ok(Some(claim)),
+            Ok(Outcome::Claimed { .. }) => Ok(Some(claim)),
             Err(ProposeError::Rejected(Rejection::Changed | Rejection::NotFound)) => Ok(None),
             Ok(other) => Err(propose_error(ProposeError::unexpected(&other))),
             Err(error) => Err(propose_error(error)),
@@ -157,10 +157,14 @@ impl<R: Replica> Claims<R> {
     }
 
     /// Releases a key name lock. Returns `false` if another node has taken it over.
-    pub(crate) async fn release(&self, claim: &KeyNameLock) -> Result<bool, StoreError> {
+    pub(crate) async fn release(&self, claim: &HeldClaim) -> Result<bool, StoreError> {
         let id = request_id().map_err(propose_error)?;
         let (name, holder) = (claim.name.clone(), claim.holder);
-        match self.replica.propose(id, Op::Release { name, holder }).await {
+        match self
+            .replica
+            .propose(id, Op::ReleaseClaim { name, holder })
+            .await
+        {
             Ok(_) => Ok(true),
             Err(ProposeError::Rejected(Rejection::Changed | Rejection::NotFound)) => Ok(false),
             Err(error) => Err(propose_error(error)),
@@ -169,7 +173,7 @@ impl<R: Replica> Claims<R> {
 
     /// Re-reads a lock that this node holds, or returns `None` if another node has taken it over. The key value stored
     /// with the lock may have been re-encrypted.
-    pub(crate) fn held_reservation(&self, claim: &KeyNameLock) -> Option<Reservation> {
+    pub(crate) fn held_record(&self, claim: &HeldClaim) -> Option<ClaimRecord> {
         let found = self.find(&claim.name);
         found.filter(|found| found.holder == claim.holder)
     }
@@ -194,10 +198,10 @@ impl<R: Replica> Claims<R> {
     pub(crate) fn overdue(&self) -> Vec<(String, RequestId)> {
         let state = self.replica.with_state(State::clone);
         self.sightings()
-            .retain(|name, _| state.reservation(name).is_some());
+            .retain(|name, _| state.claim_record(name).is_some());
         let now = Instant::now();
         let overdue = state
-            .reservations()
+            .claims()
             .filter(|(name, claim)| self.overdue_at(name, claim.holder) <= now);
         overdue
             .map(|(name, claim)| (name.to_owned(), claim.holder))

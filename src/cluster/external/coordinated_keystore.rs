@@ -37,7 +37,7 @@ use keswick_keystore::{
 };
 use keswick_raft::{ClusterError, ProposeError, RaftHandle};
 use keswick_state_machine::{
-    AliasTarget, KeyLocation, PendingKeyChange, Rejection, Reservation, Sealed, State,
+    AliasTarget, ClaimRecord, KeyLocation, PendingKeyChange, Rejection, Sealed, State,
 };
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -45,7 +45,7 @@ use tokio::time::Instant;
 
 use self::deletions::{Deletions, track_deletions};
 use crate::error::{KeyLocationMismatch, cluster_unavailable, failed, propose_error, unavailable};
-use crate::external::claims::{Claims, KeyNameLock, timeout_error};
+use crate::external::claims::{Claims, HeldClaim, timeout_error};
 use crate::external::pending_claims::finish_abandoned_claims;
 use crate::external::shared_keystore::SharedKeyStore;
 use crate::keys::keystore::RaftKeyStore;
@@ -198,7 +198,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// finished the change and released the lock.
     fn active_keystores_for_holder(
         &self,
-        _holder: &KeyNameLock,
+        _holder: &HeldClaim,
     ) -> Result<ActiveKeyStores<'_, R>, StoreError> {
         self.active_keystores().map_err(|_moved| timeout_error())
     }
@@ -281,7 +281,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     async fn create_as_holder(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<(), StoreError> {
@@ -307,7 +307,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         &self,
         name: KeyName<'_>,
         value: &SecretBytes,
-    ) -> Result<Option<KeyNameLock>, StoreError> {
+    ) -> Result<Option<HeldClaim>, StoreError> {
         for _ in 0..SEAL_ATTEMPTS_MAX {
             let sealed = self.claims.replica().with_state(|state| {
                 self.seals
@@ -316,7 +316,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             let change = PendingKeyChange::Create(Sealed::from(sealed.map_err(failed)?));
             match self
                 .claims
-                .try_claim(name.as_str(), reservation(change))
+                .try_claim(name.as_str(), claim_record(change))
                 .await
             {
                 // Retry, because the root key was rotated before the proposal was applied.
@@ -330,7 +330,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// Stores the key, unless one with this name already exists.
     async fn write(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<KeyCreationOutcome, StoreError> {
@@ -399,10 +399,10 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         &self,
         name: KeyName<'_>,
         change: PendingKeyChange,
-    ) -> Result<Option<KeyNameLock>, StoreError> {
+    ) -> Result<Option<HeldClaim>, StoreError> {
         let made = self
             .claims
-            .try_claim(name.as_str(), reservation(change))
+            .try_claim(name.as_str(), claim_record(change))
             .await;
         made.map_err(claim_error)
     }
@@ -490,7 +490,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     async fn delete_as_holder(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         deadline: Instant,
     ) -> Result<ChangeOutcome, StoreError> {
@@ -514,7 +514,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     }
 
     /// Releases a key name lock after a completed change. If this fails, another node releases the lock later.
-    async fn release_best_effort(&self, claim: &KeyNameLock) {
+    async fn release_best_effort(&self, claim: &HeldClaim) {
         let release = self.claims.release(claim);
         let problem = match tokio::time::timeout(CLAIM_RELEASE_TIMEOUT, release).await {
             Ok(Ok(_)) => return,
@@ -535,8 +535,8 @@ async fn with_deadline<T>(
     answer.unwrap_or_else(|_elapsed| Err(timeout_error()))
 }
 
-fn reservation(change: PendingKeyChange) -> Reservation {
-    Reservation {
+fn claim_record(change: PendingKeyChange) -> ClaimRecord {
+    ClaimRecord {
         request_id: 0,
         holder: 0,
         change,
@@ -643,7 +643,7 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
             // A node claims a name before it deletes the key, so the state then has the claim or its release.
             replica.read_barrier().await.map_err(unavailable)?;
             let is_claimed = |state: &State| {
-                let mut claimed = state.reservations();
+                let mut claimed = state.claims();
                 claimed.any(|(claimed, _)| claimed.eq_ignore_ascii_case(name.as_str()))
             };
             Ok(replica.with_state(is_claimed) || !replica.until_key_cache_is_current().await)

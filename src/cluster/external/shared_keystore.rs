@@ -61,7 +61,7 @@ pub trait MemberProber: Send + Sync + 'static {
     ) -> impl Future<Output = Option<Vec<(String, KeystoreProbeResult)>>> + Send;
 
     /// Returns whether the cluster has ever deleted a key.
-    fn has_deleted_keys(&self) -> bool;
+    fn has_removed_keys(&self) -> bool;
 
     /// Returns whether this node has had contact with a quorum in the last few seconds.
     fn has_quorum(&self) -> bool;
@@ -75,7 +75,7 @@ impl MemberProber for RaftHandle {
         self.members().probe_members(probe).await
     }
 
-    fn has_deleted_keys(&self) -> bool {
+    fn has_removed_keys(&self) -> bool {
         self.local().with_state(|state| state.delete_epoch() > 0)
     }
 

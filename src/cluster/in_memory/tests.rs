@@ -99,7 +99,7 @@ fn a_key_that_could_not_be_restored_is_not_deleted() {
     ] {
         let seals = test_samples::seals(&[1]);
         let replica = SingleReplica::default();
-        let found = seals.founding_op(false).expect("random bytes");
+        let found = seals.bootstrap_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");
         if level > 0 {
             replica.apply(2, Op::RaiseLevel { level }).expect("raised");
@@ -166,7 +166,7 @@ impl ModelHarness {
     fn new() -> Self {
         let seals = test_samples::seals(&[1]);
         let replica = SingleReplica::default();
-        let found = seals.founding_op(false).expect("random bytes");
+        let found = seals.bootstrap_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");
         Self {
             store: RaftKeyStore::new(replica, Arc::new(seals)).with_rules(RULES),
@@ -273,13 +273,13 @@ impl ModelHarness {
     fn id_of(&self, of: &str, uid: Option<usize>) -> Option<u128> {
         let uid = uid?;
         let ids = self.store.raft.with_state(|state| {
-            let deleted = state.deleted_keys_of(of);
+            let deleted = state.removed_keys_of(of);
             deleted.map(|(id, _)| id).collect::<Vec<_>>()
         });
         // IDs are random, so identify the key by its HMAC.
         ids.into_iter().find(|id| {
             self.store.raft.with_state(|state| {
-                let deleted = state.deleted_key(of, *id).expect("a deleted key");
+                let deleted = state.removed_record(of, *id).expect("a deleted key");
                 let sealed = &deleted.key.versions[0].sealed;
                 let value = self.store.seals.open(state, "key", of, sealed);
                 let version = KeyVersion::decode(value.expect("opened").expose());
@@ -297,7 +297,7 @@ impl ModelHarness {
         let content = backup(&seals, &state);
         let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
         let replica = SingleReplica::default();
-        let found = seals.founding_op(false).expect("random bytes");
+        let found = seals.bootstrap_op(false).expect("random bytes");
         replica.apply(1, found).expect("founded");
         if self.store.raft.with_state(State::level) > 0 {
             let level = supported();
@@ -409,7 +409,7 @@ fn a_removed_version_of_an_added_key_can_be_restored_until_it_is_erased() {
     for (before, is_restored) in [
         (&[][..], true),
         (&expire, false),
-        (&[Step::Erase("a", 1)], false),
+        (&[Step::PurgeVersion("a", 1)], false),
     ] {
         let harness = run_steps(&[&remove_first_version, &REPLACE_AND_ADD, before, &restore]);
         assert_eq!(harness.decrypts("a", 0), is_restored, "{before:?}");

@@ -26,7 +26,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 let versions = restorable_versions(state, name, *id);
                 is_usable && versions.iter().any(|(known, _)| *known == number)
             };
-            let added = state.predecessors(name, key).map(|(id, _)| id);
+            let added = state.added_keys(name, key).map(|(id, _)| id);
             Vec::from_iter(added.filter(has_version))
         });
         match candidates[..] {
@@ -62,7 +62,7 @@ pub(crate) fn restorable_versions(
     name: &str,
     id: RequestId,
 ) -> Vec<(u32, Option<u64>)> {
-    let versions = state.deleted_versions_of(name, id);
+    let versions = state.removed_versions_of(name, id);
     let restorable = versions.filter_map(|(number, version)| match version.stage {
         VersionStage::Disabled => Some((number, None)),
         VersionStage::Removed { until } => {

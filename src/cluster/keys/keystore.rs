@@ -192,14 +192,14 @@ impl<R: Replica> RaftKeyStore<R> {
                 self.restore_added_version(name, id, number).await?;
             }
             Change::Restore(Deleted::Key(id), ref how) => {
-                self.restore_deleted_key(name, id, how).await?;
+                self.restore_removed_key(name, id, how).await?;
             }
             Change::Purge(Deleted::Version(number), check) => {
                 let added = self.added_key_with(name, number).await?;
-                changed.unwiped_nodes = self.erase_version(name, added, number, check).await?;
+                changed.unwiped_nodes = self.purge_version(name, added, number, check).await?;
             }
             Change::Purge(Deleted::AddedVersion(id, number), check) => {
-                changed.unwiped_nodes = self.erase_version(name, Some(id), number, check).await?;
+                changed.unwiped_nodes = self.purge_version(name, Some(id), number, check).await?;
             }
             Change::Purge(Deleted::Key(id), check) => {
                 changed.unwiped_nodes = self.purge_key(name, id, check).await?;
@@ -234,7 +234,7 @@ impl<R: Replica> RaftKeyStore<R> {
         let name = name.as_str().to_owned();
         let op = match self.retention_hours_during_migration() {
             0 => Op::DeleteCopy { holder, name },
-            hours => Op::RetireCopy {
+            hours => Op::RemoveCopy {
                 holder,
                 name,
                 deleted_at: Timestamp::now(),
@@ -274,7 +274,7 @@ impl<R: Replica> RaftKeyStore<R> {
             false => self.rules.rotate_every,
         };
         for _ in 0..SEAL_ATTEMPTS_MAX {
-            self.until_founded().await?;
+            self.until_bootstrapped().await?;
             self.raft
                 .with_state(|state| self.check_key_location(state))?;
             let sealed = self
@@ -356,7 +356,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Checks that the cluster has been initialized, catching up with the leader if necessary. Encryption needs the
     /// cluster ID, which is assigned at initialization.
-    pub(crate) async fn until_founded(&self) -> Result<(), StoreError> {
+    pub(crate) async fn until_bootstrapped(&self) -> Result<(), StoreError> {
         if self.raft.with_state(|state| state.cluster_id().is_some()) {
             return Ok(());
         }
@@ -429,7 +429,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     pub(crate) async fn remove(&self, op: Op) -> Result<(), StoreError> {
-        self.until_founded().await?;
+        self.until_bootstrapped().await?;
         self.raft
             .with_state(|state| self.check_key_location(state))?;
         let request_id = request_id().map_err(propose_error)?;

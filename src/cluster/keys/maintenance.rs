@@ -19,7 +19,7 @@ use keswick_keystore::recent_uses::UnreportedKeyUses;
 use keswick_raft::MembersTime;
 use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
-    DeletedStage, KeyLocation, KeyUse, Op, RequestId, State, VersionStage,
+    KeyLocation, KeyUse, Op, RemovedStage, RequestId, State, VersionStage,
 };
 use tokio::time::Instant;
 
@@ -84,8 +84,8 @@ impl DueTasks {
         let is_here = state.key_location() == KeyLocation::InCluster;
         let settings = state.all_settings().filter(|_| is_here);
         let rotations = settings.filter(|(_, settings)| settings.is_rotation_due(now));
-        let deleted = state.deleted_keys_from("").filter(
-            |(_, _, deleted)| matches!(deleted.stage, DeletedStage::Kept { until } if is_over(until)),
+        let deleted = state.removed_keys_from("").filter(
+            |(_, _, deleted)| matches!(deleted.stage, RemovedStage::Kept { until } if is_over(until)),
         );
         let versions = state
             .versions_from("")
@@ -98,7 +98,7 @@ impl DueTasks {
             });
         let of_added_keys =
             state
-                .deleted_versions_from("")
+                .removed_versions_from("")
                 .filter(|(name, key, number, version)| {
                     matches!(version.stage, VersionStage::Removed { until } if is_over(until))
                         && is_here

@@ -3,18 +3,18 @@
 use std::cmp::Reverse;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::KEY_DELETED_MAX;
+use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_keystore::VersionedStore;
 use keswick_keystore::command::{PurgePrecondition, RestoreMode};
 use keswick_keystore::versions::{DeletedPage, RemovedKeySummary, not_restorable};
-use keswick_keystore::{Freshness, StoreError};
+use keswick_keystore::{Freshness, StoreError, VersionedStore};
 use keswick_raft::{ClusterError, ProposeError, request_id};
-use keswick_state_machine::level::MEMBER_RECORDS_LEVEL;
-use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
+use keswick_state_machine::level::{
+    KEY_VERSIONS_LEVEL, MEMBER_RECORDS_LEVEL, REMOVED_KEY_RULES_LEVEL,
+};
 use keswick_state_machine::{
-    DeletedStage, KEY_PREDECESSORS_MAX, Op, Rejection, RequestId, SealedVersion, State,
+    ADDED_KEYS_MAX, Op, Rejection, RemovedStage, RequestId, SealedVersion, State,
 };
 
 use crate::error::{failed, propose_error, unavailable};
@@ -38,7 +38,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 })
                 .await;
         }
-        self.remove(Op::RetireKey {
+        self.remove(Op::RemoveKey {
             name: name.to_owned(),
             deleted_at: Timestamp::now(),
             hours,
@@ -62,7 +62,7 @@ impl<R: Replica> RaftKeyStore<R> {
     /// Soft-deletes a key, and fails if it could not be restored afterwards. Returns the retention period in hours.
     pub(crate) async fn delete_restorably(&self, name: &str) -> Result<u32, StoreError> {
         self.raft.read_barrier().await.map_err(unavailable)?;
-        let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_deleted(name)));
+        let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_removed(name)));
         let fits = self.load(fits, |_| true).await?;
         let (hours, level) = (
             self.configured_retention(),
@@ -82,20 +82,20 @@ impl<R: Replica> RaftKeyStore<R> {
         }
         let no_space = || {
             not_restorable(&format!(
-                "the name has {KEY_DELETED_MAX} removed keys, or the cluster has no space for more; purge some, or shorten \
+                "the name has {KEY_REMOVED_MAX} removed keys, or the cluster has no space for more; purge some, or shorten \
                  `cluster.keep_deleted`"
             ))
         };
         let (name, deleted_at) = (name.to_owned(), Timestamp::now());
         // The state machine rejects both operations while the keys are not in the cluster.
         let op = match (level >= REMOVED_KEY_RULES_LEVEL, fits) {
-            (true, _) => Op::RetireKeyRestorably {
+            (true, _) => Op::RemoveKeyRestorably {
                 name,
                 deleted_at,
                 hours,
             },
             // Older members know no operation with the condition. `fits` leaves a reserve for concurrent removals.
-            (false, true) => Op::RetireKey {
+            (false, true) => Op::RemoveKey {
                 name,
                 deleted_at,
                 hours,
@@ -122,7 +122,7 @@ impl<R: Replica> RaftKeyStore<R> {
             // prefix are listed first, because a continuation token can't point to them.
             let mut found = match start {
                 Some(_) => Vec::new(),
-                None => deleted_keys_newest_first(state, prefix),
+                None => removed_keys_newest_first(state, prefix),
             };
             let mut last = prefix;
             for name in state.deleted_names(prefix, start) {
@@ -132,7 +132,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 if found.len() >= limit {
                     return (found, Some(name.to_owned()));
                 }
-                found.extend(deleted_keys_newest_first(state, name));
+                found.extend(removed_keys_newest_first(state, name));
                 last = name;
             }
             (found, None)
@@ -140,28 +140,29 @@ impl<R: Replica> RaftKeyStore<R> {
         .await
     }
 
-    pub(crate) async fn restore_deleted_key(
+    pub(crate) async fn restore_removed_key(
         &self,
         name: &str,
         id: RequestId,
         how: &RestoreMode,
     ) -> Result<(), StoreError> {
-        self.check_deleted_key_exists(name, id).await?;
+        self.check_removed_key_exists(name, id).await?;
         let name = name.to_owned();
         match *how {
             RestoreMode::Disabled
                 if self.raft.with_state(State::level) >= REMOVED_KEY_RULES_LEVEL =>
             {
-                self.propose_change(Op::ReviveKeyDisabled { name, key: id })
+                self.propose_change(Op::RestoreKeyDisabled { name, key: id })
                     .await?;
             }
             RestoreMode::OriginalName | RestoreMode::Disabled => {
-                self.propose_change(Op::ReviveKey { name, key: id }).await?;
+                self.propose_change(Op::RestoreKey { name, key: id })
+                    .await?;
             }
             RestoreMode::As(ref to) => self.restore_under_name(&name, id, to).await?,
             RestoreMode::AddToKey { gives_hmac } => {
                 let to = self.current_key_id(&name).await?;
-                let add = Op::AddDeletedKey {
+                let add = Op::AddRemovedKey {
                     name,
                     key: id,
                     to,
@@ -171,7 +172,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 match self.raft.propose(request_id, add).await {
                     Err(ProposeError::Rejected(Rejection::TooMany)) => {
                         return Err(StoreError::Refused(format!(
-                            "a key can include {KEY_PREDECESSORS_MAX} removed keys at most, counting those that they \
+                            "a key can include {ADDED_KEYS_MAX} removed keys at most, counting those that they \
                              include; restore the removed key under another name with --as"
                         )));
                     }
@@ -190,7 +191,7 @@ impl<R: Replica> RaftKeyStore<R> {
         name: &str,
         id: RequestId,
     ) -> Result<SecretBytes, StoreError> {
-        self.check_deleted_key_exists(name, id).await?;
+        self.check_removed_key_exists(name, id).await?;
         self.raft.with_state(|state| {
             let all = state.named_keys(name).removed;
             let found = all.iter().find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
@@ -212,7 +213,7 @@ impl<R: Replica> RaftKeyStore<R> {
         id: RequestId,
         check: PurgePrecondition,
     ) -> Result<Vec<String>, StoreError> {
-        self.check_deleted_key_exists(name, id).await?;
+        self.check_removed_key_exists(name, id).await?;
         self.check_members(name, check).await?;
         let purge = Op::PurgeKey {
             name: name.to_owned(),
@@ -224,9 +225,9 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 
     /// Checks that the removed key exists. Reports `NotFound` only if this node's state is up to date.
-    async fn check_deleted_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
+    async fn check_removed_key_exists(&self, name: &str, id: RequestId) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_VERSIONS_LEVEL).await?;
-        let known = |state: &State| Ok(state.deleted_key(name, id).map(drop));
+        let known = |state: &State| Ok(state.removed_record(name, id).map(drop));
         self.load(known, |()| true).await
     }
 
@@ -259,25 +260,25 @@ impl<R: Replica> RaftKeyStore<R> {
 }
 
 /// Returns metadata for the removed keys with the given name, most recently removed first.
-pub(crate) fn deleted_keys_newest_first(state: &State, name: &str) -> Vec<RemovedKeySummary> {
-    let deleted = state.deleted_keys_of(name);
+pub(crate) fn removed_keys_newest_first(state: &State, name: &str) -> Vec<RemovedKeySummary> {
+    let deleted = state.removed_keys_of(name);
     let described =
-        deleted.filter_map(|(id, deleted)| describe_deleted_key(state, name, id, deleted));
+        deleted.filter_map(|(id, deleted)| describe_removed_key(state, name, id, deleted));
     let mut found: Vec<RemovedKeySummary> = described.collect();
     found.sort_by_key(|deleted| Reverse(deleted.deleted_at));
     found
 }
 
 /// Returns a removed key's metadata. Returns `None` if it became part of a newer key that has since been deleted too.
-fn describe_deleted_key(
+fn describe_removed_key(
     state: &State,
     name: &str,
     id: RequestId,
     deleted: &keswick_state_machine::RemovedKeyRecord,
 ) -> Option<RemovedKeySummary> {
     let hours = match deleted.stage {
-        DeletedStage::Kept { until } => Some(until.saturating_sub(state.hours())),
-        DeletedStage::Added { to, .. } | DeletedStage::AddedWithHmacOf { to, .. } => {
+        RemovedStage::Kept { until } => Some(until.saturating_sub(state.hours())),
+        RemovedStage::Added { to, .. } | RemovedStage::AddedWithHmacOf { to, .. } => {
             match state.key(name) {
                 Some(key) if key.request_id == to => None,
                 _ => return None,
@@ -306,13 +307,13 @@ fn move_op(
     key: RequestId,
     to: &str,
 ) -> Result<Op, SealError> {
-    let parts = state.predecessors(name, key).map(|(id, _)| id);
+    let parts = state.added_keys(name, key).map(|(id, _)| id);
     let reseal = |id| Ok::<_, SealError>((id, reseal_for_name(state, seals, name, id, to)?));
     let mut all = parts.map(reseal).collect::<Result<Vec<_>, _>>()?;
     let (_, sealed) = reseal(key)?;
     let (name, to) = (name.to_owned(), to.to_owned());
     if all.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
-        return Ok(Op::MoveDeletedKey {
+        return Ok(Op::RestoreKeyAs {
             name,
             key,
             to,
@@ -320,7 +321,7 @@ fn move_op(
         });
     }
     all.push((key, sealed));
-    Ok(Op::MoveDeletedKeys {
+    Ok(Op::RestoreKeyGroupAs {
         name,
         key,
         to,

@@ -117,7 +117,7 @@ impl<R: Replica> RaftKeyStore<R> {
             return Ok(None);
         };
         let mut added = Vec::new();
-        for (id, deleted) in state.predecessors(name, key.id()) {
+        for (id, deleted) in state.added_keys(name, key.id()) {
             let Some(mut removed) = state.removed_key(name, id) else {
                 continue;
             };
@@ -214,7 +214,7 @@ impl<R: Replica> RaftKeyStore<R> {
             if attempt >= SEAL_ATTEMPTS_MAX && Instant::now() > deadline {
                 break;
             }
-            self.until_founded().await?;
+            self.until_bootstrapped().await?;
             let next = self.load(|state| Ok(next(state, name)), |_| true).await?;
             let number = next.number;
             if number > KEY_VERSIONS_MAX {
@@ -366,7 +366,7 @@ impl<R: Replica> RaftKeyStore<R> {
 
     /// Erases version `number` of the key `name`, or of the removed key `added` that is part of it. Returns the names of
     /// the nodes whose disks may still hold the version.
-    pub(crate) async fn erase_version(
+    pub(crate) async fn purge_version(
         &self,
         name: &str,
         added: Option<RequestId>,
@@ -395,21 +395,21 @@ impl<R: Replica> RaftKeyStore<R> {
         wipes: bool,
     ) -> Result<Op, StoreError> {
         self.raft.with_state(|state| {
-            let added = state.deleted_key(name, key).map(|deleted| &deleted.key);
+            let added = state.removed_record(name, key).map(|deleted| &deleted.key);
             let current = state.key(name).filter(|current| current.request_id == key);
             let record = added.or(current).ok_or(StoreError::NotFound)?;
             let first = (number == FIRST_VERSION)
                 .then(|| erased_first_version(&self.seals, state, name, record));
             let (name, first) = (name.to_owned(), first.transpose().map_err(failed)?);
             Ok(match added {
-                Some(_) => Op::EraseAddedVersion {
+                Some(_) => Op::PurgeAddedVersion {
                     name,
                     key,
                     number,
                     first,
                     wipes,
                 },
-                None => Op::EraseVersion {
+                None => Op::PurgeVersion {
                     name,
                     key,
                     number,
@@ -447,7 +447,7 @@ pub(crate) fn refusal(error: ProposeError) -> StoreError {
             rejection @ (Rejection::Encrypts
             | Rejection::NotDisabled
             | Rejection::NotRemoved
-            | Rejection::HasPredecessors),
+            | Rejection::HasAddedKeys),
         ) => StoreError::Refused(rejection.to_string()),
         ProposeError::Rejected(Rejection::TooMany) => StoreError::Refused(
             "the limit of keys, of their versions, or of keys added to one key is reached"

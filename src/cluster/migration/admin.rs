@@ -237,7 +237,7 @@ async fn until_ended_or_timeout(
 ) -> Result<(), MigrationError> {
     let ended = tokio::time::timeout(MIGRATION_STEP_TIMEOUT, until_ended(raft, migration));
     ended.await.unwrap_or_else(|_elapsed| {
-        let claims = raft.local().with_state(|state| state.counts().reservations);
+        let claims = raft.local().with_state(|state| state.counts().claims);
         Err(MigrationError::Waiting(claims))
     })
 }

@@ -119,7 +119,7 @@ impl<R: Replica> KeyStoreSelector<R> {
         };
         // Fall back to the target. Once copying is complete it has the same key, unless a change to that key is in
         // progress.
-        let is_claimed = |state: &State| state.reservation(name.as_str()).is_some();
+        let is_claimed = |state: &State| state.claim_record(name.as_str()).is_some();
         if !is_complete || self.replica.with_state(is_claimed) {
             return Err(error);
         }

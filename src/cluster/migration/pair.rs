@@ -18,7 +18,7 @@ use keswick_keystore::migration::conflict::{
 use keswick_keystore::{KeyStore, StoreError};
 
 use crate::error::cluster_unavailable;
-use crate::external::claims::KeyNameLock;
+use crate::external::claims::HeldClaim;
 use crate::keys::keystore::RaftKeyStore;
 use crate::replica::Replica;
 
@@ -47,13 +47,13 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
         }
     }
 
-    async fn get(&self, claim: &KeyNameLock, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
+    async fn get(&self, claim: &HeldClaim, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         claim.run_within_lease(self.store().get_newest(name)).await
     }
 
     async fn create(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<(), StoreError> {
@@ -73,7 +73,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
     /// Deletes a key, and fails if the lock's lease expires first.
     pub(crate) async fn delete(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
     ) -> Result<ChangeOutcome, StoreError> {
         match self {
@@ -94,7 +94,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
     /// attempt succeeded.
     pub(crate) async fn write(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<KeyCreationOutcome, StoreError> {
@@ -138,7 +138,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     /// Stores `value` in both keystores, unless the source has a different value.
     pub(crate) async fn create(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<KeyCreationOutcome, StoreError> {
@@ -177,7 +177,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     /// key, because a client may have seen it.
     pub(crate) async fn abandon_creation(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<bool, StoreError> {
@@ -194,7 +194,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     /// Deletes the key from both keystores. A key in the target that is not a copy of the source's key is left alone.
     pub(crate) async fn delete(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
     ) -> Result<ChangeOutcome, StoreError> {
         let value = match self.from.get(claim, name).await {
@@ -215,7 +215,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     /// Removes the target's key if it equals `value`. Without a `value`, removes it only if `target_has_only_copies` is set.
     async fn remove_copy(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         value: Option<&SecretBytes>,
     ) -> Result<(), StoreError> {
@@ -239,7 +239,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     /// deletion was started. Any other difference fails with a [`Conflict`].
     pub(crate) async fn reconcile(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         may_remove: bool,
     ) -> Result<ReconcileOutcome, StoreError> {

@@ -26,13 +26,13 @@ fn root() -> RootKeyInfo {
     }
 }
 
-fn founded() -> State {
+fn bootstrapped() -> State {
     let mut state = State::default();
     let cluster_id = ClusterId([1; 16]);
     apply(
         &mut state,
         1,
-        Op::Found {
+        Op::Bootstrap {
             cluster_id,
             root: root(),
             keys_elsewhere: false,
@@ -60,7 +60,7 @@ fn assignment() -> AssignmentRecord {
 
 #[test]
 fn records_become_policies() {
-    let mut state = founded();
+    let mut state = bootstrapped();
     apply(
         &mut state,
         2,
@@ -90,7 +90,7 @@ fn records_become_policies() {
 
 #[test]
 fn assignees_are_counted_and_the_first_few_are_listed() {
-    let mut state = founded();
+    let mut state = bootstrapped();
     for (id, name) in [(2, "app"), (3, "other")] {
         let (name, policy) = (name.to_owned(), policy());
         apply(&mut state, id, Op::PutPolicy { name, policy });
@@ -123,7 +123,7 @@ fn assignees_are_counted_and_the_first_few_are_listed() {
 
 #[test]
 fn a_partly_restored_backup_grants_no_rights() {
-    let mut state = founded();
+    let mut state = bootstrapped();
     apply(
         &mut state,
         4,
@@ -136,7 +136,7 @@ fn a_partly_restored_backup_grants_no_rights() {
     apply(
         &mut state,
         5,
-        Op::RestorePolicy {
+        Op::LoadPolicy {
             restore_id: 7,
             name: "app".to_owned(),
             policy: policy(),

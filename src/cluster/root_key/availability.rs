@@ -221,8 +221,8 @@ mod tests {
 
     use super::*;
 
-    fn founded(id: u8) -> State {
-        let op = Op::Found {
+    fn bootstrapped(id: u8) -> State {
+        let op = Op::Bootstrap {
             cluster_id: keswick_crypto::at_rest::ClusterId([1; 16]),
             root: RootKeyInfo {
                 epoch: 1,
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_missing_root_key_is_reported_until_it_reappears() {
-        let (kept, state) = (RootKeyAvailability::default(), founded(7));
+        let (kept, state) = (RootKeyAvailability::default(), bootstrapped(7));
         let ours = RootKeyId([7; 8]);
         let gone = Err("no such file or directory".to_owned());
         kept.record_stored_keys(&state, "/root.key", &gone);

@@ -9,7 +9,7 @@ use std::fmt;
 use keswick_crypto::at_rest::{Epoch, RootKeyId};
 use keswick_raft::{MemberObjection, MemberRootKeys, ProposeError, RaftHandle};
 use keswick_state_machine::{
-    Op, Outcome, Rejection, Sealed, State, deleted_id, deleted_version_id, version_id,
+    Op, Outcome, Rejection, Sealed, State, removed_id, removed_version_id, version_id,
 };
 
 use crate::external::coordinated_keystore::CLAIM_KIND;
@@ -176,7 +176,7 @@ pub(crate) async fn rotate(
             .local()
             .with_state(|state| match state.current_root() {
                 Some(root) => Ok((root.epoch, RootKeyId(root.key_id))),
-                None => Err(SealError::NotFounded),
+                None => Err(SealError::NotBootstrapped),
             })?;
         match raft.writes().propose(Op::EndRootRotation { epoch }).await {
             Ok(_) => {
@@ -242,7 +242,7 @@ fn start_rotation_op(
     key_id: RootKeyId,
     is_former: bool,
 ) -> Result<Option<Op>, RotationError> {
-    let current = state.current_root().ok_or(SealError::NotFounded)?;
+    let current = state.current_root().ok_or(SealError::NotBootstrapped)?;
     let active = RootKeyId(current.key_id);
     match state.roots().len() {
         1 if key_id == active => Err(RotationError::NothingNew(active)),
@@ -267,8 +267,8 @@ type ResealBatchFn = fn(&State, &RecordSealer, &str) -> Result<Batch, SealError>
 pub(crate) const RESEAL_BATCH_FNS: [ResealBatchFn; 5] = [
     keys_batch,
     versions_batch,
-    deleted_batch,
-    deleted_versions_batch,
+    removed_batch,
+    removed_versions_batch,
     claims_batch,
 ];
 
@@ -302,7 +302,10 @@ async fn reseal_all(
 
 /// Builds a batch that re-encrypts the keys that use an older root key.
 fn keys_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
-    let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
+    let current = state
+        .current_root()
+        .ok_or(SealError::NotBootstrapped)?
+        .epoch;
     let mut ops = Vec::new();
     for (name, record) in state.keys_from(start) {
         if ops.len() >= RESEAL_BATCH {
@@ -327,7 +330,10 @@ fn keys_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch,
 
 /// Builds a batch that re-encrypts key versions that use an older root key. First versions are handled by `keys_batch`.
 fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
-    let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
+    let current = state
+        .current_root()
+        .ok_or(SealError::NotBootstrapped)?
+        .epoch;
     let mut ops = Vec::new();
     for (name, number, version) in state.versions_from(start) {
         // An erased version has no ciphertext.
@@ -349,12 +355,15 @@ fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Ba
 }
 
 /// Builds a batch that re-encrypts the removed keys that use an older root key.
-fn deleted_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
-    let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
+fn removed_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch, SealError> {
+    let current = state
+        .current_root()
+        .ok_or(SealError::NotBootstrapped)?
+        .epoch;
     let mut ops = Vec::new();
-    for (name, key, deleted) in state.deleted_keys_from(start) {
+    for (name, key, deleted) in state.removed_keys_from(start) {
         if ops.len() >= RESEAL_BATCH {
-            return Ok((ops, Some(deleted_id(name, key))));
+            return Ok((ops, Some(removed_id(name, key))));
         }
         for version in &deleted.key.versions {
             if version.sealed.epoch() == Some(current) {
@@ -362,7 +371,7 @@ fn deleted_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Bat
             }
             let value = seals.open(state, KEY_KIND, name, &version.sealed)?;
             let sealed = seals.seal(state, KEY_KIND, name, value.expose())?;
-            ops.push(Op::ResealDeleted {
+            ops.push(Op::ResealRemoved {
                 name: name.to_owned(),
                 key,
                 version: version.version,
@@ -375,22 +384,25 @@ fn deleted_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Bat
 }
 
 /// Builds a batch that re-encrypts removed keys' versions that still use an older root key.
-fn deleted_versions_batch(
+fn removed_versions_batch(
     state: &State,
     seals: &RecordSealer,
     start: &str,
 ) -> Result<Batch, SealError> {
-    let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
+    let current = state
+        .current_root()
+        .ok_or(SealError::NotBootstrapped)?
+        .epoch;
     let mut ops = Vec::new();
-    for (name, key, number, version) in state.deleted_versions_from(start) {
+    for (name, key, number, version) in state.removed_versions_from(start) {
         if version.sealed.is_empty() || version.sealed.epoch() == Some(current) {
             continue;
         }
         if ops.len() >= RESEAL_BATCH {
-            return Ok((ops, Some(deleted_version_id(name, key, number))));
+            return Ok((ops, Some(removed_version_id(name, key, number))));
         }
         let value = open_version(seals, state, name, number, &version.sealed)?;
-        ops.push(Op::ResealDeleted {
+        ops.push(Op::ResealRemoved {
             name: name.to_owned(),
             key,
             version: number,
@@ -408,9 +420,12 @@ pub(crate) fn claims_batch(
     seals: &RecordSealer,
     start: &str,
 ) -> Result<Batch, SealError> {
-    let current = state.current_root().ok_or(SealError::NotFounded)?.epoch;
+    let current = state
+        .current_root()
+        .ok_or(SealError::NotBootstrapped)?
+        .epoch;
     let mut ops = Vec::new();
-    for (name, claim) in state.reservations().skip_while(|(name, _)| *name < start) {
+    for (name, claim) in state.claims().skip_while(|(name, _)| *name < start) {
         let Some(old) = claim.sealed().filter(|old| old.epoch() != Some(current)) else {
             continue;
         };
@@ -419,7 +434,7 @@ pub(crate) fn claims_batch(
         }
         let value = seals.open(state, CLAIM_KIND, name, old)?;
         let sealed = seals.seal(state, CLAIM_KIND, name, value.expose())?;
-        ops.push(Op::ResealReservation {
+        ops.push(Op::ResealClaim {
             name: name.to_owned(),
             expected: old.digest(),
             sealed: Sealed::from(sealed),
@@ -490,7 +505,7 @@ mod tests {
             test_samples::root_key(2).id(),
         );
         let seals = test_samples::seals(&[1, 2]);
-        let mut state = test_samples::founded(&test_samples::seals(&[2]));
+        let mut state = test_samples::bootstrapped(&test_samples::seals(&[2]));
         let begin =
             |state: &State, key_id, is_former| start_rotation_op(state, &seals, key_id, is_former);
         assert!(matches!(

@@ -17,7 +17,7 @@ use subtle::ConstantTimeEq as _;
 pub enum SealError {
     /// The cluster has not been initialized yet, so it lacks the ID needed for encryption.
     #[error("cluster is not bootstrapped yet")]
-    NotFounded,
+    NotBootstrapped,
     /// The root key is not configured on this node.
     #[error(
         "the cluster uses root key {key_id} (epoch {epoch}), which is not configured on this node; \
@@ -88,10 +88,10 @@ impl RecordSealer {
     /// # Errors
     ///
     /// [`RandomError`] if the cluster ID cannot be generated.
-    pub fn founding_op(&self, keys_elsewhere: bool) -> Result<Op, RandomError> {
+    pub fn bootstrap_op(&self, keys_elsewhere: bool) -> Result<Op, RandomError> {
         let cluster_id = ClusterId(random::array()?);
         let keyring = self.keyring.load();
-        Ok(Op::Found {
+        Ok(Op::Bootstrap {
             cluster_id,
             root: root_epoch(keyring.preferred(), cluster_id, FIRST_EPOCH),
             keys_elsewhere,
@@ -102,15 +102,15 @@ impl RecordSealer {
     ///
     /// # Errors
     ///
-    /// [`SealError::NotFounded`] if the cluster is not founded, or [`SealError::UnknownRootKey`] if this node no longer
+    /// [`SealError::NotBootstrapped`] if the cluster is not bootstrapped, or [`SealError::UnknownRootKey`] if this node no longer
     /// has the key.
     pub(crate) fn next_root_key_op(
         &self,
         state: &State,
         key_id: RootKeyId,
     ) -> Result<Op, SealError> {
-        let cluster_id = state.cluster_id().ok_or(SealError::NotFounded)?;
-        let current = state.current_root().ok_or(SealError::NotFounded)?;
+        let cluster_id = state.cluster_id().ok_or(SealError::NotBootstrapped)?;
+        let current = state.current_root().ok_or(SealError::NotBootstrapped)?;
         let epoch = current.epoch.saturating_add(1);
         let keyring = self.keyring.load();
         let key = keyring.get(key_id).ok_or(SealError::UnknownRootKey {
@@ -171,7 +171,7 @@ impl RecordSealer {
         Ok(self.sealer(state, root)?.open(kind, name, sealed)?)
     }
 
-    /// Checks that this node has every root key that the cluster uses. A cluster that is not founded yet uses none.
+    /// Checks that this node has every root key that the cluster uses. A cluster that is not bootstrapped yet uses none.
     ///
     /// # Errors
     ///
@@ -187,14 +187,14 @@ impl RecordSealer {
     ///
     /// # Errors
     ///
-    /// [`SealError`] if the cluster is not founded, or the root key is missing or wrong.
+    /// [`SealError`] if the cluster is not bootstrapped, or the root key is missing or wrong.
     pub(crate) fn current_sealer(&self, state: &State) -> Result<Arc<Sealer>, SealError> {
-        let root = state.current_root().ok_or(SealError::NotFounded)?;
+        let root = state.current_root().ok_or(SealError::NotBootstrapped)?;
         self.sealer(state, root)
     }
 
     fn sealer(&self, state: &State, root: &RootKeyInfo) -> Result<Arc<Sealer>, SealError> {
-        let cluster_id = state.cluster_id().ok_or(SealError::NotFounded)?;
+        let cluster_id = state.cluster_id().ok_or(SealError::NotBootstrapped)?;
         let known = self.sealers.load();
         let fits = |known: &&CachedSealer| {
             known.cluster_id == cluster_id

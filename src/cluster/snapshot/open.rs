@@ -164,7 +164,7 @@ impl OpenedSnapshot {
         });
         let policies = self.state.policies().map(move |(name, policy)| {
             let (name, policy) = (name.to_owned(), policy.clone());
-            Op::RestorePolicy {
+            Op::LoadPolicy {
                 restore_id,
                 name,
                 policy,
@@ -172,7 +172,7 @@ impl OpenedSnapshot {
         });
         let identities = self.state.identities().map(move |(identity, assignment)| {
             let (identity, assignment) = (identity.to_owned(), assignment.clone());
-            Op::RestoreIdentity {
+            Op::LoadIdentity {
                 restore_id,
                 identity,
                 assignment,
@@ -181,7 +181,7 @@ impl OpenedSnapshot {
         let names = self.state.key_names().into_iter();
         let keys =
             names.flat_map(move |name| restore_keys(restore_id, name, self.state.named_keys(name)));
-        let hours = self.state.needs_versions().then(|| Op::RestoreHours {
+        let hours = self.state.needs_versions().then(|| Op::LoadHours {
             restore_id,
             hours: self.state.hours(),
         });
@@ -201,7 +201,7 @@ impl OpenedSnapshot {
             check: [0; 32],
         };
         let mut state = State::default();
-        let found = Op::Found {
+        let found = Op::Bootstrap {
             cluster_id: ClusterId([0; 16]),
             root,
             keys_elsewhere: false,
@@ -226,7 +226,7 @@ pub fn read_snapshot(input: impl Read, keyring: Keyring) -> Result<State, OpenSn
 fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
     let NamedKeys { current, removed } = keys;
     let mut ops = Vec::new();
-    let restore_attributes = |key, attributes| Op::RestoreAttributes {
+    let restore_attributes = |key, attributes| Op::LoadAttributes {
         restore_id,
         name: name.to_owned(),
         key,
@@ -242,13 +242,13 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
             last_uses: _,
             attributes,
         } = key;
-        ops.push(Op::RestoreKey {
+        ops.push(Op::LoadKey {
             restore_id,
             name: name.to_owned(),
             record,
         });
         for (number, record) in versions {
-            ops.push(Op::RestoreVersion {
+            ops.push(Op::LoadVersion {
                 restore_id,
                 name: name.to_owned(),
                 number,
@@ -256,7 +256,7 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
             });
         }
         if settings != KeySettings::default() {
-            ops.push(Op::RestoreSettings {
+            ops.push(Op::LoadSettings {
                 restore_id,
                 name: name.to_owned(),
                 settings,
@@ -266,13 +266,13 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
     }
     for (deleted, versions, attributes) in removed.into_iter().map(RemovedKey::into_records) {
         let key = deleted.key.request_id;
-        ops.push(Op::RestoreDeleted {
+        ops.push(Op::LoadRemovedKey {
             restore_id,
             name: name.to_owned(),
             deleted,
         });
         for (number, record) in versions {
-            ops.push(Op::RestoreDeletedVersion {
+            ops.push(Op::LoadRemovedVersion {
                 restore_id,
                 name: name.to_owned(),
                 key,

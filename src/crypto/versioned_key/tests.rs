@@ -155,9 +155,9 @@ fn the_key_for_aws_client_secrets_stays_restricted() {
     assert!(rotated.is_clients_key() && rotated.hmac_created_by() == CLIENTS_KEY_CREATOR);
     let mut other = made("amy");
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
-    other.add_deleted(made("bob"), false);
+    other.add_removed(made("bob"), false);
     assert!(!other.is_clients_key() && other.hmac_created_by() == "amy");
-    other.add_deleted(rotated, true);
+    other.add_removed(rotated, true);
     assert!(other.is_clients_key() && other.hmac_created_by() == CLIENTS_KEY_CREATOR);
 }
 

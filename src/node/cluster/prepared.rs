@@ -54,7 +54,7 @@ pub(crate) struct ClusterStartupSettings {
 
 impl ClusterStartupSettings {
     /// Returns whether `other` differs at most in `cluster.members` and `cluster.id`. These settings decide whether a cluster
-    /// is founded, so a member needs no restart for them.
+    /// is bootstrapped, so a member needs no restart for them.
     pub(crate) fn is_same_for_member(&self, other: &Self) -> bool {
         let settings = Settings {
             founders: self.settings.founders.clone(),

@@ -28,7 +28,7 @@ struct DirectoryState {
 /// Returns how long this node has supported its feature level. Performs blocking I/O.
 ///
 /// Returns zero if the file that tracks this is missing or can't be written, or if the node was downgraded since its
-/// last start. Returns [`Duration::MAX`] if the node founded the cluster with this feature level, because it then has
+/// last start. Returns [`Duration::MAX`] if the node bootstrapped the cluster with this feature level, because it then has
 /// no upgrade that could be rolled back.
 pub(crate) fn read(storage: &StorageHandle) -> Duration {
     let path = storage.directory().join(FILE);

@@ -128,7 +128,7 @@ impl MemberRecorder {
             join_all(
                 former
                     .iter()
-                    .map(|record| self.retire_if_stopped(record.node)),
+                    .map(|record| self.confirm_if_stopped(record.node)),
             )
             .await;
         }
@@ -166,7 +166,7 @@ impl MemberRecorder {
     }
 
     /// Retires the former member `node` if it confirms that it has stopped serving.
-    pub(crate) async fn retire_if_stopped(&self, node: NodeId) {
+    pub(crate) async fn confirm_if_stopped(&self, node: NodeId) {
         let Some(record) = self
             .local
             .with_state(|state| state.member_record(node).cloned())
@@ -180,7 +180,7 @@ impl MemberRecorder {
             .describe(&record.address, DESCRIBE_TIMEOUT)
             .await;
         if status.is_ok_and(|status| status.id == node && status.has_left) {
-            self.write(vec![Op::RetireMember { node }]).await;
+            self.write(vec![Op::ConfirmMemberStopped { node }]).await;
         }
     }
 

@@ -6,7 +6,7 @@
 //! or doesn't respond prevents this, because it may hold an existing cluster. A second cluster can thus only arise
 //! after all founders have lost their disks, when nothing is left to conflict with. Volumes that are not mounted look
 //! the same, so a founder whose configuration has `cluster.id` prevents a new cluster too, and so does one with a
-//! former data directory. Only `kes cluster bootstrap` founds one then.
+//! former data directory. Only `kes cluster bootstrap` bootstraps one then.
 //!
 //! If a founder crashes during the bootstrap, it either has not written the membership and starts over, or has written
 //! it and continues like any member.
@@ -26,8 +26,8 @@ use crate::error::ClusterError;
 use crate::levels::LevelSupport;
 use crate::limits::{DESCRIBE_TIMEOUT, PROPOSE_TIMEOUT, VIEW_INTERVAL};
 use crate::local_node::Raft;
+use crate::membership::bootstrapper::Bootstrapper;
 use crate::membership::changes::MembershipError;
-use crate::membership::founding::Founding;
 use crate::membership::wildcard_addresses::{WildcardAddress, check_address};
 use crate::peers::{NodeDescription, PeerClient};
 use crate::requests::retry::until_view_changes;
@@ -175,7 +175,7 @@ type FounderResponse = (String, String, Result<NodeDescription, String>);
 /// What a node without data does next, based on the initial members' responses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Step {
-    Found(BTreeMap<NodeId, Member>),
+    Bootstrap(BTreeMap<NodeId, Member>),
     Wait(BootstrapWaitReason),
 }
 
@@ -188,7 +188,7 @@ enum BootstrapTrigger {
     Command,
 }
 
-impl Founding {
+impl Bootstrapper {
     /// Founds an empty cluster, even if `cluster.id` shows that there was a cluster before. Returns when the new
     /// cluster has an ID.
     ///
@@ -207,7 +207,7 @@ impl Founding {
         let own = (self.local.storage.node_id(), &settings.member());
         let answers = query_founders(settings, own, &self.root_keys.loaded, &self.peers).await;
         let members = match decide(settings, own.0, &answers, BootstrapTrigger::Command) {
-            Step::Found(members) => members,
+            Step::Bootstrap(members) => members,
             Step::Wait(reason @ BootstrapWaitReason::ForFounders(_)) => {
                 return Err(MembershipError::Unreachable(reason.to_string()));
             }
@@ -218,15 +218,15 @@ impl Founding {
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Err(exists()),
             Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),
         }
-        let founded = async {
+        let bootstrapped = async {
             while self.local.with_state(|state| state.cluster_id().is_none()) {
                 until_view_changes(&self.local.view, VIEW_INTERVAL).await;
             }
         };
-        let founded = tokio::time::timeout(PROPOSE_TIMEOUT, founded).await;
-        founded.map_err(|_| ClusterError::TimedOut)?;
+        let bootstrapped = tokio::time::timeout(PROPOSE_TIMEOUT, bootstrapped).await;
+        bootstrapped.map_err(|_| ClusterError::TimedOut)?;
         // Raise the level now, because the snapshot file that the operator restores next may need it.
-        self.levels.tracker.record_founding();
+        self.levels.tracker.record_bootstrap();
         self.levels.raise_level_if_due().await;
         Ok(())
     }
@@ -252,7 +252,7 @@ pub(crate) async fn until_member(
     while !is_initialized(raft).await? {
         let answers = query_founders(settings, own, root_keys, peers).await;
         match decide(settings, own.0, &answers, BootstrapTrigger::Start) {
-            Step::Found(members) => match raft.initialize(members).await {
+            Step::Bootstrap(members) => match raft.initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Ok(()),
                 Err(error) => return Err(ClusterError::Stopped(error.to_string())),
             },
@@ -421,7 +421,7 @@ fn decide(
     }
     match answers.iter().map(|(founder, _, _)| founder).min() {
         Some(first) if *first == name || trigger == BootstrapTrigger::Command => {
-            Step::Found(members)
+            Step::Bootstrap(members)
         }
         Some(first) => Step::Wait(BootstrapWaitReason::ForFounder(first.clone())),
         None => Step::Wait(BootstrapWaitReason::NotAFounder { name, address }),
@@ -542,8 +542,8 @@ mod tests {
             key: RootKeyId([1; 8]),
         });
         assert_eq!(step(&[2]), other);
-        assert!(matches!(step(&[2, 1]), Step::Found(_)));
-        assert!(matches!(step(&[]), Step::Found(_)), "an older release");
+        assert!(matches!(step(&[2, 1]), Step::Bootstrap(_)));
+        assert!(matches!(step(&[]), Step::Bootstrap(_)), "an older release");
     }
 
     #[test]
@@ -561,14 +561,14 @@ mod tests {
         );
 
         // The command overrides the setting on any founder, but not a founder that has data or doesn't respond.
-        let is_founded_by_command = |all: &[FounderResponse]| {
+        let is_bootstrapped_by_command = |all: &[FounderResponse]| {
             let step = decide(&settings("b"), 8, all, BootstrapTrigger::Command);
-            matches!(step, Step::Found(_))
+            matches!(step, Step::Bootstrap(_))
         };
-        assert!(is_founded_by_command(&all));
+        assert!(is_bootstrapped_by_command(&all));
         for first in [founder_response("a", 7, false), silent("a")] {
             all[0] = first;
-            assert!(!is_founded_by_command(&all));
+            assert!(!is_bootstrapped_by_command(&all));
         }
     }
 
@@ -579,7 +579,7 @@ mod tests {
             founder_response("b", 8, true),
             founder_response("c", 9, true),
         ];
-        let Step::Found(members) = decide_at_start(&settings("a"), 7, &all) else {
+        let Step::Bootstrap(members) = decide_at_start(&settings("a"), 7, &all) else {
             panic!("the cluster can be founded");
         };
         assert_eq!(members.into_keys().collect::<Vec<_>>(), [7, 8, 9]);

@@ -446,7 +446,7 @@ impl Membership {
     /// Makes a member that was just removed stop serving, and records it if the member confirms that.
     async fn dismiss(&self, member: &MemberView) {
         if self.recovery.notify_of_removal(member).await {
-            self.records.retire_if_stopped(member.id).await;
+            self.records.confirm_if_stopped(member.id).await;
         }
     }
 

@@ -1,8 +1,8 @@
 //! Founds a cluster and changes its members.
 
 pub(crate) mod bootstrap;
+pub(crate) mod bootstrapper;
 pub(crate) mod changes;
-pub(crate) mod founding;
 pub(crate) mod joint_consensus;
 mod leader_removal;
 pub(crate) mod majority;

@@ -217,7 +217,7 @@ mod tests {
 
     fn initialized_state(cluster: u8, key: u8) -> State {
         let mut state = State::default();
-        let found = Op::Found {
+        let found = Op::Bootstrap {
             cluster_id: ClusterId([cluster; 16]),
             root: root(1, key),
             keys_elsewhere: false,

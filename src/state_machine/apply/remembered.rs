@@ -119,25 +119,25 @@ fn must_remember_outcome(op: &Op) -> bool {
         | Op::BeginMigration { .. }
         | Op::EndMigration { .. }
         | Op::CutOver { .. }
-        | Op::RetireCopy { .. }
+        | Op::RemoveCopy { .. }
         | Op::PutPolicy { .. }
         | Op::DeletePolicy { .. }
         | Op::AssignIdentity { .. }
         | Op::DeleteIdentity { .. }
-        | Op::Release { .. }
+        | Op::ReleaseClaim { .. }
         | Op::BeginRestore { .. }
-        | Op::RetireKey { .. }
-        | Op::ReviveKey { .. }
-        | Op::ReviveKeyDisabled { .. }
+        | Op::RemoveKey { .. }
+        | Op::RestoreKey { .. }
+        | Op::RestoreKeyDisabled { .. }
         | Op::EditKey { .. }
         | Op::ChangeAlias { .. }
-        | Op::MoveDeletedKey { .. }
-        | Op::AddDeletedKey { .. }
+        | Op::RestoreKeyAs { .. }
+        | Op::AddRemovedKey { .. }
         | Op::PurgeKey { .. }
         | Op::ChangeSetting { .. }
         | Op::ChangeVersion { .. }
-        | Op::RetireKeyRestorably { .. }
-        | Op::MoveDeletedKeys { .. }
+        | Op::RemoveKeyRestorably { .. }
+        | Op::RestoreKeyGroupAs { .. }
         | Op::CompleteDeletion { .. }
         | Op::ChangeEssentialKey { .. }
         | Op::ChangeSites { .. }
@@ -146,39 +146,39 @@ fn must_remember_outcome(op: &Op) -> bool {
         // request ID, which is remembered after the key or claim is removed. The other operations name their exact
         // target: an epoch, ciphertext, restore, migration, lock holder or key.
         // The leader corrects a member record that a repetition has changed.
-        Op::Found { .. }
+        Op::Bootstrap { .. }
         | Op::CreateKey { .. }
         | Op::CreateCopy { .. }
         | Op::CompleteMigration { .. }
         | Op::BeginRootRotation { .. }
         | Op::Reseal { .. }
         | Op::EndRootRotation { .. }
-        | Op::Reserve { .. }
-        | Op::TakeOver { .. }
-        | Op::ResealReservation { .. }
-        | Op::RestoreKey { .. }
-        | Op::RestorePolicy { .. }
-        | Op::RestoreIdentity { .. }
-        | Op::RestoreVersion { .. }
+        | Op::AcquireClaim { .. }
+        | Op::TakeOverClaim { .. }
+        | Op::ResealClaim { .. }
+        | Op::LoadKey { .. }
+        | Op::LoadPolicy { .. }
+        | Op::LoadIdentity { .. }
+        | Op::LoadVersion { .. }
         | Op::RaiseLevel { .. }
         | Op::Exclude { .. }
         | Op::AddVersion { .. }
         | Op::UseVersion { .. }
-        | Op::RestoreSettings { .. }
-        | Op::RestoreDeleted { .. }
-        | Op::RestoreDeletedVersion { .. }
-        | Op::RestoreHours { .. }
-        | Op::ResealDeleted { .. }
-        | Op::EraseVersion { .. }
+        | Op::LoadSettings { .. }
+        | Op::LoadRemovedKey { .. }
+        | Op::LoadRemovedVersion { .. }
+        | Op::LoadHours { .. }
+        | Op::ResealRemoved { .. }
+        | Op::PurgeVersion { .. }
         | Op::RestoreAddedVersion { .. }
-        | Op::EraseAddedVersion { .. }
+        | Op::PurgeAddedVersion { .. }
         | Op::NoteUses { .. }
         | Op::MergeKeys { .. }
         | Op::MergeAttributes { .. }
-        | Op::RestoreAttributes { .. }
+        | Op::LoadAttributes { .. }
         | Op::MergeVersion { .. }
         | Op::PutMember { .. }
-        | Op::RetireMember { .. }
+        | Op::ConfirmMemberStopped { .. }
         | Op::ExpireMember { .. }
         | Op::PassHour { .. } => false,
         #[cfg(debug_assertions)]
@@ -193,21 +193,21 @@ fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
     let is_change = matches!(
         proposal.op,
         Op::DeleteKey { .. }
-            | Op::RetireKey { .. }
-            | Op::ReviveKey { .. }
-            | Op::ReviveKeyDisabled { .. }
+            | Op::RemoveKey { .. }
+            | Op::RestoreKey { .. }
+            | Op::RestoreKeyDisabled { .. }
             | Op::EditKey { .. }
             | Op::ChangeAlias { .. }
-            | Op::MoveDeletedKey { .. }
-            | Op::AddDeletedKey { .. }
+            | Op::RestoreKeyAs { .. }
+            | Op::AddRemovedKey { .. }
             | Op::PurgeKey { .. }
-            | Op::EraseVersion { .. }
+            | Op::PurgeVersion { .. }
             | Op::ChangeSetting { .. }
             | Op::ChangeVersion { .. }
-            | Op::RetireKeyRestorably { .. }
-            | Op::MoveDeletedKeys { .. }
+            | Op::RemoveKeyRestorably { .. }
+            | Op::RestoreKeyGroupAs { .. }
             | Op::RestoreAddedVersion { .. }
-            | Op::EraseAddedVersion { .. }
+            | Op::PurgeAddedVersion { .. }
             | Op::PutPolicy { .. }
             | Op::DeletePolicy { .. }
             | Op::AssignIdentity { .. }

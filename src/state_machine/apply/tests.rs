@@ -119,10 +119,10 @@ proptest! {
             let depends_on_samples = matches!(
                 proposal.op,
                 Op::Reseal { .. }
-                    | Op::RestoreKey { .. }
-                    | Op::RestoreVersion { .. }
-                    | Op::RestorePolicy { .. }
-                    | Op::RestoreIdentity { .. }
+                    | Op::LoadKey { .. }
+                    | Op::LoadVersion { .. }
+                    | Op::LoadPolicy { .. }
+                    | Op::LoadIdentity { .. }
             );
             // Skip creations if there are migrations: a duplicate creation can take effect if the keys were migrated
             // out of the cluster and back in.
@@ -131,7 +131,7 @@ proptest! {
             // A proposal that changed nothing is not remembered, so it may succeed the second time.
             let changed_nothing = matches!(
                 outcome,
-                Outcome::Rejected(_) | Outcome::Reserved { own: false }
+                Outcome::Rejected(_) | Outcome::Claimed { own: false }
             );
             if !depends_on_samples && !changed_nothing {
                 done.push(proposal.clone());

@@ -1,5 +1,5 @@
 //! Tests of the codec. The encodings in `testdata/encodings.json` exist on disks and on the wire, so entries may be
-//! added but never changed or removed.
+//! added but never changed or removed. Their labels are fixed too, and need not equal the names in the code.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -10,13 +10,13 @@ use proptest::prelude::*;
 use super::*;
 use crate::record::{Header, StoredRequestOutcome};
 use crate::test_samples::{
-    CLUSTER, assignment, claim, command, key, policy, proposal, proposals, reservation, root,
+    CLUSTER, assignment, claim, claim_record, command, key, policy, proposal, proposals, root,
     sealed, version,
 };
 use crate::{
-    AssignmentRecord, Command, DeletedStage, KeyLocation, KeyRecord, KeySettings, LoggedCommand,
+    AssignmentRecord, ClaimRecord, Command, KeyLocation, KeyRecord, KeySettings, LoggedCommand,
     MergedKey, MergedRecord, Migration, MigrationStep, Op, Outcome, PendingKeyChange, PolicyRecord,
-    Rejection, RemovedKeyRecord, Reply, Reservation, Schedule, SealedVersion, VersionRecord,
+    Rejection, RemovedKeyRecord, RemovedStage, Reply, Schedule, SealedVersion, VersionRecord,
     VersionStage,
 };
 
@@ -111,8 +111,8 @@ fn check_records(golden: &mut Golden) {
     };
     golden.check::<PolicyRecord>("policy", with_denial);
     golden.check::<AssignmentRecord>("assignment", assignment("my-policy"));
-    golden.check::<Reservation>("reservation", reservation(1, 2));
-    let taken_over = Reservation {
+    golden.check::<ClaimRecord>("reservation", claim_record(1, 2));
+    let taken_over = ClaimRecord {
         request_id: 250,
         holder: u128::MAX,
         ..claim(PendingKeyChange::Delete)
@@ -152,7 +152,7 @@ fn check_ops(golden: &mut Golden) {
     golden.check("empty command", Command::default());
     golden.check_op(
         "Found",
-        Op::Found {
+        Op::Bootstrap {
             cluster_id: ClusterId(std::array::from_fn(|at| u8::try_from(at).expect("small"))),
             root: root(1),
             keys_elsewhere: true,
@@ -193,22 +193,22 @@ fn check_more_ops(golden: &mut Golden) {
     };
     golden.check_op("Reseal", reseal);
     golden.check_op("EndRootRotation", Op::EndRootRotation { epoch: 2 });
-    let reserve = Op::Reserve {
+    let acquire_claim = Op::AcquireClaim {
         name: name(),
-        reservation: reservation(1, 2),
+        claim_record: claim_record(1, 2),
     };
-    golden.check_op("Reserve", reserve);
-    let release = Op::Release {
+    golden.check_op("Reserve", acquire_claim);
+    let release = Op::ReleaseClaim {
         name: name(),
         holder: 251,
     };
     golden.check_op("Release", release);
-    let take_over = Op::TakeOver {
+    let take_over = Op::TakeOverClaim {
         name: name(),
         holder: 65_535,
     };
     golden.check_op("TakeOver", take_over);
-    let reseal = Op::ResealReservation {
+    let reseal = Op::ResealClaim {
         name: name(),
         expected: [7; 32],
         sealed: sealed(2, 8),
@@ -225,19 +225,19 @@ fn check_restore_ops(golden: &mut Golden) {
         roots: vec![root(1), root(2)],
     };
     golden.check_op("BeginRestore", begin);
-    let restore = Op::RestoreKey {
+    let restore = Op::LoadKey {
         restore_id,
         name: name(),
         record: key(1, 2),
     };
     golden.check_op("RestoreKey", restore);
-    let restore = Op::RestorePolicy {
+    let restore = Op::LoadPolicy {
         restore_id,
         name: name(),
         policy: policy("/v1/*"),
     };
     golden.check_op("RestorePolicy", restore);
-    let restore = Op::RestoreIdentity {
+    let restore = Op::LoadIdentity {
         restore_id,
         identity: "amy".to_owned(),
         assignment: assignment("p"),
@@ -275,19 +275,19 @@ fn check_migration_ops(golden: &mut Golden) {
 
 fn check_outcomes(golden: &mut Golden) {
     let outcomes = vec![
-        Outcome::Founded,
+        Outcome::Bootstrapped,
         Outcome::Created,
         Outcome::Deleted,
         Outcome::Done,
-        Outcome::Reserved { own: true },
+        Outcome::Claimed { own: true },
     ];
     golden.check("outcomes", Reply(outcomes));
     let rejections = [
         Rejection::Exists,
         Rejection::NotFound,
         Rejection::PolicyNotFound,
-        Rejection::AlreadyFounded,
-        Rejection::NotFounded,
+        Rejection::AlreadyBootstrapped,
+        Rejection::NotBootstrapped,
         Rejection::WrongEpoch,
         Rejection::Changed,
         Rejection::RecordsOfOlderEpoch,
@@ -360,7 +360,7 @@ fn check_versions(golden: &mut Golden) {
         ),
         (
             "RestoreVersion",
-            Op::RestoreVersion {
+            Op::LoadVersion {
                 restore_id,
                 name: name(),
                 number,
@@ -395,7 +395,7 @@ fn check_merges(golden: &mut Golden) {
         key: key(1, 3),
         settings,
         deleted_at: key(1, 3).created_at,
-        stage: DeletedStage::Added {
+        stage: RemovedStage::Added {
             to: 65_537,
             gives_hmac: true,
         },
@@ -428,17 +428,17 @@ fn check_removed_key_rules(golden: &mut Golden) {
     let (name, key_id, number) = (|| "my-key".to_owned(), 65_537, 300);
     golden.check(
         "level 3: AddedWithHmacOf",
-        DeletedStage::AddedWithHmacOf {
+        RemovedStage::AddedWithHmacOf {
             to: key_id,
             hmac_of: 300,
         },
     );
-    let retire = Op::RetireKeyRestorably {
+    let removal = Op::RemoveKeyRestorably {
         name: name(),
         deleted_at: key(1, 3).created_at,
         hours: 720,
     };
-    let moved = Op::MoveDeletedKeys {
+    let moved = Op::RestoreKeyGroupAs {
         name: name(),
         key: key_id,
         to: "other".to_owned(),
@@ -449,7 +449,7 @@ fn check_removed_key_rules(golden: &mut Golden) {
         key: key_id,
         number,
     };
-    let erase = Op::EraseAddedVersion {
+    let erase = Op::PurgeAddedVersion {
         name: name(),
         key: key_id,
         number,
@@ -457,7 +457,7 @@ fn check_removed_key_rules(golden: &mut Golden) {
         wipes: true,
     };
     let (id, at) = (key_id, key(1, 3).created_at);
-    let retire_copy = Op::RetireCopy {
+    let remove_copy = Op::RemoveCopy {
         holder: id,
         name: name(),
         deleted_at: at,
@@ -465,8 +465,8 @@ fn check_removed_key_rules(golden: &mut Golden) {
     };
     for (what, op) in [
         ("CutOver", Op::CutOver { id, at }),
-        ("RetireCopy", retire_copy),
-        ("RetireKeyRestorably", retire),
+        ("RetireCopy", remove_copy),
+        ("RetireKeyRestorably", removal),
         ("MoveDeletedKeys", moved),
         ("RestoreAddedVersion", restore),
         ("EraseAddedVersion", erase),

@@ -7,10 +7,10 @@ use serde::Deserialize;
 
 use super::*;
 use crate::test_samples::{
-    CLUSTER, assignment, command, founding_proposal, key, policy, proposal, proposals, put_claim,
-    raise_level_proposal, reservation, version,
+    CLUSTER, assignment, bootstrap_proposal, claim_record, command, key, policy, proposal,
+    proposals, put_claim, raise_level_proposal, version,
 };
-use crate::{Op, Outcome, Proposal, Reservation};
+use crate::{ClaimRecord, Op, Outcome, Proposal};
 
 fn image_of(state: &State) -> Vec<u8> {
     let mut image = Vec::new();
@@ -40,15 +40,15 @@ fn sample() -> State {
             record: key(1, 2),
         },
     ];
-    let mut proposals = vec![founding_proposal()];
+    let mut proposals = vec![bootstrap_proposal()];
     proposals.extend((5..).zip(ops).map(|(id, op)| proposal(id, op)));
     let mut state = State::default();
     state.apply(&command(&proposals));
     let (request_id, holder) = (8, 8);
-    let claim = Reservation {
+    let claim = ClaimRecord {
         request_id,
         holder,
-        ..reservation(1, 3)
+        ..claim_record(1, 3)
     };
     put_claim(&mut state, "n", &claim);
     state
@@ -163,7 +163,7 @@ fn records_out_of_order_are_refused() {
         proposal(request_id, Op::PutPolicy { name, policy })
     };
     let mut state = State::default();
-    state.apply(&command(&[founding_proposal(), put("a"), put("b")]));
+    state.apply(&command(&[bootstrap_proposal(), put("a"), put("b")]));
     let image = image_of(&state);
     let rename = |from: &[u8], to: u8| {
         let mut changed = image.clone();

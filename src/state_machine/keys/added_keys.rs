@@ -7,8 +7,8 @@ use keswick_crypto::version_mark::FIRST_VERSION;
 
 use crate::apply::Batch;
 use crate::command::RequestId;
-use crate::keys::deleted_keys::{
-    DeletedStage, DeletedVersion, RemovedKeyRecord, deleted_id, deleted_version_id,
+use crate::keys::removed_keys::{
+    RemovedKeyRecord, RemovedStage, RemovedVersion, removed_id, removed_version_id,
 };
 use crate::level::REMOVED_KEY_RULES_LEVEL;
 use crate::outcome::{Outcome, Rejection};
@@ -16,30 +16,30 @@ use crate::record::{Sealed, SealedVersion, VersionRecord, VersionStage};
 use crate::state::State;
 
 /// Maximum number of removed keys that can become part of one key. Each one slows down failed decryptions.
-pub const KEY_PREDECESSORS_MAX: usize = 4;
+pub const ADDED_KEYS_MAX: usize = 4;
 
 impl State {
     /// Looks up the record for a version of the removed key `key`, if that key is part of another key. The first version
     /// only has a record if it is disabled, removed or erased.
     pub fn added_version(&self, name: &str, key: RequestId, number: u32) -> Option<&VersionRecord> {
-        self.deleted_key(name, key)?.stage.added_to()?;
+        self.removed_record(name, key)?.stage.added_to()?;
         let version = self
-            .deleted_versions
-            .get(&deleted_version_id(name, key, number));
+            .removed_versions
+            .get(&removed_version_id(name, key, number));
         version.map(|version| &version.0)
     }
 
     /// Returns the ID of the key whose HMAC key the removed key `key` used at the time of its removal.
-    fn hmac_source(&self, name: &str, key: RequestId, stage: DeletedStage) -> RequestId {
+    fn hmac_source(&self, name: &str, key: RequestId, stage: RemovedStage) -> RequestId {
         let source = match stage {
-            DeletedStage::Kept { .. } => {
-                let mut parts = self.predecessors(name, key);
+            RemovedStage::Kept { .. } => {
+                let mut parts = self.added_keys(name, key);
                 parts.find_map(|(id, part)| part.provides_hmac_key().then_some(id))
             }
-            DeletedStage::Added { .. } => None,
+            RemovedStage::Added { .. } => None,
             // A merge may have left the other key out.
-            DeletedStage::AddedWithHmacOf { to, hmac_of } => {
-                let source = self.deleted_key(name, hmac_of);
+            RemovedStage::AddedWithHmacOf { to, hmac_of } => {
+                let source = self.removed_record(name, hmac_of);
                 source
                     .is_some_and(|source| source.is_added_to(to))
                     .then_some(hmac_of)
@@ -50,7 +50,7 @@ impl State {
 }
 
 impl Batch<'_> {
-    pub(crate) fn add_deleted_key(
+    pub(crate) fn add_removed_key(
         &mut self,
         name: &str,
         key: RequestId,
@@ -61,7 +61,7 @@ impl Batch<'_> {
         if gives_hmac {
             self.check_not_essential(name)?;
         }
-        let deleted = self.state.deleted_key(name, key);
+        let deleted = self.state.removed_record(name, key);
         let stage = deleted.ok_or(Rejection::NotFound)?.stage;
         match stage.added_to() {
             None => {}
@@ -70,11 +70,11 @@ impl Batch<'_> {
             Some(known) if known == to => {}
             Some(_) => return Err(Rejection::Changed),
         }
-        let parts = self.state.deleted_keys_of(name);
+        let parts = self.state.removed_keys_of(name);
         let parts =
             parts.filter(|(id, one)| *id == key || one.is_added_to(key) || one.is_added_to(to));
         let parts: Vec<_> = parts.map(|(id, one)| (id, one.clone())).collect();
-        if parts.len() > KEY_PREDECESSORS_MAX {
+        if parts.len() > ADDED_KEYS_MAX {
             return Err(Rejection::TooMany);
         }
         let hmac_of = self.state.hmac_source(name, key, stage);
@@ -86,13 +86,13 @@ impl Batch<'_> {
                 false => part.is_added_to(to) && part.provides_hmac_key(),
             };
             let stage = match id == key && records_source {
-                true => DeletedStage::AddedWithHmacOf { to, hmac_of },
+                true => RemovedStage::AddedWithHmacOf { to, hmac_of },
                 false => part.stage.as_part_of(to, is_hmac_key),
             };
-            self.put(&deleted_id(name, id), RemovedKeyRecord { stage, ..part })?;
+            self.put(&removed_id(name, id), RemovedKeyRecord { stage, ..part })?;
         }
         // Enable the disabled versions, because the key is added in order to decrypt its ciphertexts.
-        let versions = self.state.deleted_versions_of(name, key);
+        let versions = self.state.removed_versions_of(name, key);
         let disabled = versions.filter(|(_, version)| version.stage == VersionStage::Disabled);
         for number in disabled.map(|(number, _)| number).collect::<Vec<_>>() {
             self.restore_added_version(name, key, number)?;
@@ -100,7 +100,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn move_deleted_keys(
+    pub(crate) fn restore_key_group_as(
         &mut self,
         request_id: RequestId,
         name: &str,
@@ -115,21 +115,21 @@ impl Batch<'_> {
                 .map(|(_, secrets)| secrets)
                 .ok_or(Rejection::InvalidRecord)
         };
-        let parts = self.state.predecessors(name, key);
+        let parts = self.state.added_keys(name, key);
         let parts = parts.filter_map(|(id, _)| self.state.removed_key(name, id));
         let parts: Vec<_> = parts.collect();
         self.atomically(|batch| {
             for mut part in parts {
                 let id = part.key.id();
-                if batch.state.deleted_key(to, id).is_some() && to != name {
+                if batch.state.removed_record(to, id).is_some() && to != name {
                     return Err(Rejection::Exists);
                 }
                 part.key = batch.with_secrets(part.key, secrets_of(id)?)?;
                 part.stage = part.stage.as_part_of(request_id, part.stage.gives_hmac());
-                batch.remove_deleted(name, id)?;
+                batch.drop_removed_key(name, id)?;
                 batch.put_removed(to, part)?;
             }
-            let moved = batch.move_deleted_key(request_id, name, key, to, secrets_of(key)?);
+            let moved = batch.restore_key_as(request_id, name, key, to, secrets_of(key)?);
             moved.map(drop)
         })?;
         Ok(Outcome::Done)
@@ -141,26 +141,26 @@ impl Batch<'_> {
         key: RequestId,
         number: u32,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.state.deleted_key(name, key);
+        let deleted = self.state.removed_record(name, key);
         let owner = deleted.and_then(|deleted| deleted.stage.added_to());
         owner.ok_or(Rejection::NotFound)?;
-        let id = deleted_version_id(name, key, number);
+        let id = removed_version_id(name, key, number);
         match self.state.added_version(name, key, number).cloned() {
             None if number == FIRST_VERSION => {}
             None => return Err(Rejection::NotFound),
             Some(version) if version.stage == VersionStage::Erased => {
                 return Err(Rejection::NotFound);
             }
-            Some(_) if number == FIRST_VERSION => self.remove::<DeletedVersion>(&id)?,
+            Some(_) if number == FIRST_VERSION => self.remove::<RemovedVersion>(&id)?,
             Some(version) => {
                 let stage = VersionStage::Used;
-                self.put(&id, DeletedVersion(VersionRecord { stage, ..version }))?;
+                self.put(&id, RemovedVersion(VersionRecord { stage, ..version }))?;
             }
         }
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn erase_added_version(
+    pub(crate) fn purge_added_version(
         &mut self,
         name: &str,
         key: RequestId,
@@ -168,7 +168,7 @@ impl Batch<'_> {
         first: Option<&Sealed>,
         wipes: bool,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.state.deleted_key(name, key);
+        let deleted = self.state.removed_record(name, key);
         let mut deleted = deleted.ok_or(Rejection::NotFound)?.clone();
         let version = match self.state.added_version(name, key, number) {
             Some(version) => version.clone(),
@@ -180,10 +180,10 @@ impl Batch<'_> {
         }
         if number == FIRST_VERSION {
             self.replace_first_secret(&mut deleted.key, first)?;
-            self.put(&deleted_id(name, key), deleted)?;
+            self.put(&removed_id(name, key), deleted)?;
         }
-        let id = deleted_version_id(name, key, number);
-        self.put(&id, DeletedVersion(version.erased()))?;
+        let id = removed_version_id(name, key, number);
+        self.put(&id, RemovedVersion(version.erased()))?;
         if wipes {
             self.count_purge();
         }

@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use crate::apply::Batch;
 use crate::command::RequestId;
-use crate::keys::deleted_keys::parse_deleted_id;
+use crate::keys::removed_keys::parse_removed_id;
 use crate::outcome::{Outcome, Rejection};
 use crate::state::State;
 
@@ -27,7 +27,7 @@ impl State {
     pub fn alias_target(&self, alias: &str) -> Option<AliasTarget> {
         let (name, key) = self.alias_owner(alias)?;
         let is_part_of = |current| {
-            self.deleted_key(name, key)
+            self.removed_record(name, key)
                 .is_some_and(|removed| removed.is_added_to(current))
         };
         let current = self.key(name).map(|current| current.request_id);
@@ -53,13 +53,13 @@ impl State {
     pub fn is_alias_taken(&self, alias: &str) -> bool {
         self.aliases.contains_key(alias)
             || self.key(alias).is_some()
-            || self.deleted_keys_of(alias).next().is_some()
+            || self.removed_keys_of(alias).next().is_some()
     }
 
     /// Returns the ID of the restorable key `name` that was removed last, if there is one.
     fn last_removed_key(&self, name: &str) -> Option<RequestId> {
         let restorable = self
-            .deleted_keys_of(name)
+            .removed_keys_of(name)
             .filter(|(_, key)| key.stage.added_to().is_none());
         restorable
             .min_by_key(|(_, key)| Reverse(key.deleted_at))
@@ -67,7 +67,7 @@ impl State {
     }
 
     fn alias_owner(&self, alias: &str) -> Option<(&str, RequestId)> {
-        parse_deleted_id(self.aliases.get(alias)?)
+        parse_removed_id(self.aliases.get(alias)?)
     }
 }
 

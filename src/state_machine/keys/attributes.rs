@@ -1,6 +1,6 @@
 //! Attributes of a key: description, tags, aliases and protection against deletion. They require feature level 3.
 //!
-//! The record is stored under the name and the ID of its key ([`deleted_id`]), so it stays with the key when the key is
+//! The record is stored under the name and the ID of its key ([`removed_id`]), so it stays with the key when the key is
 //! removed and restored. Attributes are not secret, and are stored unencrypted like key names.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::Batch;
 use crate::command::RequestId;
-use crate::keys::deleted_keys::{deleted_id, parse_deleted_id};
+use crate::keys::removed_keys::{parse_removed_id, removed_id};
 use crate::keys::settings::SettingChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::record::RecordKind;
@@ -136,7 +136,7 @@ impl Record for KeyAttributes {
 impl State {
     /// Returns the attributes of a current or removed key, or `None` if it never had any.
     pub fn attributes(&self, name: &str, key: RequestId) -> Option<&KeyAttributes> {
-        self.attributes.get(&deleted_id(name, key))
+        self.attributes.get(&removed_id(name, key))
     }
 
     /// Checks that the limits allow a key to have the attributes `new`.
@@ -191,7 +191,7 @@ impl Batch<'_> {
             return Ok(());
         }
         self.state.check_attribute_limits(name, key, &new)?;
-        self.put(&deleted_id(name, key), new)
+        self.put(&removed_id(name, key), new)
     }
 
     /// Stores attributes from a snapshot file, unless the key has had attributes in this cluster.
@@ -213,7 +213,7 @@ impl Batch<'_> {
             return Err(Rejection::Exists);
         }
         self.state.check_attribute_limits(name, key, attributes)?;
-        self.put(&deleted_id(name, key), attributes.clone())?;
+        self.put(&removed_id(name, key), attributes.clone())?;
         Ok(Outcome::Done)
     }
 
@@ -231,7 +231,7 @@ impl Batch<'_> {
     pub(crate) fn drop_orphaned_attributes(&mut self, name: &str, key: RequestId) {
         if !self.has_key(name, key) {
             // Ignore the error: most keys have no attributes.
-            let _ = self.remove::<KeyAttributes>(&deleted_id(name, key));
+            let _ = self.remove::<KeyAttributes>(&removed_id(name, key));
         }
     }
 
@@ -242,7 +242,7 @@ impl Batch<'_> {
             .attributes
             .clone()
             .keys()
-            .filter_map(|id| parse_deleted_id(id))
+            .filter_map(|id| parse_removed_id(id))
         {
             self.drop_orphaned_attributes(name, key);
         }

@@ -141,12 +141,12 @@ mod tests {
         let (deleted_at, hours) = (keswick_base::clock::Timestamp::ZERO, 1);
         let destructive = [
             version(VersionChange::Remove(1)),
-            Op::RetireKey {
+            Op::RemoveKey {
                 name: name(),
                 deleted_at,
                 hours,
             },
-            Op::RetireKeyRestorably {
+            Op::RemoveKeyRestorably {
                 name: name(),
                 deleted_at,
                 hours,
@@ -155,7 +155,7 @@ mod tests {
             Op::BeginMigration {
                 into_cluster: false,
             },
-            Op::AddDeletedKey {
+            Op::AddRemovedKey {
                 name: name(),
                 key: 0,
                 to: key,
@@ -192,7 +192,10 @@ mod tests {
             record: member(node),
         });
         apply_ops(&mut state, members);
-        let ends = [Op::RetireMember { node: 1 }, Op::ExpireMember { node: 2 }];
+        let ends = [
+            Op::ConfirmMemberStopped { node: 1 },
+            Op::ExpireMember { node: 2 },
+        ];
         apply_ops(&mut state, [change(EssentialChange::Mark(key))]);
         apply_ops(&mut state, ends);
         let mark = state.essential_mark("key").expect("a mark");

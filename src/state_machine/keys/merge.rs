@@ -1,15 +1,15 @@
 //! Applies the operations that add keys and versions from a snapshot file to a running cluster. They require feature
 //! level 3. The import of a key from Vault is such an operation too.
 
-use keswick_base::limits::{KEY_DELETED_MAX, KEY_VERSIONS_MAX};
+use keswick_base::limits::{KEY_REMOVED_MAX, KEY_VERSIONS_MAX};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
 use crate::apply::Batch;
 use crate::command::RequestId;
-use crate::keys::added_keys::KEY_PREDECESSORS_MAX;
-use crate::keys::deleted_keys::{
-    DeletedStage, DeletedVersion, RemovedKeyRecord, deleted_version_id,
+use crate::keys::added_keys::ADDED_KEYS_MAX;
+use crate::keys::removed_keys::{
+    RemovedKeyRecord, RemovedStage, RemovedVersion, removed_version_id,
 };
 use crate::keys::settings::KeySettings;
 use crate::keys::versions::version_id;
@@ -99,18 +99,18 @@ impl Batch<'_> {
     }
 
     /// Checks that another removed key named `name` can be stored in the given lifecycle stage.
-    fn check_stage(&self, name: &str, stage: DeletedStage) -> Result<(), Rejection> {
+    fn check_stage(&self, name: &str, stage: RemovedStage) -> Result<(), Rejection> {
         let limit = match stage.added_to() {
-            None => KEY_DELETED_MAX,
-            Some(owner) if self.check_key(name, owner).is_ok() => KEY_PREDECESSORS_MAX,
-            Some(owner) => match self.state.deleted_key(name, owner) {
-                Some(deleted) if deleted.stage.added_to().is_none() => KEY_PREDECESSORS_MAX,
+            None => KEY_REMOVED_MAX,
+            Some(owner) if self.check_key(name, owner).is_ok() => ADDED_KEYS_MAX,
+            Some(owner) => match self.state.removed_record(name, owner) {
+                Some(deleted) if deleted.stage.added_to().is_none() => ADDED_KEYS_MAX,
                 _ => return Err(Rejection::Changed),
             },
         };
-        let others = self.state.deleted_keys_of(name);
+        let others = self.state.removed_keys_of(name);
         let others = others.filter(|(_, deleted)| deleted.stage.added_to() == stage.added_to());
-        match others.count() < limit && self.state.can_keep_deleted(name) {
+        match others.count() < limit && self.state.can_keep_removed(name) {
             true => Ok(()),
             false => Err(Rejection::TooMany),
         }
@@ -131,8 +131,8 @@ impl Batch<'_> {
             return Err(Rejection::NotFound);
         }
         let is_current = self.check_key(name, key).is_ok();
-        let deleted_id = deleted_version_id(name, key, number);
-        let deleted = self.state.deleted_versions.get(&deleted_id);
+        let removed_id = removed_version_id(name, key, number);
+        let deleted = self.state.removed_versions.get(&removed_id);
         let known = match is_current {
             true => self.state.version(name, number),
             false => deleted.map(|version| &version.0),
@@ -141,13 +141,13 @@ impl Batch<'_> {
             Some(known) if known.request_id == record.request_id => {}
             Some(_) => return Err(Rejection::Changed),
             None if is_current => self.put(&version_id(name, number), record.clone())?,
-            None => self.put(&deleted_id, DeletedVersion(record.clone()))?,
+            None => self.put(&removed_id, RemovedVersion(record.clone()))?,
         }
         Ok(Outcome::Done)
     }
 
     /// Returns whether the key `id` is stored under `name`, as the current key or as a removed key.
     pub(crate) fn has_key(&self, name: &str, id: RequestId) -> bool {
-        self.check_key(name, id).is_ok() || self.state.deleted_key(name, id).is_some()
+        self.check_key(name, id).is_ok() || self.state.removed_record(name, id).is_some()
     }
 }

@@ -3,10 +3,10 @@
 pub(crate) mod added_keys;
 pub(crate) mod aliases;
 pub(crate) mod attributes;
-pub(crate) mod deleted_keys;
 pub(crate) mod essential;
 pub(crate) mod id_stem;
 pub(crate) mod merge;
+pub(crate) mod removed_keys;
 pub(crate) mod settings;
 pub(crate) mod uses;
 pub(crate) mod versions;

@@ -143,8 +143,8 @@ impl State {
     /// lacks the new version would use a removed key's version with the same number.
     pub fn next_version(&self, name: &str) -> Option<u32> {
         let key = self.key(name)?.request_id;
-        let added = self.predecessors(name, key);
-        let added = added.flat_map(|(id, _)| self.deleted_versions_of(name, id));
+        let added = self.added_keys(name, key);
+        let added = added.flat_map(|(id, _)| self.removed_versions_of(name, id));
         let added = added.map(|(number, _)| number).max();
         let latest = self.latest_version(name)?.max(added.unwrap_or_default());
         Some(latest.saturating_add(1))
@@ -215,7 +215,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn restore_version(
+    pub(crate) fn load_version(
         &mut self,
         name: &str,
         number: u32,
@@ -275,7 +275,7 @@ impl Batch<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn erase_version(
+    pub(crate) fn purge_version(
         &mut self,
         name: &str,
         key: RequestId,

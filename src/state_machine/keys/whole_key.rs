@@ -11,10 +11,10 @@ use keswick_crypto::version_mark::FIRST_VERSION;
 use crate::apply::Batch;
 use crate::command::RequestId;
 use crate::keys::attributes::KeyAttributes;
-use crate::keys::deleted_keys::{
-    DeletedStage, DeletedVersion, RemovedKeyRecord, deleted_id, deleted_version_id,
-};
 use crate::keys::id_stem::split_id;
+use crate::keys::removed_keys::{
+    RemovedKeyRecord, RemovedStage, RemovedVersion, removed_id, removed_version_id,
+};
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
 use crate::keys::versions::version_id;
@@ -55,7 +55,7 @@ pub struct RemovedKey {
     /// The time of the removal, by the clock of the node that received the request.
     pub removed_at: Timestamp,
     /// Whether the key is waiting to be purged or has become part of another key.
-    pub stage: DeletedStage,
+    pub stage: RemovedStage,
 }
 
 impl WholeKey {
@@ -132,7 +132,7 @@ impl NamedKeys {
 impl State {
     /// Returns the current key and all removed keys named `name`.
     pub fn named_keys(&self, name: &str) -> NamedKeys {
-        let removed = self.deleted_keys_of(name);
+        let removed = self.removed_keys_of(name);
         let removed = removed.filter_map(|(id, _)| self.removed_key(name, id));
         NamedKeys {
             current: self.whole_key(name),
@@ -159,11 +159,11 @@ impl State {
             settings,
             deleted_at,
             stage,
-        } = self.deleted_key(name, id)?.clone();
+        } = self.removed_record(name, id)?.clone();
         Some(RemovedKey {
             key: WholeKey {
                 record: key,
-                versions: clone_versions(self.deleted_versions_of(name, id)),
+                versions: clone_versions(self.removed_versions_of(name, id)),
                 settings,
                 last_uses: Vec::new(),
                 attributes: self.attributes(name, id).cloned(),
@@ -195,7 +195,7 @@ impl State {
             policies: _,
             identities: _,
             assignees: _,
-            reservations: _,
+            claims: _,
             answers: _,
             members: _,
             keys: _,
@@ -203,7 +203,7 @@ impl State {
             versions,
             settings,
             deleted,
-            deleted_versions,
+            removed_versions,
             attributes,
             aliases: _,
             attribute_bytes: _,
@@ -213,7 +213,7 @@ impl State {
         let ids = versions
             .keys()
             .chain(deleted.keys())
-            .chain(deleted_versions.keys())
+            .chain(removed_versions.keys())
             .chain(attributes.keys());
         let names = ids.filter_map(|id| Some(split_id(id)?.0));
         names.chain(settings.keys().map(String::as_str)).collect()
@@ -233,7 +233,7 @@ impl Batch<'_> {
         let id = record.request_id;
         self.put(name, record)?;
         if let Some(attributes) = attributes {
-            self.put(&deleted_id(name, id), attributes)?;
+            self.put(&removed_id(name, id), attributes)?;
         }
         for (number, version) in versions {
             self.put(&version_id(name, number), version)?;
@@ -248,13 +248,13 @@ impl Batch<'_> {
     pub(crate) fn put_removed(&mut self, name: &str, removed: RemovedKey) -> Result<(), Rejection> {
         let id = removed.key.id();
         let (deleted, versions, attributes) = removed.into_records();
-        self.put(&deleted_id(name, id), deleted)?;
+        self.put(&removed_id(name, id), deleted)?;
         if let Some(attributes) = attributes {
-            self.put(&deleted_id(name, id), attributes)?;
+            self.put(&removed_id(name, id), attributes)?;
         }
         for (number, version) in versions {
-            let id = deleted_version_id(name, id, number);
-            self.put(&id, DeletedVersion(version))?;
+            let id = removed_version_id(name, id, number);
+            self.put(&id, RemovedVersion(version))?;
         }
         Ok(())
     }

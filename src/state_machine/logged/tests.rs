@@ -1,7 +1,7 @@
 //! Tests that commands survive a round trip, and that commands of a newer release are preserved unchanged.
 
 use super::*;
-use crate::test_samples::{key, reservation, sealed};
+use crate::test_samples::{claim_record, key, sealed};
 
 fn command(ops: Vec<Op>) -> Command {
     let proposals = (7..).zip(ops);
@@ -72,7 +72,7 @@ fn a_command_reports_its_oldest_root_key_epoch() {
             name: name.clone(),
             record: key(2, 0),
         },
-        Op::RestoreKey {
+        Op::LoadKey {
             restore_id: 1,
             name: name.clone(),
             record: key(2, 0),
@@ -83,14 +83,14 @@ fn a_command_reports_its_oldest_root_key_epoch() {
             expected,
             sealed: sealed(2, 0),
         },
-        Op::ResealReservation {
+        Op::ResealClaim {
             name: name.clone(),
             expected,
             sealed: sealed(2, 0),
         },
-        Op::Reserve {
+        Op::AcquireClaim {
             name,
-            reservation: reservation(2, 0),
+            claim_record: claim_record(2, 0),
         },
     ];
     for op in with_sealed {

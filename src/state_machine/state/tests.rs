@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::Op;
-use crate::test_samples::{command, founding_proposal, founding_proposal_with, key, proposal};
+use crate::test_samples::{bootstrap_proposal, bootstrap_proposal_with, command, key, proposal};
 
 fn with_keys(names: &[&str]) -> State {
-    let mut proposals = vec![founding_proposal()];
+    let mut proposals = vec![bootstrap_proposal()];
     proposals.extend((10..).zip(names).map(|(request_id, name)| {
         let (name, record) = ((*name).to_owned(), key(1, 1));
         proposal(request_id, Op::CreateKey { name, record })
@@ -29,7 +29,7 @@ fn keys_are_listed_starting_at_a_name() {
 fn a_cluster_with_an_external_keystore_reports_external_keys() {
     for is_in_front in [false, true] {
         let mut state = State::default();
-        state.apply(&command(&[founding_proposal_with(is_in_front)]));
+        state.apply(&command(&[bootstrap_proposal_with(is_in_front)]));
         assert_eq!(state.keys_elsewhere(), is_in_front);
     }
 }

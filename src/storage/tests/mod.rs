@@ -77,7 +77,7 @@ fn entry(term: u64, index: u64) -> Entry {
         0 => EntryPayload::Membership(Membership::new(vec![BTreeSet::from([1, 2, 3])], ())),
         1 => command(
             index,
-            Op::Found {
+            Op::Bootstrap {
                 cluster_id: ClusterId([1; 16]),
                 root: RootKeyInfo {
                     epoch: 1,

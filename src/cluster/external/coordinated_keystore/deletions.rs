@@ -76,7 +76,7 @@ impl Deletions {
 
 impl ObservedDeletions {
     fn of(state: &State) -> Self {
-        let claims = state.reservations();
+        let claims = state.claims();
         let claims = claims.filter(|(_, claim)| claim.change == PendingKeyChange::Delete);
         Self {
             count: state.delete_epoch(),
@@ -109,7 +109,7 @@ pub(super) async fn track_deletions<R: Replica>(
 
 #[cfg(test)]
 mod tests {
-    use keswick_state_machine::{Command, Op, Proposal, Reservation};
+    use keswick_state_machine::{ClaimRecord, Command, Op, Proposal};
 
     use super::*;
     use crate::test_samples;
@@ -127,29 +127,29 @@ mod tests {
         }
 
         fn claim(&mut self, name: &str, change: PendingKeyChange) -> RequestId {
-            let reservation = Reservation {
+            let claim_record = ClaimRecord {
                 request_id: 0,
                 holder: 0,
                 change,
                 created_at: keswick_base::clock::Timestamp::ZERO,
             };
             let name = name.to_owned();
-            self.apply(Op::Reserve { name, reservation })
+            self.apply(Op::AcquireClaim { name, claim_record })
         }
 
         fn release(&mut self, name: &str, holder: RequestId) {
             let name = name.to_owned();
-            self.apply(Op::Release { name, holder });
+            self.apply(Op::ReleaseClaim { name, holder });
         }
     }
 
     #[tokio::test]
     async fn observed_deletions_are_tracked_by_key_name() {
-        let founding = test_samples::seals(&[1])
-            .founding_op(true)
+        let bootstrapper = test_samples::seals(&[1])
+            .bootstrap_op(true)
             .expect("a proposal");
         let mut log = Log(State::default(), 0);
-        log.apply(founding);
+        log.apply(bootstrapper);
         let deletions = Deletions::starting_after(&log.0);
         let [copied, seen] = [
             ("copied", PendingKeyChange::Copy),

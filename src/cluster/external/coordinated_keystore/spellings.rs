@@ -11,7 +11,7 @@ use keswick_state_machine::{PendingKeyChange, State};
 use tokio::time::Instant;
 
 use super::CoordinatedKeyStore;
-use crate::external::claims::KeyNameLock;
+use crate::external::claims::HeldClaim;
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
@@ -37,9 +37,9 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     pub(super) async fn extend_claim_to_all_spellings(
         &self,
         name: KeyName<'_>,
-        claim: Option<KeyNameLock>,
+        claim: Option<HeldClaim>,
         deadline: Instant,
-    ) -> Result<Option<KeyNameLock>, StoreError> {
+    ) -> Result<Option<HeldClaim>, StoreError> {
         let Some(claim) = claim else {
             return Ok(None);
         };
@@ -66,7 +66,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         }
         let name = name.as_str();
         let find = |state: &State| {
-            let claimed = state.reservations().map(|(claimed, _)| claimed);
+            let claimed = state.claims().map(|(claimed, _)| claimed);
             let others = claimed.filter(|other| *other != name && other.eq_ignore_ascii_case(name));
             others.min().map(str::to_owned)
         };

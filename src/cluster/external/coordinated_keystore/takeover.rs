@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{CLAIM_KIND, CoordinatedKeyStore, with_deadline};
 use crate::error::failed;
-use crate::external::claims::{KeyNameLock, timeout_error};
+use crate::external::claims::{HeldClaim, timeout_error};
 use crate::replica::Replica;
 
 impl<R: Replica> CoordinatedKeyStore<R> {
@@ -56,7 +56,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return Ok(());
         };
         // Re-read the lock, because the key value stored with it may have been re-encrypted since.
-        let Some(held) = self.claims.held_reservation(&claim) else {
+        let Some(held) = self.claims.held_record(&claim) else {
             return Ok(());
         };
         if let Some(sealed) = held.sealed() {
@@ -83,7 +83,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// that the key exists.
     async fn write_or_abandon(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<(), StoreError> {
@@ -101,7 +101,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     /// Tries to abandon a failed key creation. Returns `true` if no key is left behind.
     async fn try_abandon_creation(
         &self,
-        claim: &KeyNameLock,
+        claim: &HeldClaim,
         name: KeyName<'_>,
         value: &SecretBytes,
     ) -> Result<bool, StoreError> {

@@ -40,8 +40,8 @@ impl TwoNodeCluster {
     fn new(manner: StoreBehavior) -> Self {
         let random = Random::new(1);
         let seals = Arc::new(test_samples::seals(&[1]));
-        let founding = seals.founding_op(true).expect("a proposal");
-        let cluster = Cluster::new(founding, random.clone(), Duration::ZERO);
+        let bootstrapper = seals.bootstrap_op(true).expect("a proposal");
+        let cluster = Cluster::new(bootstrapper, random.clone(), Duration::ZERO);
         let store = Store::new(manner, random);
         let nodes = [true, false].map(|leads| cluster.node(leads));
         let fronted = nodes.clone().map(|node| open(node, &seals, &store));
@@ -65,12 +65,12 @@ impl TwoNodeCluster {
             None => PendingKeyChange::Delete,
         };
         let claims = Claims::new(self.nodes[1].clone());
-        let made = claims.try_claim(name, reservation(change)).await;
+        let made = claims.try_claim(name, claim_record(change)).await;
         assert!(made.expect("a claim").is_some());
     }
 
     fn claims(&self) -> usize {
-        self.nodes[0].with_state(|state| state.counts().reservations)
+        self.nodes[0].with_state(|state| state.counts().claims)
     }
 
     fn delete_epoch(&self) -> u64 {
@@ -335,7 +335,7 @@ async fn no_keystore_call_is_made_after_the_lease_has_expired() {
     let pair = TwoNodeCluster::new(QUICK);
     let claims = Claims::new(pair.nodes[0].clone());
     let made = claims
-        .try_claim("k", reservation(PendingKeyChange::Delete))
+        .try_claim("k", claim_record(PendingKeyChange::Delete))
         .await;
     let claim = made.expect("a cluster").expect("a claim");
     claim
@@ -355,9 +355,9 @@ async fn no_keystore_call_is_made_after_the_lease_has_expired() {
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_stores_its_own_keys_rejects_an_external_keystore() {
     let seals = Arc::new(test_samples::seals(&[1]));
-    let founding = seals.founding_op(false).expect("a proposal");
+    let bootstrapper = seals.bootstrap_op(false).expect("a proposal");
     let random = Random::new(1);
-    let cluster = Cluster::new(founding, random.clone(), Duration::ZERO);
+    let cluster = Cluster::new(bootstrapper, random.clone(), Duration::ZERO);
     let store = Store::new(QUICK, random);
     let k = name("k");
     store.create(k, value(b"v")).await.expect("created");
@@ -504,7 +504,7 @@ impl Scenario {
     fn new_at(seed: u64, is_atomic: bool, keys_elsewhere: bool) -> Self {
         let random = Random::new(seed);
         let seals = Arc::new(test_samples::seals(&[1]));
-        let founding = seals.founding_op(keys_elsewhere).expect("a proposal");
+        let bootstrapper = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
         let manner = StoreBehavior {
             is_atomic,
             // A call that starts within the lease takes effect before another node can take the claim over.
@@ -512,7 +512,7 @@ impl Scenario {
             fails_one_in: 10,
         };
         Self {
-            cluster: Cluster::new(founding, random.clone(), Duration::from_secs(12)),
+            cluster: Cluster::new(bootstrapper, random.clone(), Duration::from_secs(12)),
             store: Store::new(manner, random.clone()),
             random,
             seals,
@@ -542,7 +542,7 @@ impl Scenario {
             let _ = client.await;
         }
         // Eventually no claims remain, and all nodes have the same keys.
-        until(|| nodes[0].with_state(|state| state.counts().reservations == 0)).await;
+        until(|| nodes[0].with_state(|state| state.counts().claims == 0)).await;
         for store in &fronted {
             // Read several times, because some reads fail at random.
             for name in NAMES.repeat(3) {

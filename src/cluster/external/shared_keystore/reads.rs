@@ -62,7 +62,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             let state = self.state();
             state.standing == VerificationStatus::Proven || state.was_proven_before_reload
         };
-        !is_trusted && self.members.has_deleted_keys()
+        !is_trusted && self.members.has_removed_keys()
     }
 
     /// Returns whether a majority has the key `name` with this `value`, or this node has no quorum and no other node

@@ -79,7 +79,7 @@ impl MemberProber for FakePeers {
         Some(join_all(asked).await)
     }
 
-    fn has_deleted_keys(&self) -> bool {
+    fn has_removed_keys(&self) -> bool {
         true
     }
 

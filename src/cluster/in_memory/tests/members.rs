@@ -55,7 +55,7 @@ impl Replica for ReplicaWithLaggingMember {
 fn store() -> RaftKeyStore<ReplicaWithLaggingMember> {
     let seals = test_samples::seals(&[1]);
     let replica = ReplicaWithLaggingMember::default();
-    let found = seals.founding_op(false).expect("random bytes");
+    let found = seals.bootstrap_op(false).expect("random bytes");
     let level = supported();
     for (request_id, op) in [(1, found), (2, Op::RaiseLevel { level })] {
         replica.0.apply(request_id, op).expect("a cluster");

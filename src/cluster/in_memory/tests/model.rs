@@ -51,7 +51,7 @@ pub(crate) enum Step {
     Encrypt(&'static str),
     Version(&'static str, u32, VersionChange),
     Setting(&'static str, SettingChange),
-    Erase(&'static str, u32),
+    PurgeVersion(&'static str, u32),
     /// Restore the removed key at this index among the keys of the name.
     Restore(&'static str, usize, RestoreMode),
     Purge(&'static str, usize),
@@ -79,7 +79,7 @@ impl Step {
             | Self::Rotate(name)
             | Self::Version(name, ..)
             | Self::Setting(name, _)
-            | Self::Erase(name, _)
+            | Self::PurgeVersion(name, _)
             | Self::Restore(name, ..)
             | Self::Purge(name, _)
             | Self::AddAgain(name, _) => Some(name),
@@ -127,7 +127,7 @@ pub(crate) fn step_with(names: &'static [&'static str]) -> impl Strategy<Value =
         8 => of().prop_map(Step::Encrypt),
         8 => (of(), number(), change).prop_map(|(of, number, change)| Step::Version(of, number, change)),
         3 => (of(), setting).prop_map(|(of, change)| Step::Setting(of, change)),
-        2 => (of(), number()).prop_map(|(of, number)| Step::Erase(of, number)),
+        2 => (of(), number()).prop_map(|(of, number)| Step::PurgeVersion(of, number)),
         6 => (of(), 0..3_usize, how).prop_map(|(of, place, how)| Step::Restore(of, place, how)),
         1 => (of(), 0..3_usize).prop_map(|(of, place)| Step::Purge(of, place)),
         2 => (of(), 0..3_usize).prop_map(|(of, place)| Step::AddAgain(of, place)),
@@ -212,7 +212,7 @@ impl Key {
     }
 
     /// Erases the removed versions whose time is over.
-    fn erase_expired(&mut self, hours: u64) {
+    fn purge_expired_versions(&mut self, hours: u64) {
         for stage in &mut self.versions {
             if matches!(stage, KeyVersionStage::Removed(until) if *until <= hours) {
                 *stage = KeyVersionStage::Erased;
@@ -389,7 +389,7 @@ impl Model {
             Step::Rotate(name)
             | Step::Version(name, _, _)
             | Step::Setting(name, _)
-            | Step::Erase(name, _) => {
+            | Step::PurgeVersion(name, _) => {
                 let hours = self.hours;
                 match self.keys.get_mut(name) {
                     Some(key) => change(key, step, hours, until),
@@ -409,13 +409,13 @@ impl Model {
             if key.schedule.is_some_and(|(_, next)| next <= hours) {
                 key.rotate(hours);
             }
-            key.erase_expired(hours);
+            key.purge_expired_versions(hours);
         }
         let removed = self.deleted.iter_mut().map(|(_, _, key)| key);
         for key in self.keys.values_mut().chain(removed) {
             key.added
                 .iter_mut()
-                .for_each(|added| added.erase_expired(hours));
+                .for_each(|added| added.purge_expired_versions(hours));
         }
         self.deleted.retain(|(_, until, _)| *until > hours);
     }
@@ -478,7 +478,7 @@ fn change(key: &mut Key, step: &Step, hours: u64, until: u64) -> StepResult {
             return StepResult::Done;
         }
         Step::Version(_, number, change) => (*number as usize, Some(change)),
-        Step::Erase(_, number) => (*number as usize, None),
+        Step::PurgeVersion(_, number) => (*number as usize, None),
         _ => panic!("{step:?}"),
     };
     if matches!(change, None | Some(VersionChange::Restore))

@@ -22,7 +22,7 @@ pub(crate) fn change_of(step: Step, id: Option<u128>) -> Change {
         Step::Setting(_, SettingChange::Disable) => Change::Disable(None),
         Step::Setting(_, SettingChange::Enable) => Change::Enable(None),
         Step::Setting(_, SettingChange::RotateEvery(every)) => Change::Schedule(every),
-        Step::Erase(_, number) => {
+        Step::PurgeVersion(_, number) => {
             Change::Purge(Deleted::Version(number), PurgePrecondition::Required)
         }
         Step::Restore(_, _, model::RestoreMode::Disabled) => {

@@ -53,7 +53,7 @@ async fn no_removed_key_is_purged_early() {
             store
                 .0
                 .raft
-                .with_state(|state| state.deleted_keys_from("").next().is_some())
+                .with_state(|state| state.removed_keys_from("").next().is_some())
         };
         sleep(HOUR * RETENTION_HOURS - Duration::from_millis(1)).await;
         assert!(is_kept(), "{seconds}");

@@ -106,12 +106,12 @@ async fn run(
         keyring: seals.keyring(),
         root_keys: Published::new(Vec::new()),
         can_migrate: Published::new(false),
-        found: Arc::new(move || founder.founding_op(false)),
+        found: Arc::new(move || founder.bootstrap_op(false)),
     };
     let watch = |name| ActorExitGuard::new(name, |_| {});
     let node = ClusterNode::start(parts, &Handle::current(), watch).await;
     let node = node.expect("a node");
-    node.until_founded().await;
+    node.until_bootstrapped().await;
     let store = RaftKeyStore::new(node.handle().clone(), seals);
     tell.send(store).expect("a test");
     // Ignore the error: dropping the sender, as in a panic, also stops the node.

@@ -77,12 +77,12 @@ impl Node {
         let policy = random_policy(random);
         let identity = one_of(random, &IDENTITIES).to_owned();
         vec![
-            Op::RestorePolicy {
+            Op::LoadPolicy {
                 restore_id,
                 name,
                 policy,
             },
-            Op::RestoreIdentity {
+            Op::LoadIdentity {
                 restore_id,
                 identity,
                 assignment,
@@ -166,7 +166,7 @@ fn incremental_updates_match_a_full_rebuild() {
     for seed in 0..200 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut node = Node {
-            state: founded(),
+            state: bootstrapped(),
             changes: PolicyChanges::default(),
             revision: 0,
             requests: 10,

@@ -4,14 +4,14 @@ use keswick_base::limits::BATCH_BYTES_MAX;
 use keswick_state_machine::image;
 
 use super::*;
-use crate::test_samples::{apply, backup, cluster, founded, root_key, rotate, sealed, seals};
+use crate::test_samples::{apply, backup, bootstrapped, cluster, root_key, rotate, sealed, seals};
 
 #[test]
 fn a_backup_restores_what_was_backed_up() {
     let of_old = seals(&[1]);
     let old = cluster(&of_old, 500, 200);
     let opened = OpenedSnapshot::open(backup(&of_old, &old).as_slice(), &of_old).expect("a backup");
-    let mut new = founded(&of_old);
+    let mut new = bootstrapped(&of_old);
     assert_ne!(new.content_digest(), old.content_digest());
     for batch in opened.batches(5) {
         assert!(batch.len() <= BATCH_PROPOSALS_MAX);
@@ -35,12 +35,12 @@ fn restoring_rotated_keys_requires_the_feature_level_for_versions() {
     let content = backup(&seals, &old.for_snapshot());
     let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
     assert_eq!(opened.counts().versions, 2);
-    let mut new = founded(&seals);
+    let mut new = bootstrapped(&seals);
     let refused = opened
         .batches(5)
         .try_for_each(|batch| apply_ops(&mut new, batch));
     assert_eq!(refused, Err(Rejection::LevelTooLow));
-    let mut new = founded(&seals);
+    let mut new = bootstrapped(&seals);
     let level = supported();
     apply(&mut new, 4, Op::RaiseLevel { level });
     let mut batches = opened.batches(5);
@@ -63,7 +63,7 @@ fn batches_of_large_records_have_fewer_operations() {
 #[test]
 fn an_empty_backup_is_valid() {
     let seals = seals(&[1]);
-    let content = backup(&seals, &founded(&seals));
+    let content = backup(&seals, &bootstrapped(&seals));
     let opened = OpenedSnapshot::open(content.as_slice(), &seals).expect("a backup");
     assert_eq!(opened.batches(1).count(), 1);
 }
@@ -161,7 +161,7 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
     );
 
     let mut image = Vec::new();
-    image::write(&founded(&seals), &mut image).expect("an image");
+    image::write(&bootstrapped(&seals), &mut image).expect("an image");
     let of_another = sealed(&sealer, &image);
     let error = OpenedSnapshot::open(of_another.as_slice(), &seals).err();
     assert!(
@@ -170,7 +170,7 @@ fn an_authentic_backup_with_invalid_content_is_rejected() {
     );
 
     // A snapshot of a state with an unfinished restore.
-    let mut unfinished = founded(&seals);
+    let mut unfinished = bootstrapped(&seals);
     let begin = Op::BeginRestore {
         restore_id: 3,
         cluster_id: state.cluster_id().expect("an id"),

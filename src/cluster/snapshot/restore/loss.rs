@@ -1,6 +1,6 @@
 //! Decides whether an older snapshot file may hold the only copy of something that the cluster has lost.
 
-use keswick_state_machine::{DeletedStage, RemovedKeyRecord, State};
+use keswick_state_machine::{RemovedKeyRecord, RemovedStage, State};
 
 use super::merge_plan::plan;
 use crate::root_key::seals::{RecordSealer, SealError};
@@ -24,7 +24,7 @@ pub(crate) fn loss_since(
     seals: &RecordSealer,
 ) -> Result<Option<Loss>, SealError> {
     let new = current.for_snapshot();
-    let is_restorable = |key: &RemovedKeyRecord| matches!(key.stage, DeletedStage::Kept { until } if until > current.hours());
+    let is_restorable = |key: &RemovedKeyRecord| matches!(key.stage, RemovedStage::Kept { until } if until > current.hours());
     let (mut has_lost_settings, mut has_unknown_removed_key) = (false, false);
     let names = old.key_names().into_iter();
     for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {
@@ -37,7 +37,7 @@ pub(crate) fn loss_since(
         }
         let is_needed = [old, &new].iter().any(|state| {
             state
-                .deleted_keys_of(name)
+                .removed_keys_of(name)
                 .any(|(_, key)| is_restorable(key))
         });
         has_unknown_removed_key |= is_needed && plan.has_unknown_removed_secret;

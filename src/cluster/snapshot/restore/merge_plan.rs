@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::KEY_DELETED_MAX;
+use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_state_machine::level::{KEY_MERGES_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
-    DeletedStage, KEY_PREDECESSORS_MAX, KeyRecord, KeySettings, MergedKey, MergedRecord, NamedKeys,
-    Op, RemovedKey, RemovedKeyRecord, RequestId, Schedule, Sealed, SealedVersion, State,
+    ADDED_KEYS_MAX, KeyRecord, KeySettings, MergedKey, MergedRecord, NamedKeys, Op, RemovedKey,
+    RemovedKeyRecord, RemovedStage, RequestId, Schedule, Sealed, SealedVersion, State,
     VersionRecord, VersionStage, WholeKey,
 };
 
@@ -104,7 +104,7 @@ pub(crate) struct Step {
 /// A current or removed key.
 struct Entry {
     key: WholeKey,
-    removal: Option<(Timestamp, DeletedStage)>,
+    removal: Option<(Timestamp, RemovedStage)>,
 }
 
 impl Entry {
@@ -223,7 +223,7 @@ impl Planner<'_> {
                 plan.is_deleted |= is_current;
                 return Ok(());
             }
-            None if !is_current && *kept >= KEY_DELETED_MAX => {
+            None if !is_current && *kept >= KEY_REMOVED_MAX => {
                 plan.conflicts.insert(MergeConflict::TooMany);
                 plan.note_unknown_secret(is_current);
                 return Ok(());
@@ -247,7 +247,7 @@ impl Planner<'_> {
                     }
                 }
                 None if self.cluster.has_deleted(part.key.id()) => plan.is_deleted |= is_current,
-                None if added >= KEY_PREDECESSORS_MAX => {
+                None if added >= ADDED_KEYS_MAX => {
                     plan.conflicts.insert(MergeConflict::TooMany);
                     plan.note_unknown_secret(is_current);
                 }
@@ -304,7 +304,7 @@ impl Planner<'_> {
             last_uses: Vec::new(),
             attributes: None,
         };
-        let stage = DeletedStage::Added {
+        let stage = RemovedStage::Added {
             to: entry.key.id(),
             gives_hmac: false,
         };
@@ -408,10 +408,10 @@ impl Planner<'_> {
                 settings,
                 deleted_at,
                 stage: match stage {
-                    DeletedStage::Kept { until } => DeletedStage::Kept {
+                    RemovedStage::Kept { until } => RemovedStage::Kept {
                         until: self.to_cluster_hour(until),
                     },
-                    DeletedStage::Added { .. } | DeletedStage::AddedWithHmacOf { .. } => {
+                    RemovedStage::Added { .. } | RemovedStage::AddedWithHmacOf { .. } => {
                         stage.as_part_of(target, stage.gives_hmac() && may_give_hmac)
                     }
                 },

@@ -120,7 +120,7 @@ impl Site {
         let seals = Arc::new(test_samples::seals(&[1]));
         let world = World {
             now: 1_800_000_000,
-            state: test_samples::founded(&seals),
+            state: test_samples::bootstrapped(&seals),
             ..World::default()
         };
         let mut site = Self {
@@ -255,7 +255,7 @@ async fn each_interval_of_a_month_with_faults_has_one_file_with_every_key() {
                 let name = names.swap_remove(rng.usize(..names.len()));
                 site.apply(match rng.bool() {
                     true => Op::DeleteKey { name },
-                    false => Op::RetireKey {
+                    false => Op::RemoveKey {
                         name,
                         deleted_at: Timestamp::ZERO,
                         hours: 720,
@@ -320,7 +320,7 @@ async fn a_file_with_a_restorable_key_is_removed_only_if_the_key_was_purged() {
         let old_disk = site.world.borrow().state.clone();
         site.create("removed");
         let (name, key) = ("removed".to_owned(), site.requests);
-        site.apply(Op::RetireKey {
+        site.apply(Op::RemoveKey {
             name: name.clone(),
             deleted_at: Timestamp::ZERO,
             hours: 720,

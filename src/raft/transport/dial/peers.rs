@@ -311,7 +311,7 @@ fn description(
     proven: NodeId,
 ) -> Result<NodeDescription, ClusterError> {
     let garbled = |reason: &str| ClusterError::LeaderUnreachable(reason.to_owned());
-    // Treat an unknown status as already initialized, so that no new cluster is founded by mistake.
+    // Treat an unknown status as already initialized, so that no new cluster is bootstrapped by mistake.
     let is_fresh = answer.state() == State::Fresh;
     let unlisted_cluster_id = answer.unlisted_cluster_id[..]
         .try_into()

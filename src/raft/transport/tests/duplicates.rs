@@ -178,7 +178,7 @@ async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
         });
         nodes.push(Arc::new(node.await));
     }
-    nodes[0].found_cluster().await;
+    nodes[0].bootstrap_cluster().await;
     for other in &nodes[1..] {
         let learner = nodes[0]
             .raft
@@ -189,7 +189,7 @@ async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
     within_test_timeout(nodes[0].raft.change_membership(voters, false))
         .await
         .expect("voters");
-    let found = Op::Found {
+    let found = Op::Bootstrap {
         cluster_id: ClusterId([7; 16]),
         keys_elsewhere: false,
         root: RootKeyInfo {
@@ -198,7 +198,10 @@ async fn cluster(bag: &CallRecorder) -> Vec<Arc<Node>> {
             check: [4; 32],
         },
     };
-    assert_eq!(propose(&nodes[0], 1, found).await, Some(Outcome::Founded));
+    assert_eq!(
+        propose(&nodes[0], 1, found).await,
+        Some(Outcome::Bootstrapped)
+    );
     for node in &nodes {
         node.start_election_timer();
     }

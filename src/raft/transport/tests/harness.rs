@@ -330,12 +330,12 @@ impl Node {
     }
 
     /// Founds a cluster with this node as the only member, and waits until it is the leader.
-    pub(super) async fn found_cluster(&self) {
+    pub(super) async fn bootstrap_cluster(&self) {
         let members = [(self.id, self.member.clone())];
-        let founded = self
+        let bootstrapped = self
             .raft
             .initialize(std::collections::BTreeMap::from(members));
-        founded.await.expect("founded");
+        bootstrapped.await.expect("founded");
         let leads = self.raft.wait(Some(TEST_TIMEOUT));
         let leads = leads.current_leader(self.id, "it leads");
         leads.await.expect("a leader");
@@ -366,7 +366,7 @@ impl Node {
 /// Makes all `nodes` voters of one cluster, with the first as the leader.
 pub(super) async fn form_cluster(nodes: &[Node]) {
     let leader = &nodes[0];
-    leader.found_cluster().await;
+    leader.bootstrap_cluster().await;
     for node in &nodes[1..] {
         let learner = leader.raft.add_learner(node.id, node.member.clone(), true);
         within_test_timeout(learner).await.expect("a learner");

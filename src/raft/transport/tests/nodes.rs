@@ -33,7 +33,7 @@ fn heartbeat(vote: Vote) -> AppendEntriesRequest<TypeConfig> {
 #[tokio::test(flavor = "multi_thread")]
 async fn raft_runs_over_the_transport() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    one.found_cluster().await;
+    one.bootstrap_cluster().await;
     for number in 0..5 {
         one.write(number).await;
     }
@@ -76,7 +76,7 @@ async fn raft_runs_over_the_transport() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_checks_and_votes_share_a_connection() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    one.found_cluster().await;
+    one.bootstrap_cluster().await;
     let learner = one.raft.add_learner(two.id, two.member.clone(), true);
     within_test_timeout(learner).await.expect("a learner");
     let voters = BTreeSet::from([one.id, two.id]);
@@ -192,7 +192,7 @@ async fn refusals_keep_their_error_kind() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_non_member_cannot_make_changes() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    two.found_cluster().await;
+    two.bootstrap_cluster().await;
     let address = &two.member.cluster_address;
     let described = one.dialer.describe(address, SHORT).await;
     assert_eq!(described.expect("a description").id, two.id);

@@ -32,7 +32,7 @@ async fn only_a_node_with_the_root_key_can_propose_or_replicate_a_policy() {
     let [leader, peer] = &nodes;
     leader.tls.prove_root_keys(&keyring(1)).expect("proven");
     form_cluster(&nodes).await;
-    let found = Op::Found {
+    let found = Op::Bootstrap {
         cluster_id: ClusterId([1; 16]),
         root: RootKeyInfo {
             epoch: FIRST_EPOCH,

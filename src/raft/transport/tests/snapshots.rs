@@ -207,9 +207,9 @@ async fn a_snapshot_that_lacks_committed_entries_is_rejected() {
     // Of two votes in the same term, the one for the higher node ID counts as later.
     nodes.sort_by_key(|node| node.id);
     let [newest, old] = &nodes;
-    newest.found_cluster().await;
+    newest.bootstrap_cluster().await;
     let committed = newest.write(1).await;
-    old.found_cluster().await;
+    old.bootstrap_cluster().await;
     let mut last = 0;
     while last <= committed {
         last = old.write(2).await;

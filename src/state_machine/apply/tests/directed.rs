@@ -10,8 +10,8 @@ use crate::apply::CLUSTER_ROOTS_MAX;
 use crate::level::FINAL_REJECTIONS_LEVEL;
 use crate::limits::{CLUSTER_POLICIES_MAX, RECORD_BYTES_MAX};
 use crate::test_samples::{
-    CLUSTER, assignment, claim, command, founding_proposal, founding_proposal_with, key, policy,
-    proposal, put_claim, reservation, root, sealed,
+    CLUSTER, assignment, bootstrap_proposal, bootstrap_proposal_with, claim, claim_record, command,
+    key, policy, proposal, put_claim, root, sealed,
 };
 use crate::{
     KeyLocation, MigrationStep, Op, Outcome, PendingKeyChange, Proposal, Rejection, RootKeyInfo,
@@ -20,7 +20,10 @@ use crate::{
 
 fn bootstrapped_state() -> State {
     let mut state = State::default();
-    assert_eq!(run(&mut state, founding_proposal().op), Outcome::Founded);
+    assert_eq!(
+        run(&mut state, bootstrap_proposal().op),
+        Outcome::Bootstrapped
+    );
     state
 }
 
@@ -28,8 +31,8 @@ fn bootstrapped_state() -> State {
 fn external_keystore_state() -> State {
     let mut state = State::default();
     assert_eq!(
-        run(&mut state, founding_proposal_with(true).op),
-        Outcome::Founded
+        run(&mut state, bootstrap_proposal_with(true).op),
+        Outcome::Bootstrapped
     );
     state
 }
@@ -55,12 +58,12 @@ fn a_cluster_is_bootstrapped_once() {
     let mut state = bootstrapped_state();
     assert_eq!(state.cluster_id(), Some(CLUSTER));
     assert_eq!(state.current_root(), Some(&root(1)));
-    let other_cluster = Op::Found {
+    let other_cluster = Op::Bootstrap {
         cluster_id: ClusterId([9; 16]),
         root: root(1),
         keys_elsewhere: false,
     };
-    let other_root = Op::Found {
+    let other_root = Op::Bootstrap {
         cluster_id: CLUSTER,
         root: RootKeyInfo {
             check: [9; 32],
@@ -68,15 +71,18 @@ fn a_cluster_is_bootstrapped_once() {
         },
         keys_elsewhere: false,
     };
-    let other_place = Op::Found {
+    let other_place = Op::Bootstrap {
         cluster_id: CLUSTER,
         root: root(1),
         keys_elsewhere: true,
     };
     for op in [other_cluster, other_root, other_place] {
-        assert_eq!(run(&mut state, op), rejected(Rejection::AlreadyFounded));
+        assert_eq!(
+            run(&mut state, op),
+            rejected(Rejection::AlreadyBootstrapped)
+        );
     }
-    let late = Op::Found {
+    let late = Op::Bootstrap {
         cluster_id: CLUSTER,
         root: root(2),
         keys_elsewhere: false,
@@ -136,53 +142,53 @@ fn a_root_rotation_ends_when_everything_is_sealed_again() {
 #[test]
 fn claims_block_the_end_of_a_root_key_rotation() {
     let mut state = external_keystore_state();
-    let reserve = Op::Reserve {
+    let acquire_claim = Op::AcquireClaim {
         name: "k".to_owned(),
-        reservation: reservation(1, 1),
+        claim_record: claim_record(1, 1),
     };
-    let reserve = proposal(1, reserve);
-    let won = Outcome::Reserved { own: true };
-    assert_eq!(apply_one(&mut state, &reserve).0, won);
+    let acquire_claim = proposal(1, acquire_claim);
+    let won = Outcome::Claimed { own: true };
+    assert_eq!(apply_one(&mut state, &acquire_claim).0, won);
     run(&mut state, Op::BeginRootRotation { root: root(2) });
     let end = Op::EndRootRotation { epoch: 2 };
     let older = rejected(Rejection::RecordsOfOlderEpoch);
     assert_eq!(run(&mut state, end.clone()), older);
-    let release = Op::Release {
+    let release = Op::ReleaseClaim {
         name: "k".to_owned(),
         holder: 1,
     };
     assert_eq!(run(&mut state, release), Outcome::Done);
     assert_eq!(run(&mut state, end), Outcome::Done);
     // A late duplicate of the proposal doesn't recreate the released claim.
-    let late = apply_one(&mut state, &reserve).0;
+    let late = apply_one(&mut state, &acquire_claim).0;
     assert_eq!(late, rejected(Rejection::Changed));
-    assert_eq!(state.reservation("k"), None);
+    assert_eq!(state.claim_record("k"), None);
 }
 
 #[test]
 fn a_claim_has_one_holder_at_a_time() {
     let mut state = external_keystore_state();
-    let reserve = |change| Op::Reserve {
+    let acquire_claim = |change| Op::AcquireClaim {
         name: "k".to_owned(),
-        reservation: claim(change),
+        claim_record: claim(change),
     };
-    let take_over = |holder| Op::TakeOver {
+    let take_over = |holder| Op::TakeOverClaim {
         name: "k".to_owned(),
         holder,
     };
-    let release = |holder| Op::Release {
+    let release = |holder| Op::ReleaseClaim {
         name: "k".to_owned(),
         holder,
     };
     let mut step = |id, op| apply_one(&mut state, &proposal(id, op)).0;
     let (own, others) = (
-        Outcome::Reserved { own: true },
-        Outcome::Reserved { own: false },
+        Outcome::Claimed { own: true },
+        Outcome::Claimed { own: false },
     );
     assert_eq!(step(1, take_over(9)), rejected(Rejection::NotFound));
-    let create = reserve(PendingKeyChange::Create(sealed(1, 1)));
+    let create = acquire_claim(PendingKeyChange::Create(sealed(1, 1)));
     assert_eq!(step(2, create.clone()), own);
-    assert_eq!(step(3, reserve(PendingKeyChange::Delete)), others);
+    assert_eq!(step(3, acquire_claim(PendingKeyChange::Delete)), others);
     // Two nodes try to take the claim over from the same holder, and only one succeeds.
     assert_eq!(step(4, take_over(2)), own);
     assert_eq!(step(5, take_over(2)), rejected(Rejection::Changed));
@@ -199,16 +205,16 @@ fn a_claim_has_one_holder_at_a_time() {
 #[test]
 fn releasing_a_deletion_claim_increments_the_delete_epoch_once() {
     let mut state = external_keystore_state();
-    let reserve = Op::Reserve {
+    let acquire_claim = Op::AcquireClaim {
         name: "k".to_owned(),
-        reservation: claim(PendingKeyChange::Delete),
+        claim_record: claim(PendingKeyChange::Delete),
     };
     assert_eq!(
-        apply_one(&mut state, &proposal(1, reserve)).0,
-        Outcome::Reserved { own: true }
+        apply_one(&mut state, &proposal(1, acquire_claim)).0,
+        Outcome::Claimed { own: true }
     );
     assert_eq!(state.delete_epoch(), 0);
-    let release = Op::Release {
+    let release = Op::ReleaseClaim {
         name: "k".to_owned(),
         holder: 1,
     };
@@ -222,13 +228,13 @@ fn releasing_a_deletion_claim_increments_the_delete_epoch_once() {
 #[test]
 fn claims_are_sealed_again_like_keys() {
     let mut state = external_keystore_state();
-    let reserve = Op::Reserve {
+    let acquire_claim = Op::AcquireClaim {
         name: "k".to_owned(),
-        reservation: reservation(1, 1),
+        claim_record: claim_record(1, 1),
     };
-    run(&mut state, reserve);
+    run(&mut state, acquire_claim);
     run(&mut state, Op::BeginRootRotation { root: root(2) });
-    let reseal = |old: Sealed, sealed| Op::ResealReservation {
+    let reseal = |old: Sealed, sealed| Op::ResealClaim {
         name: "k".to_owned(),
         expected: old.digest(),
         sealed,
@@ -248,7 +254,7 @@ fn claims_are_sealed_again_like_keys() {
     ] {
         assert_eq!(run(&mut state, op), outcome);
     }
-    let claim = state.reservation("k").expect("a claim");
+    let claim = state.claim_record("k").expect("a claim");
     assert_eq!(claim.sealed(), Some(&sealed(2, 2)));
 }
 
@@ -427,20 +433,20 @@ fn restore_proposals(of: &State, restore_id: u128) -> Vec<Proposal> {
         cluster_id: of.cluster_id().expect("a founded cluster"),
         roots: of.roots().to_vec(),
     }];
-    ops.extend(of.policies().map(|(name, policy)| Op::RestorePolicy {
+    ops.extend(of.policies().map(|(name, policy)| Op::LoadPolicy {
         restore_id,
         name: name.to_owned(),
         policy: policy.clone(),
     }));
     ops.extend(
         of.identities()
-            .map(|(identity, assignment)| Op::RestoreIdentity {
+            .map(|(identity, assignment)| Op::LoadIdentity {
                 restore_id,
                 identity: identity.to_owned(),
                 assignment: assignment.clone(),
             }),
     );
-    ops.extend(of.keys_from("").map(|(name, record)| Op::RestoreKey {
+    ops.extend(of.keys_from("").map(|(name, record)| Op::LoadKey {
         restore_id,
         name: name.to_owned(),
         record: record.clone(),
@@ -478,19 +484,19 @@ fn state_to_back_up() -> State {
     for op in ops.drain(..) {
         assert!(!matches!(run(&mut state, op), Outcome::Rejected(_)));
     }
-    put_claim(&mut state, "claimed", &reservation(2, 1));
+    put_claim(&mut state, "claimed", &claim_record(2, 1));
     state
 }
 
 /// Returns an empty cluster to restore into.
 fn empty_restore_target() -> State {
     let mut state = State::default();
-    let found = Op::Found {
+    let found = Op::Bootstrap {
         cluster_id: ClusterId([9; 16]),
         root: root(1),
         keys_elsewhere: false,
     };
-    assert_eq!(run(&mut state, found), Outcome::Founded);
+    assert_eq!(run(&mut state, found), Outcome::Bootstrapped);
     state
 }
 
@@ -569,27 +575,27 @@ fn step_of(state: &State) -> MigrationStep {
 }
 
 fn acquire_claim(state: &mut State, id: u128) -> Outcome {
-    let reserve = Op::Reserve {
+    let acquire_claim = Op::AcquireClaim {
         name: "k".to_owned(),
-        reservation: reservation(1, 1),
+        claim_record: claim_record(1, 1),
     };
-    apply_one(state, &proposal(id, reserve)).0
+    apply_one(state, &proposal(id, acquire_claim)).0
 }
 
 #[test]
 fn a_migration_waits_for_claims_when_it_begins_and_ends() {
     let mut state = external_keystore_state();
-    let own = Outcome::Reserved { own: true };
-    let release = |holder| Op::Release {
+    let own = Outcome::Claimed { own: true };
+    let release = |holder| Op::ReleaseClaim {
         name: "k".to_owned(),
         holder,
     };
     assert_eq!(acquire_claim(&mut state, 1), own);
     assert_eq!(begin(&mut state, 2, true), Outcome::Done);
     assert_eq!(step_of(&state), MigrationStep::Starting);
-    let other = Op::Reserve {
+    let other = Op::AcquireClaim {
         name: "other".to_owned(),
-        reservation: reservation(1, 1),
+        claim_record: claim_record(1, 1),
     };
     let paused = rejected(Rejection::Paused);
     assert_eq!(run(&mut state, other.clone()), paused);
@@ -637,8 +643,8 @@ fn key_changes_must_match_the_location_of_the_keys() {
     };
     let changed = rejected(Rejection::Changed);
     assert_eq!(run(&mut state, copy(2)), changed, "nobody has claimed it");
-    put_claim(&mut state, "n", &reservation(1, 1));
-    let holder = state.reservation("n").expect("a claim").holder;
+    put_claim(&mut state, "n", &claim_record(1, 1));
+    let holder = state.claim_record("n").expect("a claim").holder;
     assert_eq!(run(&mut state, copy(holder + 1)), changed, "not the holder");
     assert_eq!(run(&mut state, copy(holder)), Outcome::Created);
     assert_eq!(state.for_snapshot(), state, "they are all here");
@@ -648,7 +654,7 @@ fn key_changes_must_match_the_location_of_the_keys() {
         cut_over: false,
     };
     assert_eq!(run(&mut state, end), Outcome::Done);
-    let release = Op::Release {
+    let release = Op::ReleaseClaim {
         name: "n".to_owned(),
         holder,
     };
@@ -695,24 +701,21 @@ fn a_cut_over_that_waits_for_a_claim_keeps_the_key_that_its_holder_creates() {
     );
     run(
         &mut state,
-        Op::Release {
+        Op::ReleaseClaim {
             name: name(),
             holder,
         },
     );
-    let (_, kept) = state.deleted_keys_of("k").next().expect("a removed key");
+    let (_, kept) = state.removed_keys_of("k").next().expect("a removed key");
     let until = state.hour_after(30 * 24);
-    assert_eq!(kept.stage, crate::DeletedStage::Kept { until });
+    assert_eq!(kept.stage, crate::RemovedStage::Kept { until });
 }
 
 #[test]
 fn a_backup_omits_the_key_copies_of_an_unfinished_migration() {
     let mut state = external_keystore_state();
     begin(&mut state, 2, true);
-    assert_eq!(
-        acquire_claim(&mut state, 3),
-        Outcome::Reserved { own: true }
-    );
+    assert_eq!(acquire_claim(&mut state, 3), Outcome::Claimed { own: true });
     let copy = Op::CreateCopy {
         holder: 3,
         name: "k".to_owned(),

@@ -6,8 +6,8 @@ use keswick_base::name::is_valid_name;
 use keswick_crypto::at_rest::Epoch;
 
 use crate::{
-    AssignmentRecord, KeyLocation, KeyRecord, Op, Outcome, PendingKeyChange, PolicyRecord,
-    Proposal, Rejection, RequestId, Reservation, RootKeyInfo, Sealed, State, VersionRecord,
+    AssignmentRecord, ClaimRecord, KeyLocation, KeyRecord, Op, Outcome, PendingKeyChange,
+    PolicyRecord, Proposal, Rejection, RequestId, RootKeyInfo, Sealed, State, VersionRecord,
     VersionStage,
 };
 
@@ -28,7 +28,7 @@ pub(super) struct Model {
     versions: BTreeMap<(String, u32), VersionRecord>,
     policies: BTreeMap<String, PolicyRecord>,
     identities: BTreeMap<String, AssignmentRecord>,
-    reservations: BTreeMap<String, Reservation>,
+    claims: BTreeMap<String, ClaimRecord>,
     /// Remembered outcomes. Unlike the real state, the model never drops any.
     answers: BTreeMap<RequestId, Outcome>,
 }
@@ -42,20 +42,20 @@ impl Model {
             Ok(outcome) => {
                 let repeatable = matches!(
                     proposal.op,
-                    Op::Found { .. }
+                    Op::Bootstrap { .. }
                         | Op::CreateKey { .. }
                         | Op::BeginRootRotation { .. }
                         | Op::Reseal { .. }
                         | Op::EndRootRotation { .. }
-                        | Op::Reserve { .. }
-                        | Op::TakeOver { .. }
+                        | Op::AcquireClaim { .. }
+                        | Op::TakeOverClaim { .. }
                         | Op::CreateCopy { .. }
                         | Op::CompleteMigration { .. }
-                        | Op::ResealReservation { .. }
-                        | Op::RestoreKey { .. }
-                        | Op::RestorePolicy { .. }
-                        | Op::RestoreIdentity { .. }
-                        | Op::RestoreVersion { .. }
+                        | Op::ResealClaim { .. }
+                        | Op::LoadKey { .. }
+                        | Op::LoadPolicy { .. }
+                        | Op::LoadIdentity { .. }
+                        | Op::LoadVersion { .. }
                         | Op::RaiseLevel { .. }
                         | Op::AddVersion { .. }
                         | Op::UseVersion { .. }
@@ -100,15 +100,15 @@ impl Model {
             let assigned = assigned.map(|(identity, _)| identity);
             assert!(state.assignees(policy).eq(assigned), "{policy}");
         }
-        assert!(state.reservations().eq(named(&self.reservations)));
+        assert!(state.claims().eq(named(&self.claims)));
         assert_eq!(state.counts().keys, self.keys.len());
         assert_eq!(state.counts().policies, self.policies.len());
         assert_eq!(state.counts().identities, self.identities.len());
-        assert_eq!(state.counts().reservations, self.reservations.len());
+        assert_eq!(state.counts().claims, self.claims.len());
     }
 
     fn compute_outcome(&mut self, proposal: &Proposal) -> ApplyResult {
-        if let Op::Found {
+        if let Op::Bootstrap {
             root,
             keys_elsewhere,
             ..
@@ -117,14 +117,14 @@ impl Model {
             return self.bootstrap_cluster(root, *keys_elsewhere);
         }
         if self.founder.is_none() {
-            return Err(Rejection::NotFounded);
+            return Err(Rejection::NotBootstrapped);
         }
         match &proposal.op {
             Op::RaiseLevel { .. } => {
                 self.has_versions = true;
                 return Ok(Outcome::Done);
             }
-            Op::AddVersion { .. } | Op::UseVersion { .. } | Op::RestoreVersion { .. }
+            Op::AddVersion { .. } | Op::UseVersion { .. } | Op::LoadVersion { .. }
                 if !self.has_versions =>
             {
                 return Err(Rejection::LevelTooLow);
@@ -134,10 +134,10 @@ impl Model {
         if matches!(
             proposal.op,
             Op::BeginRestore { .. }
-                | Op::RestoreKey { .. }
-                | Op::RestoreVersion { .. }
-                | Op::RestorePolicy { .. }
-                | Op::RestoreIdentity { .. }
+                | Op::LoadKey { .. }
+                | Op::LoadVersion { .. }
+                | Op::LoadPolicy { .. }
+                | Op::LoadIdentity { .. }
                 | Op::EndRestore { .. }
         ) {
             return self.restore(&proposal.op);
@@ -175,11 +175,11 @@ impl Model {
             | (Op::CreateCopy { .. } | Op::DeleteCopy { .. }, "cluster" | "elsewhere") => {
                 Err(Rejection::OtherPlace)
             }
-            (Op::Reserve { name, .. }, "cluster") if !self.reservations.contains_key(name) => {
+            (Op::AcquireClaim { name, .. }, "cluster") if !self.claims.contains_key(name) => {
                 Err(Rejection::OtherPlace)
             }
             (Op::CreateCopy { name, holder, .. } | Op::DeleteCopy { name, holder }, _) => {
-                let held = self.reservations.get(name);
+                let held = self.claims.get(name);
                 match held.is_some_and(|claim| claim.holder == *holder) {
                     true => Ok(()),
                     false => Err(Rejection::Changed),
@@ -234,7 +234,7 @@ impl Model {
         let Some((id, into_cluster, step)) = self.migration else {
             return;
         };
-        if !self.reservations.is_empty() {
+        if !self.claims.is_empty() {
             return;
         }
         match step {
@@ -258,7 +258,7 @@ impl Model {
                 self.founder = Some(root.clone());
                 self.epochs = vec![1];
                 self.elsewhere = elsewhere;
-                Ok(Outcome::Founded)
+                Ok(Outcome::Bootstrapped)
             }
             None => Err(Rejection::WrongEpoch),
             Some(founder)
@@ -268,9 +268,9 @@ impl Model {
                     && self.migration.is_none()
                     && self.elsewhere == elsewhere =>
             {
-                Ok(Outcome::Founded)
+                Ok(Outcome::Bootstrapped)
             }
-            Some(_) => Err(Rejection::AlreadyFounded),
+            Some(_) => Err(Rejection::AlreadyBootstrapped),
         }
     }
 
@@ -312,8 +312,10 @@ impl Model {
                 removed.ok_or(Rejection::NotFound)?;
                 Ok(Outcome::Deleted)
             }
-            Op::Reserve { name, reservation } => self.reserve(id, name, reservation),
-            op @ (Op::Release { .. } | Op::TakeOver { .. }) => self.apply_claim_op(id, op),
+            Op::AcquireClaim { name, claim_record } => self.acquire_claim(id, name, claim_record),
+            op @ (Op::ReleaseClaim { .. } | Op::TakeOverClaim { .. }) => {
+                self.apply_claim_op(id, op)
+            }
             Op::AddVersion {
                 name,
                 key,
@@ -364,13 +366,13 @@ impl Model {
         }
     }
 
-    /// Applies `Release` or `TakeOver` to a claim.
+    /// Applies `ReleaseClaim` or `TakeOverClaim` to a claim.
     fn apply_claim_op(&mut self, id: RequestId, op: Op) -> ApplyResult {
-        let (Op::Release { name, holder } | Op::TakeOver { name, holder }) = &op else {
+        let (Op::ReleaseClaim { name, holder } | Op::TakeOverClaim { name, holder }) = &op else {
             panic!("unknown to the model: {op:?}");
         };
-        let mut claim = self.reservations.remove(name).ok_or(Rejection::NotFound)?;
-        let takes = matches!(op, Op::TakeOver { .. });
+        let mut claim = self.claims.remove(name).ok_or(Rejection::NotFound)?;
+        let takes = matches!(op, Op::TakeOverClaim { .. });
         let is_holder = claim.holder == *holder || (takes && claim.holder == id);
         if is_holder && takes {
             claim.holder = id;
@@ -380,9 +382,9 @@ impl Model {
             self.deletions += u64::from(claim.change == PendingKeyChange::Delete);
             return Ok(Outcome::Done);
         }
-        self.reservations.insert(name.clone(), claim);
+        self.claims.insert(name.clone(), claim);
         match is_holder {
-            true => Ok(Outcome::Reserved { own: true }),
+            true => Ok(Outcome::Claimed { own: true }),
             false => Err(Rejection::Changed),
         }
     }
@@ -430,15 +432,12 @@ impl Model {
                 }
                 Ok(Outcome::Done)
             }
-            Op::ResealReservation {
+            Op::ResealClaim {
                 name,
                 expected,
                 sealed,
             } => {
-                let claim = self
-                    .reservations
-                    .get_mut(&name)
-                    .ok_or(Rejection::NotFound)?;
+                let claim = self.claims.get_mut(&name).ok_or(Rejection::NotFound)?;
                 let old = claim.sealed().ok_or(Rejection::NotFound)?;
                 if *old != sealed {
                     if old.digest() != expected {
@@ -458,10 +457,10 @@ impl Model {
                 }
                 let versions = self.keys.values().flat_map(|key| &key.versions);
                 let sealed = versions.map(|version| &version.sealed);
-                let reserved = self.reservations.values().filter_map(Reservation::sealed);
+                let claimed = self.claims.values().filter_map(ClaimRecord::sealed);
                 let later = self.versions.values().map(|version| &version.sealed);
                 if sealed
-                    .chain(reserved)
+                    .chain(claimed)
                     .chain(later)
                     .any(|one| one.epoch() != Some(current))
                 {
@@ -482,10 +481,10 @@ impl Model {
             return self.begin_restore(*restore_id, roots);
         }
         let id = match op {
-            Op::RestoreKey { restore_id, .. }
-            | Op::RestoreVersion { restore_id, .. }
-            | Op::RestorePolicy { restore_id, .. }
-            | Op::RestoreIdentity { restore_id, .. }
+            Op::LoadKey { restore_id, .. }
+            | Op::LoadVersion { restore_id, .. }
+            | Op::LoadPolicy { restore_id, .. }
+            | Op::LoadIdentity { restore_id, .. }
             | Op::EndRestore { restore_id, .. } => *restore_id,
             op => panic!("unknown to the model: {op:?}"),
         };
@@ -493,12 +492,12 @@ impl Model {
             return Err(Rejection::NotRestoring);
         }
         match op.clone() {
-            Op::RestoreKey { name, record, .. } => {
+            Op::LoadKey { name, record, .. } => {
                 self.check_key(&name, &record)?;
                 self.keys.insert(name, record);
                 Ok(Outcome::Done)
             }
-            Op::RestoreVersion {
+            Op::LoadVersion {
                 name,
                 number,
                 record,
@@ -512,8 +511,8 @@ impl Model {
                 self.versions.insert((name, number), record);
                 Ok(Outcome::Done)
             }
-            Op::RestorePolicy { name, policy, .. } => self.put_policy(name, policy),
-            Op::RestoreIdentity {
+            Op::LoadPolicy { name, policy, .. } => self.put_policy(name, policy),
+            Op::LoadIdentity {
                 identity,
                 assignment,
                 ..
@@ -530,7 +529,7 @@ impl Model {
         let empty = self.keys.is_empty()
             && self.policies.is_empty()
             && self.identities.is_empty()
-            && self.reservations.is_empty()
+            && self.claims.is_empty()
             && self.migration.is_none();
         if self.restoring.is_none() && !empty {
             return Err(Rejection::NotEmpty);
@@ -566,9 +565,14 @@ impl Model {
         Ok(Outcome::Done)
     }
 
-    fn reserve(&mut self, id: RequestId, name: String, mut claim: Reservation) -> ApplyResult {
-        if let Some(known) = self.reservations.get(&name) {
-            return Ok(Outcome::Reserved {
+    fn acquire_claim(
+        &mut self,
+        id: RequestId,
+        name: String,
+        mut claim: ClaimRecord,
+    ) -> ApplyResult {
+        if let Some(known) = self.claims.get(&name) {
+            return Ok(Outcome::Claimed {
                 own: known.holder == id,
             });
         }
@@ -582,8 +586,8 @@ impl Model {
         claim.sealed().map_or(Ok(()), check_length)?;
         claim.request_id = id;
         claim.holder = id;
-        self.reservations.insert(name, claim);
-        Ok(Outcome::Reserved { own: true })
+        self.claims.insert(name, claim);
+        Ok(Outcome::Claimed { own: true })
     }
 
     fn check_key(&self, name: &str, record: &KeyRecord) -> Result<(), Rejection> {

@@ -2,9 +2,9 @@
 //! that level 2 behaves like the release that introduced it.
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::KEY_DELETED_MAX;
+use keswick_base::limits::KEY_REMOVED_MAX;
 
-use super::versions::{add, create, rejected, retire, run, with_key};
+use super::versions::{add, create, rejected, removal, run, with_key};
 use crate::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use crate::test_samples::{key, proposal};
 use crate::{Level, Op, Outcome, Proposal, Rejection, RequestId, State};
@@ -31,7 +31,7 @@ fn add_with_hmac(id: RequestId, key: RequestId, to: RequestId) -> Proposal {
     let (name, gives_hmac) = ("k".to_owned(), true);
     proposal(
         id,
-        Op::AddDeletedKey {
+        Op::AddRemovedKey {
             name,
             key,
             to,
@@ -45,8 +45,8 @@ fn short_lived_keys_do_not_displace_a_long_lived_key() {
     const DAY: i64 = 24 * 3600;
     for (level, has_new_rules) in LEVELS {
         let mut state = at_level(level);
-        run(&mut state, &retire(2, after(DAY)));
-        for number in 1..=KEY_DELETED_MAX as u128 + 5 {
+        run(&mut state, &removal(2, after(DAY)));
+        for number in 1..=KEY_REMOVED_MAX as u128 + 5 {
             let at = after(DAY + 10 * i64::try_from(number).expect("a number"));
             let (name, mut record) = ("k".to_owned(), key(1, 1));
             record.created_at = at;
@@ -55,12 +55,12 @@ fn short_lived_keys_do_not_displace_a_long_lived_key() {
                 &proposal(number * 10, Op::CreateKey { name, record }),
             );
             assert_eq!(
-                run(&mut state, &retire(number * 10 + 1, at)),
+                run(&mut state, &removal(number * 10 + 1, at)),
                 Outcome::Deleted
             );
         }
-        assert_eq!(state.counts().deleted, KEY_DELETED_MAX);
-        assert_eq!(state.deleted_key("k", 1).is_some(), has_new_rules);
+        assert_eq!(state.counts().deleted, KEY_REMOVED_MAX);
+        assert_eq!(state.removed_record("k", 1).is_some(), has_new_rules);
     }
 }
 
@@ -70,7 +70,7 @@ fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
         let (name, deleted_at) = ("k".to_owned(), after(0));
         proposal(
             id,
-            Op::RetireKeyRestorably {
+            Op::RemoveKeyRestorably {
                 name,
                 deleted_at,
                 hours,
@@ -83,7 +83,7 @@ fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
         rejected(Rejection::InvalidRecord)
     );
     assert_eq!(run(&mut state, &restorably(3, 5)), Outcome::Deleted);
-    for number in 1..KEY_DELETED_MAX as u128 {
+    for number in 1..KEY_REMOVED_MAX as u128 {
         run(&mut state, &create(number * 10, "k"));
         assert_eq!(
             run(&mut state, &restorably(number * 10 + 1, 5)),
@@ -95,19 +95,19 @@ fn a_restorable_removal_is_rejected_if_a_key_would_be_lost() {
         run(&mut state, &restorably(5, 5)),
         rejected(Rejection::TooMany)
     );
-    assert!(state.key("k").is_some() && state.deleted_key("k", 1).is_some());
+    assert!(state.key("k").is_some() && state.removed_record("k", 1).is_some());
 }
 
 #[test]
 fn removals_keep_their_order_if_a_clock_was_ahead() {
     for (level, has_new_rules) in LEVELS {
         let mut state = at_level(level);
-        run(&mut state, &retire(2, after(3600)));
+        run(&mut state, &removal(2, after(3600)));
         run(&mut state, &create(3, "k"));
-        run(&mut state, &retire(4, after(60)));
+        run(&mut state, &removal(4, after(60)));
         let time = |id| {
             state
-                .deleted_key("k", id)
+                .removed_record("k", id)
                 .expect("a removed key")
                 .deleted_at
         };
@@ -120,10 +120,10 @@ fn a_new_request_for_the_same_addition_changes_no_hmac_key() {
     for (level, has_new_rules) in LEVELS {
         let mut state = at_level(level);
         let steps = [
-            retire(2, after(1)),
+            removal(2, after(1)),
             create(3, "k"),
             add_with_hmac(4, 1, 3),
-            retire(5, after(2)),
+            removal(5, after(2)),
             create(6, "k"),
             add_with_hmac(7, 3, 6),
             add_with_hmac(8, 3, 6),
@@ -132,7 +132,7 @@ fn a_new_request_for_the_same_addition_changes_no_hmac_key() {
             let outcome = run(&mut state, &step);
             assert!(!matches!(outcome, Outcome::Rejected(_)), "{step:?}");
         }
-        let first = state.deleted_key("k", 1).expect("a removed key");
+        let first = state.removed_record("k", 1).expect("a removed key");
         assert_eq!(first.provides_hmac_key(), has_new_rules);
     }
 }
@@ -143,7 +143,7 @@ fn a_rotation_is_rejected_if_an_added_key_has_taken_its_version_number() {
         let mut state = at_level(level);
         for step in [
             add(2, 1, 2),
-            retire(3, after(1)),
+            removal(3, after(1)),
             create(4, "k"),
             add_with_hmac(5, 1, 4),
         ] {

@@ -1,12 +1,12 @@
 //! Tests of key versions for cases that the randomized tests are unlikely to reach.
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::{KEY_DELETED_MAX, KEY_VERSIONS_MAX};
+use keswick_base::limits::{KEY_REMOVED_MAX, KEY_VERSIONS_MAX};
 use keswick_crypto::at_rest::ClusterId;
 
 use super::apply_one;
 use crate::test_samples::{
-    command, founding_proposal, key, proposal, raise_level_proposal, root, sealed, version,
+    bootstrap_proposal, command, key, proposal, raise_level_proposal, root, sealed, version,
 };
 use crate::{
     Op, Outcome, Proposal, Rejection, RequestId, Sealed, SettingChange, State, VersionRecord,
@@ -45,13 +45,13 @@ fn use_version(id: RequestId, key: RequestId, number: u32) -> Proposal {
 pub(super) fn with_key() -> State {
     let mut state = State::default();
     let (outcomes, _) = state.apply(&command(&[
-        founding_proposal(),
+        bootstrap_proposal(),
         raise_level_proposal(),
         create(1, "k"),
     ]));
     assert_eq!(
         outcomes,
-        [Outcome::Founded, Outcome::Done, Outcome::Created]
+        [Outcome::Bootstrapped, Outcome::Done, Outcome::Created]
     );
     state
 }
@@ -65,11 +65,11 @@ pub(super) fn rejected(rejection: Rejection) -> Outcome {
 }
 
 /// Returns a proposal that removes the key `k`, which can then be restored for 5 hours.
-pub(super) fn retire(id: RequestId, deleted_at: Timestamp) -> Proposal {
+pub(super) fn removal(id: RequestId, deleted_at: Timestamp) -> Proposal {
     let (name, hours) = ("k".to_owned(), 5);
     proposal(
         id,
-        Op::RetireKey {
+        Op::RemoveKey {
             name,
             deleted_at,
             hours,
@@ -157,8 +157,8 @@ fn a_late_rotation_does_not_affect_a_newer_key_with_the_same_name() {
 #[test]
 fn a_repeated_addition_changes_no_hmac_key() {
     let mut state = with_key();
-    let add_deleted = |id, key, to| {
-        let added = Op::AddDeletedKey {
+    let add_removed = |id, key, to| {
+        let added = Op::AddRemovedKey {
             name: "k".to_owned(),
             key,
             to,
@@ -166,14 +166,14 @@ fn a_repeated_addition_changes_no_hmac_key() {
         };
         proposal(id, added)
     };
-    run(&mut state, &retire(2, Timestamp::ZERO));
+    run(&mut state, &removal(2, Timestamp::ZERO));
     run(&mut state, &create(3, "k"));
-    run(&mut state, &add_deleted(4, 1, 3));
-    run(&mut state, &retire(5, Timestamp::ZERO));
+    run(&mut state, &add_removed(4, 1, 3));
+    run(&mut state, &removal(5, Timestamp::ZERO));
     run(&mut state, &create(6, "k"));
     for _ in 0..2 {
-        assert_eq!(run(&mut state, &add_deleted(7, 3, 6)), Outcome::Done);
-        let first = state.deleted_key("k", 1).expect("a deleted key");
+        assert_eq!(run(&mut state, &add_removed(7, 3, 6)), Outcome::Done);
+        let first = state.removed_record("k", 1).expect("a deleted key");
         assert!(first.provides_hmac_key());
     }
 }
@@ -210,7 +210,7 @@ fn keys_with_a_common_name_prefix_have_separate_versions() {
 #[test]
 fn versions_are_rejected_below_their_feature_level() {
     let mut state = State::default();
-    state.apply(&command(&[founding_proposal(), create(1, "k")]));
+    state.apply(&command(&[bootstrap_proposal(), create(1, "k")]));
     for late in [add(2, 1, 2), use_version(3, 1, 2)] {
         assert_eq!(run(&mut state, &late), rejected(Rejection::LevelTooLow));
     }
@@ -252,7 +252,7 @@ fn a_rotated_key_prevents_migration_out_of_the_cluster() {
 #[test]
 fn only_an_explicit_purge_ignores_the_retention_period() {
     let mut state = with_key();
-    run(&mut state, &retire(2, Timestamp::ZERO));
+    run(&mut state, &removal(2, Timestamp::ZERO));
     let purge = |id, wipes| {
         let (name, key) = ("k".to_owned(), 1);
         proposal(id, Op::PurgeKey { name, key, wipes })
@@ -326,7 +326,7 @@ fn a_restored_version_needs_its_key() {
         stage: VersionStage::Used,
         ..version(1, 2)
     };
-    let restore = |number: u32| Op::RestoreVersion {
+    let restore = |number: u32| Op::LoadVersion {
         restore_id,
         name: "k".to_owned(),
         number,
@@ -335,7 +335,7 @@ fn a_restored_version_needs_its_key() {
     let early = run(&mut state, &proposal(4, restore(2)));
     assert_eq!(early, rejected(Rejection::NotFound));
     let (name, record) = ("k".to_owned(), key(1, 1));
-    let key = Op::RestoreKey {
+    let key = Op::LoadKey {
         restore_id,
         name,
         record,
@@ -347,29 +347,29 @@ fn a_restored_version_needs_its_key() {
     assert_eq!(state.version("k", 2), Some(&used));
 }
 
-/// Repeatedly creating and removing a key keeps only the latest `KEY_DELETED_MAX` removed keys.
+/// Repeatedly creating and removing a key keeps only the latest `KEY_REMOVED_MAX` removed keys.
 #[test]
 fn the_oldest_deleted_keys_of_a_name_are_purged_at_the_limit() {
     let mut state = with_key();
-    let retire = |id: RequestId| {
+    let removal = |id: RequestId| {
         let (deleted_at, hours) = (Timestamp::ZERO, 2);
         let name = "k".to_owned();
         proposal(
             id,
-            Op::RetireKey {
+            Op::RemoveKey {
                 name,
                 deleted_at,
                 hours,
             },
         )
     };
-    run(&mut state, &retire(2));
+    run(&mut state, &removal(2));
     run(&mut state, &proposal(3, Op::PassHour { hour: 0 }));
-    for number in 1..=KEY_DELETED_MAX as u128 {
+    for number in 1..=KEY_REMOVED_MAX as u128 {
         assert_eq!(run(&mut state, &create(number * 10, "k")), Outcome::Created);
-        let outcome = run(&mut state, &retire(number * 10 + 1));
+        let outcome = run(&mut state, &removal(number * 10 + 1));
         assert_eq!(outcome, Outcome::Deleted);
     }
-    assert_eq!(state.counts().deleted, KEY_DELETED_MAX);
-    assert!(state.deleted_key("k", 1).is_none() && state.deleted_key("k", 10).is_some());
+    assert_eq!(state.counts().deleted, KEY_REMOVED_MAX);
+    assert!(state.removed_record("k", 1).is_none() && state.removed_record("k", 10).is_some());
 }

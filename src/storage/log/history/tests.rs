@@ -212,7 +212,7 @@ fn state_after(ops: &[(u128, Op)]) -> State {
 /// A Raft snapshot from a diverged log lacks more keys than were ever deleted.
 #[test]
 fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
-    let found = Op::Found {
+    let found = Op::Bootstrap {
         cluster_id: ClusterId([1; 16]),
         root: RootKeyInfo {
             epoch: 1,
@@ -300,7 +300,7 @@ fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
         key_id: [2; 8],
         check: [3; 32],
     };
-    let found = Op::Found {
+    let found = Op::Bootstrap {
         cluster_id,
         root: root.clone(),
         keys_elsewhere: false,
@@ -322,7 +322,7 @@ fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
             created_at: Timestamp::ZERO,
             created_by: String::new(),
         };
-        Op::RestoreKey {
+        Op::LoadKey {
             restore_id,
             name: name.to_owned(),
             record,

@@ -81,8 +81,8 @@ impl MigrationFixture {
     fn new(keys_elsewhere: bool, manner: StoreBehavior) -> Self {
         let random = Random::new(1);
         let seals = Arc::new(test_samples::seals(&[1]));
-        let founding = seals.founding_op(keys_elsewhere).expect("a proposal");
-        let cluster = Cluster::new(founding, random.clone(), Duration::ZERO);
+        let bootstrapper = seals.bootstrap_op(keys_elsewhere).expect("a proposal");
+        let cluster = Cluster::new(bootstrapper, random.clone(), Duration::ZERO);
         let store = Store::new(manner, random);
         let nodes = [true, false].map(|leads| cluster.node(leads));
         let progress = Arc::default();
@@ -509,7 +509,7 @@ async fn an_interrupted_deletion_leaves_both_keystores_consistent() {
             let deleted = follower.delete(name(key));
             let _ = timeout(at * Duration::from_millis(4), deleted).await;
         }
-        until(|| both.nodes[0].with_state(|state| state.counts().reservations == 0)).await;
+        until(|| both.nodes[0].with_state(|state| state.counts().claims == 0)).await;
         if !keys_elsewhere {
             both.store.delete(obstacle).await.expect("deleted");
         }
@@ -652,7 +652,7 @@ async fn run_migrating(scenario: Scenario) -> Result<(), String> {
     let (mut quiet, deadline) = (0, Instant::now() + Duration::from_secs(3600));
     while quiet < 6 {
         let is_settled = |node: &Node| {
-            step(node).is_none() && node.with_state(|state| state.counts().reservations == 0)
+            step(node).is_none() && node.with_state(|state| state.counts().claims == 0)
         };
         quiet = match nodes.iter().all(is_settled) {
             true => quiet + 1,
@@ -662,7 +662,7 @@ async fn run_migrating(scenario: Scenario) -> Result<(), String> {
             operate(&scenario, &nodes[0]).await;
         }
         if Instant::now() > deadline {
-            let claims = nodes[0].with_state(|state| state.counts().reservations);
+            let claims = nodes[0].with_state(|state| state.counts().claims);
             return Err(format!("no end: {:?}, {claims} claims", place(&nodes[0])));
         }
         tokio::time::sleep(Duration::from_secs(5)).await;

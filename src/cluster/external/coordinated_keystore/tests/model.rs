@@ -85,12 +85,12 @@ struct Applied {
 }
 
 impl Cluster {
-    /// Creates a cluster whose log starts with `founding`.
-    pub(super) fn new(founding: Op, random: Random, delay: Duration) -> Arc<Self> {
-        let (request_id, op) = (1, founding);
-        let founding = Proposal { request_id, op };
+    /// Creates a cluster whose log starts with `bootstrapper`.
+    pub(super) fn new(bootstrapper: Op, random: Random, delay: Duration) -> Arc<Self> {
+        let (request_id, op) = (1, bootstrapper);
+        let bootstrapper = Proposal { request_id, op };
         Arc::new(Self {
-            log: Mutex::new(vec![founding]),
+            log: Mutex::new(vec![bootstrapper]),
             committed: watch::Sender::new(1),
             has_quorum: watch::Sender::new(true),
             is_refused: AtomicBool::new(false),

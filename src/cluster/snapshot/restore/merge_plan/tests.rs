@@ -27,7 +27,7 @@ impl TestCluster {
     /// Returns an empty cluster with the root key `root`, which also makes its request IDs unique.
     fn new(root: u8, level: Level) -> Self {
         let mut site = Self {
-            state: test_samples::founded(&test_samples::seals(&[root])),
+            state: test_samples::bootstrapped(&test_samples::seals(&[root])),
             last_request: RequestId::from(root) << 32,
         };
         site.apply(Op::RaiseLevel { level });
@@ -103,7 +103,7 @@ impl TestCluster {
     }
 
     /// Performs the first `steps` of disabling, removing and erasing a version.
-    fn retire_version(&mut self, name: &str, number: u32, steps: usize) {
+    fn withdraw_version(&mut self, name: &str, number: u32, steps: usize) {
         let key = self.id(name);
         let first = self.secrets(name).first().map(|(_, value)| {
             let version = KeyVersion::decode(value).expect("a key");
@@ -116,7 +116,7 @@ impl TestCluster {
             number,
             change,
         };
-        let erase = Op::EraseVersion {
+        let erase = Op::PurgeVersion {
             name: name.to_owned(),
             key,
             number,
@@ -134,7 +134,7 @@ impl TestCluster {
 
     fn remove(&mut self, name: &str) -> RequestId {
         let id = self.id(name);
-        self.apply(Op::RetireKey {
+        self.apply(Op::RemoveKey {
             name: name.to_owned(),
             deleted_at: Timestamp::ZERO,
             hours: 10,
@@ -144,7 +144,7 @@ impl TestCluster {
 
     fn add(&mut self, name: &str, key: RequestId) {
         let (to, name) = (self.id(name), name.to_owned());
-        self.apply(Op::AddDeletedKey {
+        self.apply(Op::AddRemovedKey {
             name,
             key,
             to,
@@ -169,7 +169,7 @@ impl TestCluster {
     }
 
     /// Returns all keys of `name`, decrypted and with their deadlines zeroed, because cluster clocks differ.
-    fn comparable(&self, name: &str) -> Vec<(WholeKey, Option<DeletedStage>)> {
+    fn comparable(&self, name: &str) -> Vec<(WholeKey, Option<RemovedStage>)> {
         let entries = Entry::all(self.state.named_keys(name)).into_iter();
         let entries = entries.map(|Entry { mut key, removal }| {
             for (number, sealed) in key.secrets_mut() {
@@ -186,8 +186,8 @@ impl TestCluster {
                 .iter_mut()
                 .for_each(|one| one.next = 0);
             let stage = removal.map(|(_, stage)| match stage {
-                DeletedStage::Kept { .. } => DeletedStage::Kept { until: 0 },
-                added @ (DeletedStage::Added { .. } | DeletedStage::AddedWithHmacOf { .. }) => {
+                RemovedStage::Kept { .. } => RemovedStage::Kept { until: 0 },
+                added @ (RemovedStage::Added { .. } | RemovedStage::AddedWithHmacOf { .. }) => {
                     added
                 }
             });
@@ -308,7 +308,7 @@ fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
     let mut cluster = snapshot.fork();
     for (site, name) in [(&mut snapshot, "enabled"), (&mut cluster, "disabled")] {
         site.set(name, SettingChange::Disable);
-        site.retire_version(name, 1, 1);
+        site.withdraw_version(name, 1, 1);
     }
     let removed = cluster.remove("removed");
     snapshot.rotate("removed");
@@ -320,7 +320,7 @@ fn the_cluster_keeps_its_own_state_for_keys_that_both_have() {
         before
     );
     let (name, key) = ("removed".to_owned(), removed);
-    cluster.apply(Op::ReviveKey { name, key });
+    cluster.apply(Op::RestoreKey { name, key });
     assert_eq!(cluster.secrets("removed"), snapshot.secrets("removed"));
 }
 
@@ -338,7 +338,7 @@ fn a_key_is_recognized_after_its_first_version_was_erased() {
     other.create("key");
     let behind = snapshot.fork();
     snapshot.rotate("key");
-    snapshot.retire_version("key", 1, 3);
+    snapshot.withdraw_version("key", 1, 3);
     for mut cluster in [behind, migrated] {
         let first = cluster.secrets("key").remove(0);
         assert_eq!(cluster.merge(&snapshot).missing, names(&["key"]));
@@ -376,7 +376,7 @@ fn an_added_key_is_merged_or_reported() {
     assert_eq!(without_first.merge(&snapshot).missing, names(&["key"]));
     let added = without_first
         .state
-        .deleted_key("key", first)
+        .removed_record("key", first)
         .expect("a key");
     assert!(added.is_added_to(without_first.id("key")));
     assert!(
@@ -398,10 +398,10 @@ fn a_key_that_was_replaced_in_the_cluster_is_reported_until_all_its_versions_dec
     assert_eq!(cluster.compare(&snapshot).same, 1);
     snapshot.rotate("key");
     snapshot.rotate("key");
-    snapshot.retire_version("key", 2, 1);
+    snapshot.withdraw_version("key", 2, 1);
     cluster.merge(&snapshot);
     assert_eq!(cluster.compare(&snapshot).same, 1);
-    let versions = cluster.state.deleted_versions_of("key", first);
+    let versions = cluster.state.removed_versions_of("key", first);
     let stages = Vec::from_iter(versions.map(|(number, version)| (number, version.stage)));
     assert_eq!(
         stages,
@@ -431,7 +431,7 @@ fn a_version_that_both_sides_created_is_merged_as_an_added_key() {
     );
     assert_eq!(second(&added), second(&lost));
     assert_eq!(
-        added.1.and_then(DeletedStage::added_to),
+        added.1.and_then(RemovedStage::added_to),
         Some(cluster.id("key"))
     );
     assert_eq!(cluster.compare(&snapshot).same, 1);
@@ -461,7 +461,7 @@ fn keys_that_need_level_3_are_left_out_below_it() {
         snapshot.rotate(name);
     }
     snapshot.set("disabled", SettingChange::Disable);
-    snapshot.retire_version("first-disabled", 1, 1);
+    snapshot.withdraw_version("first-disabled", 1, 1);
     snapshot.remove("removed");
     let mut cluster = TestCluster::new(2, KEY_VERSIONS_LEVEL);
     let expected = MergeReport {
@@ -547,7 +547,7 @@ fn removed_keys_beyond_the_limit_are_reported_and_displace_none() {
         TestCluster::new(1, KEY_MERGES_LEVEL),
         TestCluster::new(2, KEY_MERGES_LEVEL),
     );
-    for (site, count) in [(&mut snapshot, 2), (&mut cluster, KEY_DELETED_MAX - 1)] {
+    for (site, count) in [(&mut snapshot, 2), (&mut cluster, KEY_REMOVED_MAX - 1)] {
         for _ in 0..count {
             site.create("key");
             site.remove("key");
@@ -559,7 +559,7 @@ fn removed_keys_beyond_the_limit_are_reported_and_displace_none() {
         [MergeConflict::TooMany].into()
     );
     let after = cluster.comparable("key");
-    assert!(after.len() == KEY_DELETED_MAX && before.iter().all(|key| after.contains(key)));
+    assert!(after.len() == KEY_REMOVED_MAX && before.iter().all(|key| after.contains(key)));
 }
 
 #[test]
@@ -572,11 +572,11 @@ fn deadlines_keep_their_remaining_time_on_another_cluster_clock() {
     snapshot.create("key");
     snapshot.set("key", SettingChange::RotateEvery(20));
     snapshot.rotate("key");
-    snapshot.retire_version("key", 1, 2);
+    snapshot.withdraw_version("key", 1, 2);
     let id = snapshot.remove("key");
     cluster.merge(&snapshot);
     let removed = cluster.state.removed_key("key", id).expect("a key");
-    assert_eq!(removed.stage, DeletedStage::Kept { until: 112 });
+    assert_eq!(removed.stage, RemovedStage::Kept { until: 112 });
     assert_eq!(
         removed.key.versions[0].1.stage,
         VersionStage::Removed { until: 112 }
@@ -588,7 +588,7 @@ fn deadlines_keep_their_remaining_time_on_another_cluster_clock() {
 fn act(site: &mut TestCluster, (kind, choice): (u8, u8)) {
     let removed: Vec<_> = site
         .state
-        .deleted_keys_of("key")
+        .removed_keys_of("key")
         .map(|(id, _)| id)
         .collect();
     let key = removed.get(usize::from(choice) % removed.len().max(1));
@@ -596,12 +596,12 @@ fn act(site: &mut TestCluster, (kind, choice): (u8, u8)) {
     match kind {
         0..3 => site.create("key"),
         3..6 => site.rotate("key"),
-        6..9 => site.retire_version("key", u32::from(choice % 3) + 1, usize::from(kind) - 5),
+        6..9 => site.withdraw_version("key", u32::from(choice % 3) + 1, usize::from(kind) - 5),
         9 => site.set("key", SettingChange::Disable),
         10 => site.set("key", SettingChange::RotateEvery(5)),
         11..13 => drop(site.remove("key")),
         13..15 => site.add("key", key),
-        15 => site.apply(Op::ReviveKey { name, key }),
+        15 => site.apply(Op::RestoreKey { name, key }),
         _ => site.purge("key", key),
     }
 }
@@ -658,7 +658,7 @@ proptest! {
         for (key, _) in snapshot.comparable("key").iter().filter(|_| !is_reported) {
             let Some((own, _)) = find(key.id()) else {
                 // The cluster has purged the key, or the key that it was part of.
-                let owner = snapshot.state.deleted_key("key", key.id()).expect("a removed key").stage.added_to();
+                let owner = snapshot.state.removed_record("key", key.id()).expect("a removed key").stage.added_to();
                 prop_assert!(owner.into_iter().chain([key.id()]).any(|id| cluster.state.has_deleted(id)));
                 continue;
             };

@@ -11,7 +11,7 @@
 use std::ops::Bound;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::KEY_DELETED_MAX;
+use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use serde::{Deserialize, Serialize};
 
@@ -26,9 +26,9 @@ use crate::outcome::{Outcome, Rejection};
 use crate::record::{Digest32, KeyRecord, Sealed, SealedVersion, StoredTimestamp, VersionRecord};
 use crate::state::{Record, State};
 
-/// Headroom below `CLUSTER_DELETED_MAX` that is required to accept a restorable deletion. It leaves space for
+/// Headroom below `CLUSTER_REMOVED_MAX` that is required to accept a restorable deletion. It leaves space for
 /// concurrent deletions that commit first.
-const CLUSTER_DELETED_RESERVE: usize = 1000;
+const CLUSTER_REMOVED_RESERVE: usize = 1000;
 
 /// Number of hex digits of a request ID in a record name. The fixed width makes the names sort by ID.
 const KEY_DIGITS: usize = 32;
@@ -45,12 +45,12 @@ pub struct RemovedKeyRecord {
     #[serde(with = "StoredTimestamp")]
     pub deleted_at: Timestamp,
     /// Whether the key is waiting to be purged or has become part of another key.
-    pub stage: DeletedStage,
+    pub stage: RemovedStage,
 }
 
 /// Lifecycle stage of a removed key. New variants go at the end and need a new feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum DeletedStage {
+pub enum RemovedStage {
     /// The key is kept until the cluster clock ([`State::hours`]) reaches `until`.
     Kept {
         /// Earliest time at which the key may be purged, in hours on the cluster clock.
@@ -72,7 +72,7 @@ pub enum DeletedStage {
     },
 }
 
-impl DeletedStage {
+impl RemovedStage {
     /// Returns the ID of the key that this removed key has become part of, if any.
     pub fn added_to(self) -> Option<RequestId> {
         match self {
@@ -105,20 +105,20 @@ impl DeletedStage {
 
 /// A [`VersionRecord`] that belongs to a removed key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct DeletedVersion(pub(crate) VersionRecord);
+pub(crate) struct RemovedVersion(pub(crate) VersionRecord);
 
 /// Returns the record name for a removed key, built from its name and the request ID that created it.
-pub fn deleted_id(name: &str, key: RequestId) -> String {
+pub fn removed_id(name: &str, key: RequestId) -> String {
     format!("{}.{key:0KEY_DIGITS$x}", Stem(name))
 }
 
 /// Returns the record name for one version of a removed key.
-pub fn deleted_version_id(name: &str, key: RequestId, number: u32) -> String {
+pub fn removed_version_id(name: &str, key: RequestId, number: u32) -> String {
     format!("{}.{key:0KEY_DIGITS$x}.{number:08x}", Stem(name))
 }
 
-/// Splits a [`deleted_id`] into key name and request ID. Returns `None` if it is malformed.
-pub(crate) fn parse_deleted_id(id: &str) -> Option<(&str, RequestId)> {
+/// Splits a [`removed_id`] into key name and request ID. Returns `None` if it is malformed.
+pub(crate) fn parse_removed_id(id: &str) -> Option<(&str, RequestId)> {
     let (name, digits) = split_id(id)?;
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_canonical = digits.len() == KEY_DIGITS && digits.bytes().all(is_digit);
@@ -126,29 +126,29 @@ pub(crate) fn parse_deleted_id(id: &str) -> Option<(&str, RequestId)> {
     is_canonical.then_some((name, key))
 }
 
-/// Splits a [`deleted_version_id`] into key name, request ID and version number. Returns `None` if it is malformed.
-pub(crate) fn parse_deleted_version_id(id: &str) -> Option<(&str, RequestId, u32)> {
+/// Splits a [`removed_version_id`] into key name, request ID and version number. Returns `None` if it is malformed.
+pub(crate) fn parse_removed_version_id(id: &str) -> Option<(&str, RequestId, u32)> {
     let (key, digits) = id.rsplit_once('.')?;
-    let (name, key) = parse_deleted_id(key)?;
+    let (name, key) = parse_removed_id(key)?;
     Some((name, key, parse_number(digits)?))
 }
 
 impl State {
     /// Looks up a removed key by its name and the request ID that created it.
-    pub fn deleted_key(&self, name: &str, key: RequestId) -> Option<&RemovedKeyRecord> {
-        self.deleted.get(&deleted_id(name, key))
+    pub fn removed_record(&self, name: &str, key: RequestId) -> Option<&RemovedKeyRecord> {
+        self.deleted.get(&removed_id(name, key))
     }
 
     /// Iterates over the removed keys in ID order, starting at the record name `start`. Yields each key with its name
     /// and request ID.
-    pub fn deleted_keys_from<'a>(
+    pub fn removed_keys_from<'a>(
         &'a self,
         start: &'a str,
     ) -> impl Iterator<Item = (&'a str, RequestId, &'a RemovedKeyRecord)> {
         let range = (Bound::Included(start), Bound::Unbounded);
         let found = self.deleted.range::<str, _>(range);
         found.filter_map(|(id, deleted)| {
-            let (name, key) = parse_deleted_id(id)?;
+            let (name, key) = parse_removed_id(id)?;
             Some((name, key, deleted))
         })
     }
@@ -156,7 +156,7 @@ impl State {
     /// Iterates over the names of the removed keys that start with `prefix`, in ID order and from the name `start` on. A
     /// name is repeated for each of its removed keys.
     pub fn deleted_names(&self, prefix: &str, start: Option<&str>) -> impl Iterator<Item = &str> {
-        let start = start.map_or_else(String::new, |name| deleted_id(name, 0));
+        let start = start.map_or_else(String::new, |name| removed_id(name, 0));
         let ids = id_prefixes(prefix).into_iter().flat_map(move |prefix| {
             let first = Ord::max(&prefix, &start).clone();
             let found = self.deleted.range::<String, _>(first..);
@@ -166,67 +166,67 @@ impl State {
     }
 
     /// Returns all removed keys named `name`, each with its request ID.
-    pub fn deleted_keys_of<'a>(
+    pub fn removed_keys_of<'a>(
         &'a self,
         name: &str,
     ) -> impl Iterator<Item = (RequestId, &'a RemovedKeyRecord)> + use<'a> {
-        let (first, last) = (deleted_id(name, 0), deleted_id(name, RequestId::MAX));
+        let (first, last) = (removed_id(name, 0), removed_id(name, RequestId::MAX));
         let range = (Bound::Included(first), Bound::Included(last));
         let found = self.deleted.range::<String, _>(range);
-        found.filter_map(|(id, deleted)| Some((parse_deleted_id(id)?.1, deleted)))
+        found.filter_map(|(id, deleted)| Some((parse_removed_id(id)?.1, deleted)))
     }
 
     /// Returns the IDs of the removed keys named `name` whose retention period ends with the current hour, or has ended.
     pub fn expiring_keys_of(&self, name: &str) -> Vec<RequestId> {
         let expires =
-            |stage| matches!(stage, DeletedStage::Kept { until } if until <= self.hour_after(0));
+            |stage| matches!(stage, RemovedStage::Kept { until } if until <= self.hour_after(0));
         let found = self
-            .deleted_keys_of(name)
+            .removed_keys_of(name)
             .filter(|(_, deleted)| expires(deleted.stage));
         found.map(|(id, _)| id).collect()
     }
 
     /// Returns the removed keys that have become part of the given key, which is identified by name and request ID.
-    pub fn predecessors<'a>(
+    pub fn added_keys<'a>(
         &'a self,
         name: &str,
         key: RequestId,
     ) -> impl Iterator<Item = (RequestId, &'a RemovedKeyRecord)> + use<'a> {
-        let of_name = self.deleted_keys_of(name);
+        let of_name = self.removed_keys_of(name);
         of_name.filter(move |(_, deleted)| deleted.is_added_to(key))
     }
 
     /// Returns the version records of a removed key in ascending order. The first version only has a record if it is
     /// disabled, removed or erased.
-    pub fn deleted_versions_of<'a>(
+    pub fn removed_versions_of<'a>(
         &'a self,
         name: &str,
         key: RequestId,
     ) -> impl Iterator<Item = (u32, &'a VersionRecord)> + use<'a> {
-        let first = Bound::Included(deleted_version_id(name, key, FIRST_VERSION));
-        let last = Bound::Included(deleted_version_id(name, key, u32::MAX));
-        let found = self.deleted_versions.range::<String, _>((first, last));
-        found.filter_map(|(id, version)| Some((parse_deleted_version_id(id)?.2, &version.0)))
+        let first = Bound::Included(removed_version_id(name, key, FIRST_VERSION));
+        let last = Bound::Included(removed_version_id(name, key, u32::MAX));
+        let found = self.removed_versions.range::<String, _>((first, last));
+        found.filter_map(|(id, version)| Some((parse_removed_version_id(id)?.2, &version.0)))
     }
 
     /// Returns whether there is space to keep the key `name` and all its versions after deletion. If not, deleting the
     /// key is permanent.
-    pub fn can_keep_deleted(&self, name: &str) -> bool {
-        let keys = self.deleted.size() + CLUSTER_DELETED_RESERVE;
-        let versions = self.deleted_versions.size() + CLUSTER_DELETED_RESERVE;
+    pub fn can_keep_removed(&self, name: &str) -> bool {
+        let keys = self.deleted.size() + CLUSTER_REMOVED_RESERVE;
+        let versions = self.removed_versions.size() + CLUSTER_REMOVED_RESERVE;
         keys < RemovedKeyRecord::COUNT_MAX
-            && versions + self.version_records_of(name).count() <= DeletedVersion::COUNT_MAX
+            && versions + self.version_records_of(name).count() <= RemovedVersion::COUNT_MAX
     }
 
     /// Iterates over the versions of all removed keys, starting at the record name `start`.
-    pub fn deleted_versions_from<'a>(
+    pub fn removed_versions_from<'a>(
         &'a self,
         start: &'a str,
     ) -> impl Iterator<Item = (&'a str, RequestId, u32, &'a VersionRecord)> {
         let range = (Bound::Included(start), Bound::Unbounded);
-        let found = self.deleted_versions.range::<str, _>(range);
+        let found = self.removed_versions.range::<str, _>(range);
         found.filter_map(|(id, version)| {
-            let (name, key, number) = parse_deleted_version_id(id)?;
+            let (name, key, number) = parse_removed_version_id(id)?;
             Some((name, key, number, &version.0))
         })
     }
@@ -252,7 +252,7 @@ impl RemovedKeyRecord {
 }
 
 impl Batch<'_> {
-    pub(crate) fn retire_key(
+    pub(crate) fn remove_key(
         &mut self,
         name: &str,
         deleted_at: Timestamp,
@@ -262,7 +262,7 @@ impl Batch<'_> {
         match self.keep_as_removed(name, deleted_at, hours) {
             // Delete the key permanently, because a deletion must not fail for lack of space.
             Err(Rejection::TooMany) => self.delete_key(name),
-            kept => kept.and_then(|()| self.remove_key(name)),
+            kept => kept.and_then(|()| self.drop_key(name)),
         }
     }
 
@@ -285,17 +285,17 @@ impl Batch<'_> {
         let deleted_at = self.time_of_removal(name, deleted_at);
         self.purge_one_if_full(name)?;
         check_capacity::<RemovedKeyRecord>(self.state, 1)?;
-        check_capacity::<DeletedVersion>(self.state, key.versions.len())?;
+        check_capacity::<RemovedVersion>(self.state, key.versions.len())?;
         let until = self.state.hour_after(hours);
         let removed = RemovedKey {
             key,
             removed_at: deleted_at,
-            stage: DeletedStage::Kept { until },
+            stage: RemovedStage::Kept { until },
         };
         self.put_removed(name, removed)
     }
 
-    pub(crate) fn retire_key_restorably(
+    pub(crate) fn remove_key_restorably(
         &mut self,
         name: &str,
         deleted_at: Timestamp,
@@ -307,11 +307,11 @@ impl Batch<'_> {
         }
         let versions = self.state.version_records_of(name).count();
         check_capacity::<RemovedKeyRecord>(self.state, 1)?;
-        check_capacity::<DeletedVersion>(self.state, versions)?;
-        let removed = self.state.deleted_keys_of(name);
+        check_capacity::<RemovedVersion>(self.state, versions)?;
+        let removed = self.state.removed_keys_of(name);
         let kept = removed.filter(|(_, deleted)| deleted.stage.added_to().is_none());
-        match kept.count() < KEY_DELETED_MAX {
-            true => self.retire_key(name, deleted_at, hours),
+        match kept.count() < KEY_REMOVED_MAX {
+            true => self.remove_key(name, deleted_at, hours),
             false => Err(Rejection::TooMany),
         }
     }
@@ -319,7 +319,7 @@ impl Batch<'_> {
     /// Returns the time to record for a removal that was `requested` at that time by the proposer's clock. The times of
     /// one name increase, so that they show the order of the removals even if a clock was wrong.
     fn time_of_removal(&self, name: &str, requested: Timestamp) -> Timestamp {
-        let earlier = self.state.deleted_keys_of(name);
+        let earlier = self.state.removed_keys_of(name);
         match earlier.map(|(_, deleted)| deleted.deleted_at).max() {
             Some(last) if last >= requested && self.state.level() >= REMOVED_KEY_RULES_LEVEL => {
                 Timestamp {
@@ -337,36 +337,36 @@ impl Batch<'_> {
     /// Below level 3 the key that expires first is purged, because all members must choose the same key.
     fn purge_one_if_full(&mut self, name: &str) -> Result<(), Rejection> {
         let counts_lifetime = self.state.level() >= REMOVED_KEY_RULES_LEVEL;
-        let kept = self.state.deleted_keys_of(name);
+        let kept = self.state.removed_keys_of(name);
         let kept = kept.filter_map(|(id, deleted)| {
-            let DeletedStage::Kept { until } = deleted.stage else {
+            let RemovedStage::Kept { until } = deleted.stage else {
                 return None;
             };
             let lifetime = counts_lifetime.then(|| deleted.lifetime_nanos());
             Some((lifetime, until, deleted.deleted_at, id))
         });
         let kept: Vec<_> = kept.collect();
-        match kept.iter().min().filter(|_| kept.len() >= KEY_DELETED_MAX) {
+        match kept.iter().min().filter(|_| kept.len() >= KEY_REMOVED_MAX) {
             Some((_, _, _, id)) => {
-                self.remove_deleted(name, *id)?;
-                self.remove_predecessors(name, *id)
+                self.drop_removed_key(name, *id)?;
+                self.drop_added_keys(name, *id)
             }
             None => Ok(()),
         }
     }
 
-    pub(crate) fn revive_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
+    pub(crate) fn restore_key(&mut self, name: &str, key: RequestId) -> Result<Outcome, Rejection> {
         let deleted = self.restorable_key(name, key)?;
         if self.state.key(name).is_some() {
             return Err(Rejection::Exists);
         }
         check_capacity::<VersionRecord>(self.state, deleted.key.versions.len())?;
         self.put_key(name, deleted.key)?;
-        self.remove_deleted(name, key)?;
+        self.drop_removed_key(name, key)?;
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn move_deleted_key(
+    pub(crate) fn restore_key_as(
         &mut self,
         request_id: RequestId,
         name: &str,
@@ -378,14 +378,14 @@ impl Batch<'_> {
         if self.state.key(to).is_some() {
             return Err(Rejection::Exists);
         }
-        if self.state.predecessors(name, key).next().is_some() {
-            return Err(Rejection::HasPredecessors);
+        if self.state.added_keys(name, key).next().is_some() {
+            return Err(Rejection::HasAddedKeys);
         }
         check_capacity::<VersionRecord>(self.state, moved.versions.len())?;
         let mut moved = self.with_secrets(moved, sealed)?;
         moved.record.request_id = request_id;
         self.put_key(to, moved)?;
-        self.remove_deleted(name, key)?;
+        self.drop_removed_key(name, key)?;
         Ok(Outcome::Done)
     }
 
@@ -413,11 +413,11 @@ impl Batch<'_> {
         let deleted = self.restorable_key(name, key)?;
         let now = self.state.hours();
         // The retention period has restarted: the key was restored and removed again after this purge was proposed.
-        if !wipes && matches!(deleted.stage, DeletedStage::Kept { until } if until > now) {
+        if !wipes && matches!(deleted.stage, RemovedStage::Kept { until } if until > now) {
             return Err(Rejection::Changed);
         }
-        self.remove_deleted(name, key)?;
-        self.remove_predecessors(name, key)?;
+        self.drop_removed_key(name, key)?;
+        self.drop_added_keys(name, key)?;
         if wipes {
             self.count_purge();
         }
@@ -430,17 +430,17 @@ impl Batch<'_> {
         key: RequestId,
     ) -> Result<Outcome, Rejection> {
         self.state
-            .deleted_key(name, key)
+            .removed_record(name, key)
             .ok_or(Rejection::NotFound)?;
         if !self.state.expiring_keys_of(name).contains(&key) {
             return Err(Rejection::Changed);
         }
-        self.remove_deleted(name, key)?;
-        self.remove_predecessors(name, key)?;
+        self.drop_removed_key(name, key)?;
+        self.drop_added_keys(name, key)?;
         Ok(Outcome::Deleted)
     }
 
-    pub(crate) fn reseal_deleted(
+    pub(crate) fn reseal_removed(
         &mut self,
         name: &str,
         key: RequestId,
@@ -448,61 +448,57 @@ impl Batch<'_> {
         expected: &Digest32,
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.state.deleted_key(name, key);
+        let deleted = self.state.removed_record(name, key);
         let mut deleted = deleted.ok_or(Rejection::NotFound)?.clone();
         let mut versions = deleted.key.versions.iter_mut();
         if let Some(version) = versions.find(|version| version.version == number) {
             if self.check_resealed(&version.sealed, expected, sealed)? {
                 version.sealed = sealed.clone();
-                self.put(&deleted_id(name, key), deleted)?;
+                self.put(&removed_id(name, key), deleted)?;
             }
             return Ok(Outcome::Done);
         }
-        let id = deleted_version_id(name, key, number);
-        let known = self.state.deleted_versions.get(&id);
+        let id = removed_version_id(name, key, number);
+        let known = self.state.removed_versions.get(&id);
         let known = known.ok_or(Rejection::NotFound)?.0.clone();
         if self.check_resealed(&known.sealed, expected, sealed)? {
             let sealed = sealed.clone();
-            self.put(&id, DeletedVersion(VersionRecord { sealed, ..known }))?;
+            self.put(&id, RemovedVersion(VersionRecord { sealed, ..known }))?;
         }
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn restore_deleted(
+    pub(crate) fn load_removed_key(
         &mut self,
         name: &str,
         deleted: &RemovedKeyRecord,
     ) -> Result<Outcome, Rejection> {
         self.check_versions(&deleted.key.versions)?;
-        let id = deleted_id(name, deleted.key.request_id);
+        let id = removed_id(name, deleted.key.request_id);
         self.put(&id, deleted.clone())?;
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn restore_deleted_version(
+    pub(crate) fn load_removed_version(
         &mut self,
         name: &str,
         key: RequestId,
         number: u32,
         version: &VersionRecord,
     ) -> Result<Outcome, Rejection> {
-        let deleted = self.state.deleted_key(name, key);
+        let deleted = self.state.removed_record(name, key);
         deleted.ok_or(Rejection::NotFound)?;
         self.check_version(number, version)?;
-        let id = deleted_version_id(name, key, number);
-        self.put(&id, DeletedVersion(version.clone()))?;
+        let id = removed_version_id(name, key, number);
+        self.put(&id, RemovedVersion(version.clone()))?;
         Ok(Outcome::Done)
     }
 
     /// Purges the removed keys that are part of the key created by the request `key`.
-    pub(crate) fn remove_predecessors(
-        &mut self,
-        name: &str,
-        key: RequestId,
-    ) -> Result<(), Rejection> {
-        let added = self.state.predecessors(name, key).map(|(id, _)| id);
+    pub(crate) fn drop_added_keys(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
+        let added = self.state.added_keys(name, key).map(|(id, _)| id);
         for id in added.collect::<Vec<_>>() {
-            self.remove_deleted(name, id)?;
+            self.drop_removed_key(name, id)?;
         }
         Ok(())
     }
@@ -516,19 +512,19 @@ impl Batch<'_> {
         let deleted = self.state.removed_key(name, key);
         let deleted = deleted.ok_or(Rejection::NotFound)?;
         match deleted.stage {
-            DeletedStage::Kept { .. } => Ok(deleted),
-            DeletedStage::Added { .. } | DeletedStage::AddedWithHmacOf { .. } => {
+            RemovedStage::Kept { .. } => Ok(deleted),
+            RemovedStage::Added { .. } | RemovedStage::AddedWithHmacOf { .. } => {
                 Err(Rejection::Changed)
             }
         }
     }
 
-    pub(crate) fn remove_deleted(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
-        self.remove::<RemovedKeyRecord>(&deleted_id(name, key))?;
+    pub(crate) fn drop_removed_key(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
+        self.remove::<RemovedKeyRecord>(&removed_id(name, key))?;
         self.drop_orphaned_attributes(name, key);
-        let numbers = self.state.deleted_versions_of(name, key);
+        let numbers = self.state.removed_versions_of(name, key);
         for number in numbers.map(|(number, _)| number).collect::<Vec<_>>() {
-            self.remove::<DeletedVersion>(&deleted_version_id(name, key, number))?;
+            self.remove::<RemovedVersion>(&removed_version_id(name, key, number))?;
         }
         Ok(())
     }

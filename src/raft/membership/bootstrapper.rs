@@ -18,41 +18,43 @@ use crate::requests::propose::Writes;
 use crate::requests::retry::until_view_changes;
 use crate::root_keys::RootKeys;
 
-/// Waits until this node is a member, and founds the cluster if it has no ID yet. `was_empty` is whether this node had
+/// Waits until this node is a member, and bootstraps the cluster if it has no ID yet. `was_empty` is whether this node had
 /// applied no log entry when it started.
-pub(crate) async fn join_or_found_cluster(
-    founding: Arc<Founding>,
-    found: FoundingOpFn,
+pub(crate) async fn join_or_bootstrap_cluster(
+    bootstrapper: Arc<Bootstrapper>,
+    bootstrap_op: BootstrapOpFn,
     was_empty: bool,
 ) {
-    let own = founding.local.settings.member();
-    let own: (NodeId, &Member) = (founding.local.storage.node_id(), &own);
+    let own = bootstrapper.local.settings.member();
+    let own: (NodeId, &Member) = (bootstrapper.local.storage.node_id(), &own);
     let tell = |waiting: &BootstrapWaitReason| {
         tracing::warn!("{waiting}");
-        founding.bootstrap_wait.publish(Some(waiting.to_string()));
+        bootstrapper
+            .bootstrap_wait
+            .publish(Some(waiting.to_string()));
     };
-    let (raft, settings) = (&founding.local.raft, &founding.local.settings);
-    let (root_keys, peers) = (&founding.root_keys.loaded, &founding.peers);
+    let (raft, settings) = (&bootstrapper.local.raft, &bootstrapper.local.settings);
+    let (root_keys, peers) = (&bootstrapper.root_keys.loaded, &bootstrapper.peers);
     let member = until_member(raft, own, root_keys, settings, peers, tell).await;
-    founding.bootstrap_wait.publish(None);
+    bootstrapper.bootstrap_wait.publish(None);
     if let Err(error) = member {
         tracing::error!("{error}");
         return;
     }
-    if founding.local.view().is_only_voter() && !founding.local.view().is_leader() {
+    if bootstrapper.local.view().is_only_voter() && !bootstrapper.local.view().is_leader() {
         // Campaign immediately, since there is no other voter. A failure shows up in the view.
-        founding.elections.campaigns.campaign().await;
+        bootstrapper.elections.campaigns.campaign().await;
     }
     loop {
-        if let Some(id) = founding.local.with_state(|state| state.cluster_id()) {
-            if was_empty && founding.local.storage.is_initial_member() {
-                founding.levels.tracker.record_founding();
+        if let Some(id) = bootstrapper.local.with_state(|state| state.cluster_id()) {
+            if was_empty && bootstrapper.local.storage.is_initial_member() {
+                bootstrapper.levels.tracker.record_bootstrap();
                 tracing::info!(
                     "the id of the new cluster is {id}; set `cluster.id` to it on all nodes with 'kes cluster save-id', so that \
                      they never found another cluster if their volumes are not mounted"
                 );
             }
-            founding.levels.tracker.record_cluster_known();
+            bootstrapper.levels.tracker.record_cluster_known();
             if let Some(configured) = settings.cluster_id.filter(|configured| *configured != id) {
                 // Only warn: restoring a snapshot file changes the ID, and must not prevent the next start.
                 tracing::warn!(
@@ -63,34 +65,34 @@ pub(crate) async fn join_or_found_cluster(
             }
             return;
         }
-        if founding.local.view().is_leader() {
-            propose_founding(&founding, &found).await;
+        if bootstrapper.local.view().is_leader() {
+            propose_bootstrap(&bootstrapper, &bootstrap_op).await;
         }
-        until_view_changes(&founding.local.view, VIEW_INTERVAL).await;
+        until_view_changes(&bootstrapper.local.view, VIEW_INTERVAL).await;
     }
 }
 
-async fn propose_founding(founding: &Founding, found: &FoundingOpFn) {
-    let op = match found() {
+async fn propose_bootstrap(bootstrapper: &Bootstrapper, bootstrap_op: &BootstrapOpFn) {
+    let op = match bootstrap_op() {
         Ok(op) => op,
         Err(error) => return tracing::error!("failed to bootstrap the cluster: {error}"),
     };
-    match founding.writes.propose(op).await {
+    match bootstrapper.writes.propose(op).await {
         Ok(_) => {
-            founding.levels.tracker.record_founding();
+            bootstrapper.levels.tracker.record_bootstrap();
             tracing::info!("cluster bootstrapped");
         }
-        // Another leader has founded the cluster first.
-        Err(ProposeError::Rejected(Rejection::AlreadyFounded)) => {}
+        // Another leader has bootstrapped the cluster first.
+        Err(ProposeError::Rejected(Rejection::AlreadyBootstrapped)) => {}
         Err(error) => tracing::warn!(%error, "failed to bootstrap the cluster; will retry"),
     }
 }
 
-/// Builds the operation that founds a cluster, with a random cluster ID and a description of the root key.
-pub(crate) type FoundingOpFn = Arc<dyn Fn() -> Result<Op, RandomError> + Send + Sync>;
+/// Builds the operation that bootstraps a cluster, with a random cluster ID and a description of the root key.
+pub(crate) type BootstrapOpFn = Arc<dyn Fn() -> Result<Op, RandomError> + Send + Sync>;
 
 /// Founds a cluster, or waits until this node is added to one.
-pub struct Founding {
+pub struct Bootstrapper {
     pub(super) local: Arc<LocalNode>,
     elections: Arc<Elections>,
     writes: Arc<Writes>,
@@ -101,7 +103,7 @@ pub struct Founding {
     bootstrap_wait: Published<Option<String>>,
 }
 
-impl Founding {
+impl Bootstrapper {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
         elections: &Arc<Elections>,

@@ -4,41 +4,41 @@
 use crate::apply::Batch;
 use crate::command::RequestId;
 use crate::outcome::{Outcome, Rejection};
-use crate::record::{Digest32, PendingKeyChange, Reservation, Sealed};
+use crate::record::{ClaimRecord, Digest32, PendingKeyChange, Sealed};
 
 impl Batch<'_> {
-    pub(crate) fn reserve(
+    pub(crate) fn acquire_claim(
         &mut self,
         request_id: RequestId,
         name: &str,
-        reservation: &Reservation,
+        claim_record: &ClaimRecord,
     ) -> Result<Outcome, Rejection> {
-        if let Some(known) = self.state.reservation(name) {
-            return Ok(Outcome::Reserved {
+        if let Some(known) = self.state.claim_record(name) {
+            return Ok(Outcome::Claimed {
                 own: known.holder == request_id,
             });
         }
         if self.is_paused() {
             return Err(Rejection::Paused);
         }
-        if let Some(sealed) = reservation.sealed() {
+        if let Some(sealed) = claim_record.sealed() {
             self.check_sealed(sealed)?;
         }
-        let reservation = Reservation {
+        let claim_record = ClaimRecord {
             request_id,
             holder: request_id,
-            ..reservation.clone()
+            ..claim_record.clone()
         };
-        self.put(name, reservation)?;
-        Ok(Outcome::Reserved { own: true })
+        self.put(name, claim_record)?;
+        Ok(Outcome::Claimed { own: true })
     }
 
     pub(crate) fn release(&mut self, name: &str, holder: RequestId) -> Result<Outcome, Rejection> {
-        let known = self.reservation(name)?;
+        let known = self.claim_record(name)?;
         if known.holder != holder {
             return Err(Rejection::Changed);
         }
-        self.remove::<Reservation>(name)?;
+        self.remove::<ClaimRecord>(name)?;
         // Reject any retry of the request that acquired the lock. Only the external keystore knows whether the
         // requested change took effect.
         self.remember_outcome(known.request_id, Outcome::Rejected(Rejection::Changed));
@@ -55,23 +55,23 @@ impl Batch<'_> {
         name: &str,
         holder: RequestId,
     ) -> Result<Outcome, Rejection> {
-        let known = self.reservation(name)?;
+        let known = self.claim_record(name)?;
         if known.holder == holder {
             let holder = request_id;
-            self.put(name, Reservation { holder, ..known })?;
+            self.put(name, ClaimRecord { holder, ..known })?;
         } else if known.holder != request_id {
             return Err(Rejection::Changed);
         }
-        Ok(Outcome::Reserved { own: true })
+        Ok(Outcome::Claimed { own: true })
     }
 
-    pub(crate) fn reseal_reservation(
+    pub(crate) fn reseal_claim(
         &mut self,
         name: &str,
         expected: &Digest32,
         sealed: &Sealed,
     ) -> Result<Outcome, Rejection> {
-        let known = self.reservation(name)?;
+        let known = self.claim_record(name)?;
         let old = known.sealed().ok_or(Rejection::NotFound)?;
         if old == sealed {
             return Ok(Outcome::Done);
@@ -83,12 +83,12 @@ impl Batch<'_> {
             return Err(Rejection::WrongEpoch);
         }
         let change = PendingKeyChange::Create(sealed.clone());
-        self.put(name, Reservation { change, ..known })?;
+        self.put(name, ClaimRecord { change, ..known })?;
         Ok(Outcome::Done)
     }
 
-    fn reservation(&self, name: &str) -> Result<Reservation, Rejection> {
-        let known = self.state.reservation(name).cloned();
+    fn claim_record(&self, name: &str) -> Result<ClaimRecord, Rejection> {
+        let known = self.state.claim_record(name).cloned();
         known.ok_or(Rejection::NotFound)
     }
 }
