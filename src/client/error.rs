@@ -47,6 +47,8 @@ pub enum ClientError {
         url: String,
         /// Description of the TLS failure.
         cause: String,
+        /// Whether no trusted authority has issued the certificate.
+        has_unknown_issuer: bool,
     },
     /// The server sent a redirect that the client doesn't follow.
     #[error("{method} \"{url}\": refused to follow a redirect to \"{location}\"")]

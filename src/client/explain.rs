@@ -39,6 +39,8 @@ pub(crate) async fn to_client_error(
                 method,
                 url,
                 cause: tls_text(other, &endpoint.host),
+                has_unknown_issuer: *other
+                    == rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer),
             },
         };
     }
@@ -72,10 +74,10 @@ pub(crate) async fn to_client_error(
             "EOF".to_owned()
         }
         // In TLS 1.3 a client learns only after its handshake that it was rejected, and HTTP/2 may drop that alert.
-None if root_cause_text(error) == "connection closed" => {
-"connection closed; if the server has rejected the client's certificate, its log has the reason".to_owned()
-}
-None => root_cause_text(error),
+        None if root_cause_text(error) == "connection closed" => {
+            "connection closed; if the server has rejected the client's certificate, its log has the reason".to_owned()
+        }
+        None => root_cause_text(error),
     })
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keswick_base::phase::Phase;
 use keswick_wire::diagnosis::{NodeReport, Survey, SurveyedMember};
+use keswick_wire::error::AbsenceCause;
 
 use crate::finding::Severity::{Critical, Note, Warning};
 use crate::finding::{Finding, Severity};
@@ -143,17 +144,17 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
         }
     }
     let findings = failed.into_iter().filter_map(|(name, (member, callers))| {
-        let action = match observed.nodes.get(name) {
+        let action = match (observed.nodes.get(name), AbsenceCause::of(&member.error)) {
             // The node's startup is blocked, and its own finding has the reason.
-            Some(report) if report.cluster.is_none() => return None,
-            _ if member.error.contains("clock") => "compare the clocks of both nodes, and synchronize them (NTP)",
-            _ if member.error.contains("is sealed") => "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md",
-            _ if member.error.contains("another data directory") => {
+            (Some(report), _) if report.cluster.is_none() => return None,
+            (_, Some(AbsenceCause::Clock)) => "compare the clocks of both nodes, and synchronize them (NTP)",
+            (_, Some(AbsenceCause::Sealed)) => "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md",
+            (_, Some(AbsenceCause::OtherDataDirectory)) => {
                 "mount its volume; if that is lost, see 'Replace a member' in operate/members.md"
             }
-            Some(_) => "the node runs: check its load and the network; see 'Size and ports' in deploy/cluster.md",
-            None if is_refused(member) => return Some(stopped_member(member)),
-            None => "check the machine and the network; if the node runs, include its address in --server",
+            (Some(_), _) => "the node runs: check its load and the network; see 'Size and ports' in deploy/cluster.md",
+            (None, Some(AbsenceCause::Stopped)) => return Some(stopped_member(member)),
+            (None, None) => "check the machine and the network; if the node runs, include its address in --server",
         };
         let (callers, address) = (Vec::from_iter(callers).join(", "), &member.address);
         let message = format!("cannot be reached at {address} from {callers}: {}", member.error);
@@ -191,13 +192,6 @@ fn copied_members(observed: &Observations<'_>) -> Option<Finding> {
     (!finding.nodes.is_empty()).then_some(finding)
 }
 
-fn is_refused(member: &SurveyedMember) -> bool {
-    member
-        .error
-        .to_ascii_lowercase()
-        .contains("connection refused")
-}
-
 /// Reports a member whose machine responds, but has no process on the cluster port.
 fn stopped_member(member: &SurveyedMember) -> Finding {
     let message = format!(
@@ -212,8 +206,10 @@ fn stopped_member(member: &SurveyedMember) -> Finding {
 /// Reports the recent pauses of the members that don't respond now, and so can't report them.
 fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
     let members = observed.surveys.iter().flat_map(|survey| &survey.members);
-    let silent =
-        members.filter(|member| !observed.nodes.contains_key(&*member.name) && !is_refused(member));
+    let silent = members.filter(|member| {
+        !observed.nodes.contains_key(&*member.name)
+            && AbsenceCause::of(&member.error) != Some(AbsenceCause::Stopped)
+    });
     let findings = silent.filter_map(|member| {
         let finding = super::node::pauses(member.paused_seconds)?;
         Some((&member.name, finding.on([&*member.name])))

@@ -6,7 +6,7 @@ use http::header::LOCATION;
 use keswick_base::os::os_error;
 use keswick_base::secret;
 use keswick_base::trace::TRACEPARENT;
-use keswick_crypto::tls::error_text::cause_text;
+use keswick_crypto::tls::error_text::{cause_text, is_tls_mismatch};
 use keswick_telemetry::traces::{child_span, context_of};
 use reqwest::{Client, Response, Url};
 use tokio::time::{Instant, timeout_at};
@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use crate::addresses::origin;
 use crate::client::{HttpClient, Redirects};
-use crate::error::RemoteError;
+use crate::error::{Cause, RemoteError};
 use crate::http_proxy;
 use crate::request::Request;
 use crate::response::RemoteResponse;
@@ -92,7 +92,10 @@ impl HttpClient {
         record_status(&span, status);
         response.map_err(|error| match convert_reqwest_error(url, &error) {
             RemoteError::Connect { origin, reason } if self.settings.uses_proxy => {
-                let reason = http_proxy::error_prefix(url) + &reason;
+                let reason = Cause {
+                    text: http_proxy::error_prefix(url) + &reason.text,
+                    ..reason
+                };
                 RemoteError::Connect { origin, reason }
             }
             error => error,
@@ -189,10 +192,14 @@ async fn read(mut response: Response, limit: usize) -> Result<RemoteResponse, Re
 
 /// Converts a reqwest error, using the message of its root cause. The outer errors only repeat the URL.
 fn convert_reqwest_error(url: &Url, error: &reqwest::Error) -> RemoteError {
-    let reason = match os_error::root_cause(error) {
+    let text = match os_error::root_cause(error) {
         Some(cause) => os_error::strip_error_number(&cause_text(cause)),
         None if error.is_builder() => "failed to build the request".to_owned(),
         None => "unknown reason".to_owned(),
+    };
+    let reason = Cause {
+        text,
+        is_tls_mismatch: os_error::root_cause(error).is_some_and(is_tls_mismatch),
     };
     let origin = origin(url);
     match error.is_connect() {

@@ -7,10 +7,10 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::tasks::backoff::with_jitter;
+use keswick_base::tasks::backoff::{next_pause, with_jitter};
 use tokio::time::Instant;
 
-use crate::error::RemoteError;
+use crate::error::{Cause, RemoteError};
 use crate::limits::{CIRCUIT_FAILURES, CIRCUIT_PAUSE_MAX};
 
 /// Initial time for which an external keystore's circuit breaker stays open, with ±25% jitter. The time doubles up to
@@ -144,7 +144,10 @@ impl State {
     fn circuit_open_error(&self) -> RemoteError {
         let last = self.last_failure.as_ref();
         RemoteError::CircuitOpen {
-            cause: last.map_or_else(String::new, ToString::to_string),
+            cause: Cause {
+                text: last.map_or_else(String::new, ToString::to_string),
+                is_tls_mismatch: last.is_some_and(RemoteError::is_tls_mismatch),
+            },
             is_unreachable: !matches!(last, Some(RemoteError::Refused { .. })),
         }
     }
@@ -184,7 +187,9 @@ impl Permit<'_> {
         state.failures = state.failures.saturating_add(1);
         state.last_failure = Some(error.clone());
         match state.phase {
-            Phase::HalfOpen { pause } if is_probe => state.open((pause * 2).min(CIRCUIT_PAUSE_MAX)),
+            Phase::HalfOpen { pause } if is_probe => {
+                state.open(next_pause(pause, CIRCUIT_PAUSE_MAX));
+            }
             Phase::Closed if state.failures >= CIRCUIT_FAILURES => {
                 tracing::warn!(
                     store = self.circuit.store,
@@ -221,7 +226,7 @@ mod tests {
     fn failure() -> RemoteError {
         RemoteError::Connect {
             origin: "http://store".to_owned(),
-            reason: "refused".to_owned(),
+            reason: "refused".into(),
         }
     }
 

@@ -3,6 +3,25 @@
 
 use std::time::Duration;
 
+/// Why a connection has failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct Cause {
+    /// Description for a message.
+    pub text: String,
+    /// Whether the TLS settings of the two sides don't fit together.
+    pub is_tls_mismatch: bool,
+}
+
+impl From<&str> for Cause {
+    fn from(text: &str) -> Self {
+        Self {
+            text: text.to_owned(),
+            is_tls_mismatch: false,
+        }
+    }
+}
+
 /// Error from a request to a remote service. It is `Clone` because several requests may wait for the same login.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RemoteError {
@@ -12,7 +31,7 @@ pub enum RemoteError {
         /// Scheme, host and port.
         origin: String,
         /// Description of the cause.
-        reason: String,
+        reason: Cause,
     },
     /// The connection broke. The request may have taken effect.
     #[error("{origin}: connection lost: {reason}")]
@@ -20,7 +39,7 @@ pub enum RemoteError {
         /// Scheme, host and port.
         origin: String,
         /// Description of the cause.
-        reason: String,
+        reason: Cause,
     },
     /// The request timed out. It may have taken effect.
     #[error("{origin}: timed out after {} ms", .limit.as_millis())]
@@ -34,7 +53,7 @@ pub enum RemoteError {
     #[error("circuit breaker open, last error: {cause}")]
     CircuitOpen {
         /// Message of the last failure.
-        cause: String,
+        cause: Cause,
         /// Whether the last failure was a missing response, as opposed to an error status.
         is_unreachable: bool,
     },
@@ -100,6 +119,21 @@ impl RemoteError {
         self.is_transient() || matches!(self, Self::Refused { status: 500.., .. })
     }
 
+    /// Returns whether the TLS settings of the two sides don't fit together.
+    pub fn is_tls_mismatch(&self) -> bool {
+        match self {
+            Self::Connect { reason: cause, .. }
+            | Self::Broken { reason: cause, .. }
+            | Self::CircuitOpen { cause, .. } => cause.is_tls_mismatch,
+            _ => false,
+        }
+    }
+
+    /// Returns whether this is an outage that may end without a change of the settings.
+    pub fn may_end_by_itself(&self) -> bool {
+        self.is_outage() && !self.is_tls_mismatch()
+    }
+
     /// Returns whether the request may have taken effect despite the error.
     pub fn may_have_been_done(&self) -> bool {
         match self {
@@ -121,7 +155,10 @@ impl RemoteError {
         match self {
             Self::Connect { origin, reason } if may_have_been_done => Self::Broken {
                 origin,
-                reason: format!("{reason} (an earlier attempt may have succeeded)"),
+                reason: Cause {
+                    text: format!("{reason} (an earlier attempt may have succeeded)"),
+                    ..reason
+                },
             },
             error => error,
         }

@@ -22,7 +22,7 @@ pub mod tls;
 
 pub use circuit::{CircuitPhase, CircuitView};
 pub use client::{ClientSettings, HttpClient, Redirects};
-pub use error::RemoteError;
+pub use error::{Cause, RemoteError};
 pub use limits::{CIRCUIT_FAILURES, REMOTE_REQUESTS_MAX};
 pub use request::{Request, RetryPolicy, as_base64};
 pub use response::{RemoteResponse, SecretText};

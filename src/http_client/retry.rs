@@ -122,11 +122,11 @@ mod tests {
     fn a_request_with_an_unknown_outcome_is_retried_only_if_safe() {
         let connect = || RemoteError::Connect {
             origin: String::new(),
-            reason: String::new(),
+            reason: "".into(),
         };
         let broken = || RemoteError::Broken {
             origin: String::new(),
-            reason: String::new(),
+            reason: "".into(),
         };
         assert!(is_retry_allowed(RetryPolicy::IfNoEffect, &Err(connect())));
         assert!(is_retry_allowed(

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use keswick_base::limits::CLAIMS_INTERVAL;
+use keswick_base::tasks::backoff::next_pause;
 use tokio::time::Instant;
 
 /// Retry schedule with exponential backoff for one piece of work.
@@ -29,7 +30,7 @@ impl RetrySchedule {
 
     /// Records a failed attempt and doubles the backoff.
     pub fn record_failure(&mut self) {
-        self.postpone((self.pause * 2).clamp(CLAIMS_INTERVAL, self.pause_max));
+        self.postpone(next_pause(self.pause, self.pause_max).max(CLAIMS_INTERVAL));
     }
 
     /// Delays the next attempt by `pause`. Used when there is no work to do yet.

@@ -168,6 +168,12 @@ impl StoreError {
         )
     }
 
+    /// Returns whether the error is transient, and not the result of wrong TLS settings.
+    pub fn may_end_by_itself(&self) -> bool {
+        let cause = std::error::Error::source(self).and_then(|source| source.downcast_ref());
+        self.is_transient() && !cause.is_some_and(RemoteError::is_tls_mismatch)
+    }
+
     /// Returns whether the error is transient, so that a retry may succeed.
     pub fn is_transient(&self) -> bool {
         matches!(

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use keswick_base::tasks::backoff::with_jitter;
+use keswick_base::tasks::backoff::{next_pause, with_jitter};
 use keswick_http_client::RemoteError;
 use tokio::time::{Instant, sleep};
 
@@ -97,7 +97,7 @@ impl QuotaWaiter {
             if !may_repeat() {
                 return Err(error);
             }
-            pause = (pause * 2).min(QUOTA_PAUSE_MAX);
+            pause = next_pause(pause, QUOTA_PAUSE_MAX);
         }
     }
 

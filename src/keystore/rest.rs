@@ -13,14 +13,6 @@ use reqwest::Url;
 use crate::StoreError;
 use crate::remote::{IntoStoreError as _, resolve_uncertain_create};
 
-/// Parts of the error messages of rustls that indicate wrong TLS settings. The HTTP client reports these errors only as text.
-const TLS_MISMATCHES: [&str; 4] = [
-    "certificate",
-    "does not speak TLS",
-    "corrupt message",
-    "unknownca",
-];
-
 /// Error from opening a remote keystore. Names the setting to check.
 #[derive(Debug, thiserror::Error)]
 #[error("{section}.{setting}: {problem}")]
@@ -42,14 +34,10 @@ impl RestOpenError {
         }
     }
 
-    /// Marks the error as transient if `is_unavailable` is set. A failed TLS handshake is an exception: it means that a
-    /// setting is wrong, unless the clock has not been set yet.
-    pub fn transient_if(self, is_unavailable: bool) -> Self {
-        let problem = self.problem.to_ascii_lowercase();
-        let is_tls_mismatch = TLS_MISMATCHES.iter().any(|text| problem.contains(text))
-            && !problem.contains("not valid before");
+    /// Sets whether a retry with the same settings may succeed.
+    pub fn transient_if(self, is_transient: bool) -> Self {
         Self {
-            is_transient: is_unavailable && !is_tls_mismatch,
+            is_transient,
             ..self
         }
     }
@@ -72,7 +60,7 @@ impl RestOpenError {
             false => "endpoint",
         };
         Self::new(section, setting, format!("failed to log in: {error}"))
-            .transient_if(error.is_outage())
+            .transient_if(error.may_end_by_itself())
     }
 }
 

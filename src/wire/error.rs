@@ -1,4 +1,6 @@
 //! Body of an error response, and the error messages that are part of the protocol.
+//!
+//! Released servers report some causes only as text. Each text on which a client decides is in this file, and must not change.
 
 use keswick_base::text::redaction::redact_keys;
 use serde::Deserialize;
@@ -27,13 +29,60 @@ pub const POLICY_IN_USE: &str = "is in use by";
 /// Error message (404) when the identity doesn't exist.
 pub const IDENTITY_NOT_FOUND: &str = "identity does not exist";
 
+/// Response of a node that waits for key shares to another node.
+pub const NODE_IS_SEALED: &str = "the node is sealed";
+/// End of the reason why a member is absent although a node responds at its address.
+pub const OTHER_DATA_DIRECTORY: &str = "has another data directory than this member";
+
+const INVALID_NAME_END: &str = "' is empty, too long or contains invalid characters";
+
 /// Plain-text 404 body for an unknown route.
 pub const ROUTE_NOT_FOUND: &str = "404 page not found\n";
 
 /// Returns the error message (400) for an invalid name. `what` describes the name, such as "key name".
 pub fn invalid_name(what: &str, name: &str) -> String {
     let name = redact_keys(name);
-    format!("{what} '{name}' is empty, too long or contains invalid characters")
+    format!("{what} '{name}{INVALID_NAME_END}")
+}
+
+/// Returns the arguments of [`invalid_name`] that give `message`, or `None` for any other message.
+pub fn parse_invalid_name(message: &str) -> Option<(&str, &str)> {
+    message.strip_suffix(INVALID_NAME_END)?.split_once(" '")
+}
+
+/// Returns whether a response with the status 400 and `message` is about the client's certificate.
+pub fn is_about_certificate(message: &str) -> bool {
+    message.contains("certificate")
+}
+
+/// Why a member doesn't respond to another member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AbsenceCause {
+    /// A certificate was rejected, possibly because of a wrong clock.
+    Clock,
+    /// The member waits for key shares.
+    Sealed,
+    /// A node with another ID has the member's address.
+    OtherDataDirectory,
+    /// No process listens at the member's address.
+    Stopped,
+}
+
+impl AbsenceCause {
+    /// Returns the cause that a node has reported as `text`, or `None` for any other cause.
+    pub fn of(text: &str) -> Option<Self> {
+        let text = text.to_ascii_lowercase();
+        // Released nodes mention the clock in several ways, and the operating system words the last cause.
+        let parts = [
+            ("clock", Self::Clock),
+            (NODE_IS_SEALED, Self::Sealed),
+            (OTHER_DATA_DIRECTORY, Self::OtherDataDirectory),
+            ("connection refused", Self::Stopped),
+        ];
+        parts
+            .into_iter()
+            .find_map(|(part, cause)| text.contains(part).then_some(cause))
+    }
 }
 
 /// Returns the error message (400) for an invalid list pattern.

@@ -336,7 +336,9 @@ fn handshake_error(error: &io::Error) -> String {
         }
         Some(rustls::Error::AlertReceived(alert)) => format!("{TLS_ALERT_PREFIX}{alert:?}"),
         Some(rustls::Error::General(reason)) if [plain_http::REASON, plain_http::PROXY_REASON].contains(&&**reason) => reason.clone(),
-Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => "tls: first record does not look like a TLS handshake".to_owned(),
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            "tls: first record does not look like a TLS handshake".to_owned()
+        }
         Some(error) => format!("tls: {}", cause_text(error)),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
         None => keswick_base::os::os_error::reason(error),

@@ -9,6 +9,11 @@ pub fn exponential_backoff(first: Duration, times: u32, longest: Duration) -> Du
     first.saturating_mul(factor).min(longest)
 }
 
+/// Returns the pause that follows `previous` in an exponential backoff.
+pub fn next_pause(previous: Duration, longest: Duration) -> Duration {
+    exponential_backoff(previous, 1, longest)
+}
+
 /// Returns a random duration from zero up to, but not including, `time`. The value is not cryptographically secure.
 pub fn random_up_to(time: Duration) -> Duration {
     // Each `RandomState` has new random keys.

@@ -1,7 +1,7 @@
 //! Advice that follows an error message at a terminal. The messages themselves can't change, because scripts match them.
 
 use keswick_client::ClientError;
-use keswick_wire::error::NOT_ALLOWED;
+use keswick_wire::error::{NOT_ALLOWED, parse_invalid_name};
 
 use crate::connect::{ConnectError, used_identity};
 use crate::failure::Failure;
@@ -36,7 +36,10 @@ fn denial_hint() -> Option<String> {
 
 fn hint_for_request(error: &ClientError) -> Option<&'static str> {
     Some(match error {
-        ClientError::Tls { cause, .. } if cause.contains("unknown authority") => {
+        ClientError::Tls {
+            has_unknown_issuer: true,
+            ..
+        } => {
             "set KES_CA_FILE to the certificate of the server, or of its CA; if it is set, check the port in KES_SERVER"
         }
         ClientError::Connection { url, .. } if !has_port(url) => {
@@ -46,20 +49,17 @@ fn hint_for_request(error: &ClientError) -> Option<&'static str> {
             "check that the server runs, and that KES_SERVER has its address"
         }
         ClientError::Api { status: 503, .. } => "'kes diagnose' shows the cause",
-        ClientError::Api {
-            status: 400,
-            message,
-        } if message.starts_with("identity '") => {
-            "'kes identity of FILE' prints the identity of an API key or a certificate"
-        }
-        ClientError::Api { message, .. }
-            if message.starts_with("key name '") && message.contains('.') =>
-        {
-            "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_'; 'kes key import --allow-dots' also accepts dots"
-        }
-        ClientError::Api { message, .. } if message.ends_with("contains invalid characters") => {
-            "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_', and does not begin or end with '-'"
-        }
+        ClientError::Api { message, .. } => match parse_invalid_name(message)? {
+            ("identity", _) => {
+                "'kes identity of FILE' prints the identity of an API key or a certificate"
+            }
+            ("key name", name) if name.contains('.') => {
+                "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_'; 'kes key import --allow-dots' also accepts dots"
+            }
+            _ => {
+                "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_', and does not begin or end with '-'"
+            }
+        },
         _ => return None,
     })
 }

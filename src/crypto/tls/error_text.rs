@@ -10,17 +10,11 @@ use rustls::pki_types::UnixTime;
 /// Formats a connection error. For a certificate that is expired or not yet valid, prints dates instead of rustls's
 /// Unix seconds.
 pub fn cause_text(error: &(dyn Error + 'static)) -> String {
-    // The TLS stream and the HTTP connector each wrap the error in an `io::Error`, whose `source` skips it.
-    let mut inner = error;
-    while let Some(wrapped) = inner.downcast_ref().and_then(io::Error::get_ref) {
-        inner = wrapped;
-    }
-    let tls: Option<&rustls::Error> = inner.downcast_ref();
     let date = |time: &UnixTime| {
         let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         Timestamp { seconds, nanos: 0 }.to_rfc3339()
     };
-    let (problem, time) = match tls {
+    let (problem, time) = match tls_error(error) {
         Some(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
             time,
             not_after,
@@ -39,6 +33,38 @@ pub fn cause_text(error: &(dyn Error + 'static)) -> String {
     };
     let now = date(time);
     format!("invalid peer certificate: {problem} (local clock: {now})")
+}
+
+/// Returns whether `error` shows that a TLS setting is wrong. A certificate that is not valid yet doesn't count, because the
+/// clock may not have been set.
+pub fn is_tls_mismatch(error: &(dyn Error + 'static)) -> bool {
+    use rustls::AlertDescription as Alert;
+    match tls_error(error) {
+        Some(rustls::Error::InvalidCertificate(problem)) => {
+            !matches!(problem, CertificateError::NotValidYetContext { .. })
+        }
+        Some(rustls::Error::InvalidMessage(_) | rustls::Error::NoCertificatesPresented) => true,
+        Some(rustls::Error::AlertReceived(alert)) => matches!(
+            alert,
+            Alert::BadCertificate
+                | Alert::CertificateExpired
+                | Alert::CertificateRequired
+                | Alert::CertificateRevoked
+                | Alert::CertificateUnknown
+                | Alert::UnknownCA
+                | Alert::UnsupportedCertificate
+        ),
+        _ => false,
+    }
+}
+
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    // The TLS stream and the HTTP connector each wrap the error in an `io::Error`, whose `source` skips it.
+    let mut inner = error;
+    while let Some(wrapped) = inner.downcast_ref().and_then(io::Error::get_ref) {
+        inner = wrapped;
+    }
+    inner.downcast_ref()
 }
 
 #[cfg(test)]
@@ -79,6 +105,10 @@ mod tests {
             let error = rustls::Error::InvalidCertificate(certificate);
             let expected = format!("invalid peer certificate: {expected}");
             assert_eq!(cause_text(&error), expected);
+            assert_eq!(
+                is_tls_mismatch(&error),
+                !expected.contains("not valid before")
+            );
             // Connections wrap the TLS error in an `io::Error`.
             assert_eq!(cause_text(&io::Error::other(error.clone())), expected);
             assert_eq!(

@@ -105,7 +105,7 @@ impl Authenticator for FakeServiceAuthenticator {
 fn unreachable() -> RemoteError {
     RemoteError::Connect {
         origin: "http://store".to_owned(),
-        reason: "refused".to_owned(),
+        reason: "refused".into(),
     }
 }
 

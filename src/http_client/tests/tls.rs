@@ -30,7 +30,7 @@ async fn the_server_certificate_must_be_from_a_trusted_ca() {
         .await
         .expect_err("not trusted");
     assert!(
-        matches!(&stranger, RemoteError::Connect { .. }),
+        matches!(&stranger, RemoteError::Connect { .. }) && !stranger.may_end_by_itself(),
         "{stranger}"
     );
     assert!(stranger.to_string().contains("UnknownIssuer"), "{stranger}");

@@ -5,6 +5,7 @@ use keswick_base::identity::Identity;
 use keswick_http_client::{FailureScope, RemoteError, RemoteResponse};
 use keswick_wire::error::{
     DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, error_message,
+    is_about_certificate,
 };
 
 use super::STORE;
@@ -46,7 +47,7 @@ fn is_denial(status: u16, message: &str) -> bool {
     match status {
         401 | 403 => message != KEY_DISABLED,
         // The central server received no client certificate, for example because of a proxy.
-        400 => message.contains("certificate"),
+        400 => is_about_certificate(message),
         _ => false,
     }
 }

@@ -120,7 +120,7 @@ impl KesStore {
             answer = client.probe_addresses(&request, is_ready).await;
         }
         let answer = answer.map_err(|error| {
-            setting_error("endpoint", error.to_string()).transient_if(error.is_outage())
+            setting_error("endpoint", error.to_string()).transient_if(error.may_end_by_itself())
         })?;
         if answer.status == 200 {
             self.record_cluster_id(&answer);

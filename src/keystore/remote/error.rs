@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn no_remote_error_is_converted_to_not_found() {
         let origin = || "https://vault:8200".to_owned();
-        let reason = || "reset".to_owned();
+        let reason = || "reset".into();
         let limit = Duration::from_secs(5);
         let unreachable = [
             RemoteError::Connect {

@@ -16,6 +16,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::StreamExt as _;
 use keswick_base::limits::UNSEAL_PAUSE_MIN;
+use keswick_base::tasks::backoff::next_pause;
 use keswick_cluster::KeyShareCollector;
 use keswick_crypto::at_rest::node_key::{NodeKey, NodeKeyError, encrypt_for, possession_proof};
 use keswick_crypto::at_rest::{Keyring, RootKeyId, ShareTransportKey};
@@ -201,7 +202,7 @@ async fn poll_members_for_root_keys(
         // Deliver all root keys together, because startup expects the other keys as soon as it has the first.
         received.iter().for_each(|key| holders.mark_available(key));
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = next_pause(pause, PAUSE_MAX);
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keswick_base::limits::UNSEAL_PAUSE_MIN;
 use keswick_base::os::watched_files::WatchedFiles;
-use keswick_base::tasks::backoff::with_jitter;
+use keswick_base::tasks::backoff::{next_pause, with_jitter};
 use keswick_base::tasks::published::Published;
 use keswick_config as config;
 use keswick_config::keystore::WrappingKeyConfig;
@@ -183,7 +183,7 @@ impl UnsealServices {
             log.record(&error, &consequence);
             on_wait();
             sleep(with_jitter(pause, 0.5)).await;
-            pause = (pause * 2).min(UNSEAL_PAUSE_MAX);
+            pause = next_pause(pause, UNSEAL_PAUSE_MAX);
             if let Some(file) = &mut file
                 && file.watched.take_change()
             {

@@ -19,7 +19,7 @@ use aws_credential_types::provider::ProvideCredentials as _;
 use aws_credential_types::provider::error::CredentialsError;
 use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
 use keswick_base::text::decoding;
-use keswick_http_client::RemoteError;
+use keswick_http_client::{Cause, RemoteError};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -158,7 +158,8 @@ fn lookup_error(
     let mut reason = causes.fold(error.to_string(), |reason, cause| {
         format!("{reason}: {cause}")
     });
-    if reason.contains("certificate") {
+    let is_tls_mismatch = matches!(latest, Some(Err(cause)) if cause.is_tls_mismatch());
+    if is_tls_mismatch {
         reason.push_str(" (AWS_CA_BUNDLE is not used to look up credentials; set SSL_CERT_FILE)");
     }
     let origin = ORIGIN.to_owned();
@@ -167,9 +168,12 @@ fn lookup_error(
         (CredentialsError::CredentialsNotLoaded(_), Some(Err(cause))) if cause.is_transient() => {
             RemoteError::Connect {
                 origin,
-                reason: format!(
-                    "no AWS credentials are set, and the instance metadata service is unreachable: {cause}"
-                ),
+                reason: Cause {
+                    text: format!(
+                        "no AWS credentials are set, and the instance metadata service is unreachable: {cause}"
+                    ),
+                    is_tls_mismatch,
+                },
             }
         }
         (
@@ -189,7 +193,13 @@ fn lookup_error(
             },
             message: reason,
         },
-        _ => RemoteError::Connect { origin, reason },
+        _ => RemoteError::Connect {
+            origin,
+            reason: Cause {
+                text: reason,
+                is_tls_mismatch,
+            },
+        },
     }
 }
 

@@ -53,11 +53,11 @@ impl AwsStore {
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         let reached = rest::check_reachable(STORE, &self.api.client).await;
         reached.map_err(|error| {
-            invalid_setting("endpoint", &error).transient_if(error.is_transient())
+            invalid_setting("endpoint", &error).transient_if(error.may_end_by_itself())
         })?;
         let credentials = self.api.session.first_token(self.startup_timeout).await;
         credentials.map_err(|error| {
-            invalid_setting("credentials", &error).transient_if(error.is_outage())
+            invalid_setting("credentials", &error).transient_if(error.may_end_by_itself())
         })?;
         self.check_credentials().await
     }
@@ -80,7 +80,7 @@ impl AwsStore {
         let answer = self.api.call(Operation::ListSecrets, request).await;
         let answer = answer.map_err(|error| match &error {
             RemoteError::Unusable(_) => invalid_setting("credentials", error),
-            _ => invalid_setting("endpoint", &error).transient_if(error.is_outage()),
+            _ => invalid_setting("endpoint", &error).transient_if(error.may_end_by_itself()),
         })?;
         let problem = || error_from_response(&answer, "check the credentials");
         match (answer.status, code(&answer)) {

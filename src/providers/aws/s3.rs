@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::Method;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, HeaderName, RANGE};
-use keswick_base::tasks::backoff::with_jitter;
+use keswick_base::tasks::backoff::{next_pause, with_jitter};
 use keswick_base::text::base64;
 use keswick_http_client::{
     ClientSettings, HttpClient, RemoteError, RemoteResponse, Request, RetryPolicy, Roots, Session,
@@ -161,7 +161,7 @@ impl S3Bucket {
                 return Ok(response);
             }
             sleep(with_jitter(pause, 0.25)).await;
-            pause *= 2;
+            pause = next_pause(pause, RETRY_TIME_MAX);
         }
     }
 

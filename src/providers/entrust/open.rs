@@ -50,7 +50,8 @@ impl EntrustStore {
             } else {
                 "endpoint"
             };
-            RestOpenError::new(SECTION, setting, error.to_string()).transient_if(error.is_outage())
+            RestOpenError::new(SECTION, setting, error.to_string())
+                .transient_if(error.may_end_by_itself())
         })
     }
 

@@ -48,11 +48,11 @@ impl GcpStore {
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         let reached = rest::check_reachable(STORE, &self.api.client).await;
         reached.map_err(|error| {
-            setting_error("endpoint", &error).transient_if(error.is_transient())
+            setting_error("endpoint", &error).transient_if(error.may_end_by_itself())
         })?;
         let token = self.api.session.first_token(self.startup_timeout).await;
         token.map_err(|error| {
-            setting_error("credentials", &error).transient_if(error.is_outage())
+            setting_error("credentials", &error).transient_if(error.may_end_by_itself())
         })?;
         self.check_credentials().await
     }
@@ -69,8 +69,9 @@ impl GcpStore {
     async fn check_credentials(&self) -> Result<(), RestOpenError> {
         let path = format!("{}?pageSize=1", self.secrets());
         let answer = self.api.call(Request::new(Method::GET, path)).await;
-        let answer = answer
-            .map_err(|error| setting_error("endpoint", &error).transient_if(error.is_outage()))?;
+        let answer = answer.map_err(|error| {
+            setting_error("endpoint", &error).transient_if(error.may_end_by_itself())
+        })?;
         let problem = || refused(&answer, "check the credentials");
         match (answer.status, status(&answer)) {
             (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),

@@ -59,7 +59,7 @@ impl Engine {
         // Don't use `api.call`, which logs in again after a 403. That wouldn't help here.
         let answer = api.client.send(&request).await;
         let mut answer = answer.map_err(|error| {
-            setting_error("endpoint", error.to_string()).transient_if(error.is_outage())
+            setting_error("endpoint", error.to_string()).transient_if(error.may_end_by_itself())
         })?;
         api.progress.record_index(&answer.headers);
         if answer.status == 403

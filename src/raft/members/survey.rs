@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keswick_storage::NodeId;
+use keswick_wire::error::OTHER_DATA_DIRECTORY;
 
 use crate::error::ClusterError;
 use crate::limits::DESCRIBE_TIMEOUT;
@@ -66,9 +67,9 @@ impl MemberResponse {
                     {
                         Ok(status) => Self::Present(Box::new(status)),
                         Err(ClusterError::Excluded) => Self::Excludes,
-                        Err(_) => Self::Absent(format!(
-                            "the node at {address} has another data directory than this member"
-                        )),
+                        Err(_) => {
+                            Self::Absent(format!("the node at {address} {OTHER_DATA_DIRECTORY}"))
+                        }
                     };
                 }
                 Err(ClusterError::Excluded) => return Self::Excludes,

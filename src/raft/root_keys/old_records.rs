@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keswick_base::tasks::backoff::random_up_to;
+use keswick_base::tasks::backoff::{next_pause, random_up_to};
 use keswick_crypto::at_rest::Epoch;
 use keswick_state_machine::State;
 use keswick_storage::{DbError, LogId, OldRecordLocation, RenewalError};
@@ -175,7 +175,7 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
                     CleanupError::Left(_) => OLD_RECORDS_PAUSE,
                     // Back off, because each attempt writes a copy of the database.
                     _ => {
-                        let longer = (pause_after_failure * 2).min(OLD_RECORDS_PAUSE_MAX);
+                        let longer = next_pause(pause_after_failure, OLD_RECORDS_PAUSE_MAX);
                         std::mem::replace(&mut pause_after_failure, longer)
                     }
                 }

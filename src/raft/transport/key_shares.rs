@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_storage::{Member, NodeId, StorageHandle};
+use keswick_wire::error::NODE_IS_SEALED;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -107,7 +108,7 @@ impl Service<http::Request<Body>> for SealedFallback {
     }
 
     fn call(&mut self, _request: http::Request<Body>) -> Self::Future {
-        let sealed = Status::unavailable("the node is sealed").into_http();
+        let sealed = Status::unavailable(NODE_IS_SEALED).into_http();
         Box::pin(std::future::ready(Ok(sealed)))
     }
 }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::limits::{APPEND_BYTES_MAX, RAFT_CALL_TIMEOUT};
+use keswick_base::tasks::backoff::next_pause;
 use keswick_base::tasks::published::Published;
 use keswick_storage::{
     AppliedState, BlockingJobs, LeaderHistory, LogHistory, LogId, Member, NodeId, Snapshot,
@@ -315,8 +316,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
     }
 
     fn backoff(&self) -> Backoff {
-        let doubled = std::iter::successors(Some(CLUSTER_REDIAL_PAUSE_MIN), next_pause);
-        Backoff::new(doubled)
+        Backoff::new(redial_pauses())
     }
 }
 
@@ -577,9 +577,11 @@ fn call_timeout(option: &RPCOption) -> Duration {
     option.hard_ttl().max(RAFT_CALL_TIMEOUT)
 }
 
-/// Doubles the pause, up to the maximum. Never returns `None`, because openraft needs an endless backoff.
-fn next_pause(pause: &Duration) -> Option<Duration> {
-    Some((*pause * 2).min(CLUSTER_REDIAL_PAUSE_MAX))
+/// Returns the pauses between attempts to reach a node. They never end, as openraft requires.
+fn redial_pauses() -> impl Iterator<Item = Duration> {
+    std::iter::successors(Some(CLUSTER_REDIAL_PAUSE_MIN), |pause| {
+        Some(next_pause(*pause, CLUSTER_REDIAL_PAUSE_MAX))
+    })
 }
 
 fn invalid_response_error(error: ConvertError) -> Failure {

@@ -2,7 +2,7 @@
 
 use http::Method;
 use http::header::HeaderName;
-use keswick_http_client::{IssuedToken, RemoteError};
+use keswick_http_client::{Cause, IssuedToken, RemoteError};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::CredentialsError;
@@ -39,10 +39,10 @@ impl MetadataServer {
         let answer = answer.map_err(|error| match error {
             RemoteError::Connect { origin, reason } => RemoteError::Connect {
                 origin,
-                reason: format!(
+                reason: Cause { text: format!(
                     "{reason} (no other credentials found: neither in the configuration, nor in \
                      GOOGLE_APPLICATION_CREDENTIALS, nor those of gcloud)"
-                ),
+                ), ..reason },
             },
             other => other,
         })?;

@@ -22,7 +22,7 @@ use std::time::Duration;
 use keswick_base::clock::{SystemClock, Timestamp};
 use keswick_base::limits::PAUSE_MIN;
 use keswick_base::recent_events::RecentEvents;
-use keswick_base::tasks::backoff::random_up_to;
+use keswick_base::tasks::backoff::{exponential_backoff, random_up_to};
 use keswick_storage::{LogId, Member, NodeId, Vote, WriteDelay};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{CommittedLeaderId, RaftMetrics, ServerState};
@@ -266,7 +266,7 @@ impl CampaignController {
                 }
                 ElectionStep::Refused => {
                     refusals += 1;
-                    let longest = lease * (1 << refusals.min(3)) / 4;
+                    let longest = exponential_backoff(lease / 4, refusals, lease * 2);
                     longest / 2 + random_up_to(longest / 2)
                 }
                 // Wait longer than an election takes, plus jitter, so that two candidates don't campaign at the same

@@ -108,7 +108,7 @@ fn a_higher_vote_response_must_exceed_the_request_vote() {
 #[test]
 fn the_backoff_starts_small_and_stays_short() {
     let pauses = [20, 40, 80, 160, 320, 500, 500];
-    let doubled = std::iter::successors(Some(CLUSTER_REDIAL_PAUSE_MIN), next_pause);
+    let doubled = redial_pauses();
     let millis: Vec<u128> = doubled.take(7).map(|pause| pause.as_millis()).collect();
     assert_eq!(millis, pauses);
 }
