@@ -1,11 +1,14 @@
 #!/usr/bin/env bash
-# Runs a three-node cluster on this machine until Ctrl-C: scripts/dev-cluster.sh [FOLDER]
+# Runs a three-node cluster on this machine until Ctrl-C: scripts/dev-cluster.sh [--no-start] [FOLDER]
 #
 # Keeps all files in FOLDER (default target/dev-cluster), so a second run resumes the same cluster.
+# With --no-start, only writes these files.
 # DEV_CLUSTER_CONFIG is appended to the configuration of each node.
 # KES is the path of the binary. If KES is not set, the binary is built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+starts=yes
+[ "${1:-}" != --no-start ] || { starts=no && shift; }
 folder=${1:-${CARGO_TARGET_DIR:-target}/dev-cluster}
 if [ -z "${KES:-}" ]; then
     cargo build --locked
@@ -47,6 +50,7 @@ cluster:
 EOF
     printf '%s' "${DEV_CLUSTER_CONFIG:-}" >>"node$node.yml"
 done
+[ "$starts" = yes ] || exit 0
 
 pids=()
 trap '[ ${#pids[@]} -eq 0 ] || kill "${pids[@]}" 2>/dev/null || true; wait' EXIT

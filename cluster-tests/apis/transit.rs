@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_test_services::bao::Bao;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -10,7 +11,6 @@ use crate::harness::certs::{api_key, encode_base64, identity};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, free_port};
-use crate::harness::services::bao::Bao;
 use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::keys::rotation::{rotate, send_ok};

@@ -1,12 +1,12 @@
 //! Tests `hmac`, `verify`, `hash` and `random` of the Vault transit API.
 
+use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
 
 use crate::apis::transit::Client;
 use crate::apis::transit_keys::cluster_and_edge;
 use crate::harness::certs::{api_key, encode_base64, identity};
 use crate::harness::http::ClientSettings;
-use crate::harness::services::bao::Bao;
 use crate::keys::rotation::{rotate, send_ok};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

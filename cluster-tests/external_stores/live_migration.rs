@@ -1,11 +1,11 @@
 //! Migrates keys from OpenBao to files and back, while they are in use and the server is killed. moto is not used,
 //! because it can't list secrets while others are being created.
 
+use keswick_test_services::bao::Bao;
 use serde_json::json;
 
 use super::openbao::{documented_block, documented_store};
 use crate::harness::server::TestDirectory;
-use crate::harness::services::bao::Bao;
 use crate::keystores::live_migration::StandaloneMigration;
 use crate::keystores::migration::MigrationBlocker;
 

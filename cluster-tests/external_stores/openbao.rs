@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use keswick_test_services::bao::Bao;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -14,7 +15,6 @@ use crate::harness::clients::load::BackgroundClient;
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
-use crate::harness::services::bao::Bao;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::server::config_check::check;
 

@@ -1,10 +1,11 @@
 //! Tests that a server uses renewed certificates for its connection to OpenBao, without a signal.
 
+use keswick_test_services::bao::Bao;
+
 use super::openbao::{assert_recovers, create_uncached_keys, set_up, usual_role, witness};
 use crate::harness::certs::{client_pem, server_pem};
 use crate::harness::clients::load::BLOCKED_THRESHOLD;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::services::bao::Bao;
 use crate::harness::wait::WAIT_TIMEOUT;
 
 /// Replaces the certificate of OpenBao, and the client certificate with the first of `clients`.
@@ -35,7 +36,8 @@ fn restart(bao: &mut Bao) {
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_renewed_client_certificate_and_ca_are_used() {
     let (run, mut bao, config) = set_up(&usual_role());
-    let config = config.replace(&bao.url(), &bao.add_tls_listener());
+    let port = bao.add_tls_listener("bao.crt", "bao.key", Some("bao-clients.crt"));
+    let config = config.replace(&bao.url(), &format!("https://127.0.0.1:{port}"));
     let config = format!(
         "{config}    tls: {{ key: bao-client.key, cert: bao-client.crt, ca: bao-ca.crt }}\n"
     );

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -17,7 +18,6 @@ use crate::harness::http_access::{NodeHttpConnections, interpret_response, reque
 use crate::harness::rng::Rng;
 use crate::harness::seed::{fault_seed, number_from_env};
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::services::bao::Bao;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::harness::workload::Load;
 

@@ -1,10 +1,10 @@
 //! Migrates keys from OpenBao into a cluster and back, while they are in use and the copying node is killed.
 
+use keswick_test_services::bao::Bao;
 use serde_json::json;
 
 use super::openbao::{documented_block, documented_store};
 use crate::harness::server::TestDirectory;
-use crate::harness::services::bao::Bao;
 use crate::keystores::migration::ClusterMigration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

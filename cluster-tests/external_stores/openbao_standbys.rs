@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keswick_test_services::bao::Bao;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -9,7 +10,6 @@ use super::openbao::{config, documented_block, documented_store, send_request};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::services::bao::Bao;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
 use crate::keystores::shared_keystore::request_with_retries;
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use keswick_test_services::bao::Bao;
 use keswick_test_services::server::{FakeResponse, Fault};
 use keswick_test_services::{RunningFake, azure, gcp};
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
@@ -13,7 +14,6 @@ use serde_json::{Value, json};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::machine::tap::RecordingRelay;
 use crate::harness::server::TestDirectory;
-use crate::harness::services::bao::Bao;
 use crate::harness::services::moto::Moto;
 use crate::harness::services::otlp::Receiver;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};

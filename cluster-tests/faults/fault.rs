@@ -85,7 +85,7 @@ impl Fault {
     }
 
     /// Injects the fault. Nodes that are down stay down, unless the fault is `Crash`.
-    pub(super) fn inject(&self, stage: &mut impl TestCluster, rng: &mut Rng) {
+    pub(super) fn inject(&self, stage: &mut TestCluster, rng: &mut Rng) {
         let size = stage.size();
         let others = |node: usize| (0..size).filter(move |other| *other != node);
         let network = stage.network();

@@ -8,7 +8,7 @@ use super::key_client::Api;
 use super::key_owner::{KeyOwner, PAUSE};
 use super::operator::OperatedCluster;
 use super::rounds::heal;
-use super::test_cluster::{NODES, TestCluster};
+use super::test_cluster::NODES;
 use crate::harness::key_group::ChangeResult;
 use crate::harness::key_model::{RestoreMode, SettingChange, Step, VersionChange};
 use crate::harness::machine::proxy::LinkMode;
@@ -77,7 +77,7 @@ impl KeyOwner {
     }
 }
 
-impl<S: TestCluster> OperatedCluster<S> {
+impl OperatedCluster {
     /// Tries to purge a key or a version while `isolated` is cut off. Whatever that node encrypts in the meantime must be
     /// decrypted afterwards.
     pub(super) async fn purge_during_partition(&mut self, isolated: usize, rng: &mut Rng) {
@@ -129,7 +129,7 @@ impl<S: TestCluster> OperatedCluster<S> {
     }
 
     /// Merges `lost` into the restored cluster. Before that, a key may get a second version with the same number.
-    pub(super) async fn merge_lost_changes(&mut self, owner: &mut KeyOwner, lost: &LostChanges) {
+    pub(super) async fn merge_lost_changes(&self, owner: &mut KeyOwner, lost: &LostChanges) {
         let (node, mut diverged) = (owner.rng.below(NODES), None);
         if let Some(name) = lost.rotated.as_ref().filter(|_| owner.rng.chance(50)) {
             owner.client.rotate(node, name).await;

@@ -19,7 +19,7 @@ use super::fault::Fault;
 use super::mishap::{DiskOrMembershipFault, MemberDeparture, OldDisks};
 use super::operator::{OperatedCluster, RoundStatistics};
 use super::rounds::{FAULT_DURATION_MILLIS, heal};
-use super::test_cluster::{MembershipCommand, NODES, TestCluster};
+use super::test_cluster::{Keystore, MembershipCommand, NODES};
 use crate::harness::cluster::FEATURE_LEVEL;
 use crate::harness::history::{Call, CallResponse};
 use crate::harness::machine::volume::{DiskCopy, UnmountedVolume};
@@ -32,12 +32,13 @@ use crate::harness::workload::Client;
 const CREATES: usize = 5;
 
 /// Runs one round on a new cluster.
-pub(super) async fn run_round<S: TestCluster>(
+pub(super) async fn run_round(
+    keystore: Keystore,
     kinds: &[&str],
     rng: &mut Rng,
     story: &mut Vec<String>,
 ) -> RoundStatistics {
-    let mut site = OperatedCluster::<S>::open("k", NODES, rng).await;
+    let mut site = OperatedCluster::open(keystore, "k", NODES, rng).await;
     for _ in 0..1 + rng.below(2) {
         site.until_created(CREATES + rng.below(20)).await;
         if rng.chance(30) {
@@ -60,7 +61,7 @@ pub(super) async fn run_round<S: TestCluster>(
     site.finish_and_check().await
 }
 
-impl<S: TestCluster> OperatedCluster<S> {
+impl OperatedCluster {
     async fn inject_mishap(&mut self, mishap: DiskOrMembershipFault, rng: &mut Rng) {
         match mishap {
             DiskOrMembershipFault::OldDisks(old) => self.restore_old_disks(&old, rng).await,
@@ -354,7 +355,7 @@ impl<S: TestCluster> OperatedCluster<S> {
             self.start(&[other]);
             self.join(other).await;
         }
-        if !S::HAS_EXTERNAL_KEYSTORE {
+        if self.stage.keystore == Keystore::Cluster {
             for disk in &disks {
                 self.load.record_possible_former_keys();
                 tokio::task::block_in_place(|| self.stage.merge(node, disk));

@@ -7,7 +7,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 use super::key_owner::{KeyOwner, OwnerStatistics, RunningKeyOwner};
-use super::test_cluster::{MembershipCommand, TestCluster};
+use super::test_cluster::{Keystore, MembershipCommand, TestCluster};
 use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
@@ -20,8 +20,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 const REPLACEMENT_DELAY: Duration = Duration::from_secs(5);
 
 /// A cluster, its clients and its operator.
-pub(super) struct OperatedCluster<S: TestCluster> {
-    pub(super) stage: S,
+pub(super) struct OperatedCluster {
+    pub(super) stage: TestCluster,
     pub(super) load: Load,
     /// The client that rotates, removes and restores keys. `None` with an external keystore, which has no versions.
     owner: Option<RunningKeyOwner>,
@@ -62,14 +62,16 @@ impl RoundStatistics {
     }
 }
 
-impl<S: TestCluster> OperatedCluster<S> {
-    pub(super) async fn open(prefix: &str, size: usize, rng: &mut Rng) -> Self {
-        let stage = S::build(rng, size, None).await;
+impl OperatedCluster {
+    pub(super) async fn open(keystore: Keystore, prefix: &str, size: usize, rng: &mut Rng) -> Self {
+        let stage = TestCluster::build(keystore, rng, size, None).await;
         let load = Load::start(&stage.endpoints(), prefix, CLIENTS, rng);
-        let owner = match S::HAS_EXTERNAL_KEYSTORE {
-            true => None,
+        let owner = match keystore {
+            Keystore::External => None,
             // Use a copy of the generator, so that a seed picks the same mishaps with and without an external keystore.
-            false => Some(RunningKeyOwner::start(&stage.endpoints(), rng.clone().fork()).await),
+            Keystore::Cluster => {
+                Some(RunningKeyOwner::start(&stage.endpoints(), rng.clone().fork()).await)
+            }
         };
         Self {
             stage,

@@ -1,4 +1,4 @@
-//! Runs rounds of random faults against any `TestCluster` (cluster under test).
+//! Runs rounds of random faults.
 
 use std::ops::Range;
 
@@ -6,7 +6,7 @@ use super::fault::{Fault, pick_victim};
 use super::mishap::DiskOrMembershipFault;
 use super::mishap_rounds;
 use super::operator::RoundStatistics;
-use super::test_cluster::{NODES, TestCluster};
+use super::test_cluster::{Keystore, NODES, TestCluster};
 use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::rng::Rng;
@@ -55,7 +55,7 @@ impl Drop for ReproductionCommandGuard {
 }
 
 /// Runs `KES_FAULT_ROUNDS` rounds of faults, or `rounds` by default. `test` is the name of the calling test.
-pub(crate) async fn run_fault_rounds<S: TestCluster>(test: &'static str, rounds: u64) {
+pub(super) async fn run_fault_rounds(test: &'static str, rounds: u64) {
     let seed = fault_seed();
     let rounds = number_from_env("KES_FAULT_ROUNDS").unwrap_or(rounds);
     let mut replay = ReproductionCommandGuard {
@@ -77,7 +77,9 @@ pub(crate) async fn run_fault_rounds<S: TestCluster>(test: &'static str, rounds:
         }
         let stage = match &mut stage {
             Some(stage) => stage,
-            None => stage.insert(S::build(&mut rng, NODES, None).await),
+            None => {
+                stage.insert(TestCluster::build(Keystore::Cluster, &mut rng, NODES, None).await)
+            }
         };
         let figures = run_round(stage, round, &mut rng, &mut replay.story).await;
         eprintln!("round {round}: {} {figures:?}", replay.story.join(", "));
@@ -91,7 +93,7 @@ const MISHAP_SEEDS: [u64; 2] = [1055, 1024];
 
 /// Runs `KES_MISHAP_ROUNDS` rounds of mishaps with consecutive seeds. By default, runs [`MISHAP_SEEDS`].
 /// `test` is the name of the calling test.
-pub(crate) async fn run_mishap_rounds<S: TestCluster>(test: &'static str) {
+pub(super) async fn run_mishap_rounds(keystore: Keystore, test: &'static str) {
     let (first, rounds) = (
         number_from_env("KES_FAULT_SEED"),
         number_from_env("KES_MISHAP_ROUNDS"),
@@ -105,11 +107,11 @@ pub(crate) async fn run_mishap_rounds<S: TestCluster>(test: &'static str) {
     };
     let kinds = std::env::var("KES_MISHAPS").unwrap_or_default();
     let kinds: Vec<&str> = match kinds.is_empty() {
-        true => DiskOrMembershipFault::default_kinds(S::HAS_EXTERNAL_KEYSTORE),
+        true => DiskOrMembershipFault::default_kinds(keystore == Keystore::External),
         false => kinds.split(',').collect(),
     };
     run_seeded_rounds(test, &seeds, async |rng, story| {
-        mishap_rounds::run_round::<S>(&kinds, rng, story).await
+        mishap_rounds::run_round(keystore, &kinds, rng, story).await
     })
     .await;
 }
@@ -140,8 +142,8 @@ async fn run_seeded_rounds(
 }
 
 /// Runs one round: starts the load, injects faults, ends them and checks the history.
-async fn run_round<S: TestCluster>(
-    stage: &mut S,
+async fn run_round(
+    stage: &mut TestCluster,
     round: u64,
     rng: &mut Rng,
     story: &mut Vec<String>,
@@ -192,7 +194,7 @@ async fn run_round<S: TestCluster>(
 
 /// Makes one node miss so many log entries that it needs a Raft snapshot.
 async fn make_node_need_snapshot(
-    stage: &mut impl TestCluster,
+    stage: &mut TestCluster,
     load: &Load,
     rng: &mut Rng,
     story: &mut Vec<String>,
@@ -224,7 +226,7 @@ async fn make_node_need_snapshot(
 }
 
 /// Ends all faults.
-pub(super) fn heal(stage: &mut impl TestCluster) {
+pub(super) fn heal(stage: &mut TestCluster) {
     stage.network().set_all(LinkMode::Pass);
     stage.heal();
 }

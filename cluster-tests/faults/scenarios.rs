@@ -1,10 +1,10 @@
-//! Scripted fault scenarios for any `TestCluster` (cluster under test).
+//! Scripted fault scenarios.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::test_cluster::{NODES, TestCluster};
+use super::test_cluster::{Keystore, NODES, TestCluster};
 use crate::harness::access::{Access, CallOutcome, Endpoints};
 use crate::harness::history::{Call, CallResponse};
 use crate::harness::machine::faulty_disk::DiskFault;
@@ -16,7 +16,7 @@ const DONE: CallOutcome<CallResponse> = CallOutcome::Answer(CallResponse::Done);
 
 /// Sends one call to `node` and returns the response. Panics if there is none.
 async fn send_call(
-    stage: &impl TestCluster,
+    stage: &TestCluster,
     node: usize,
     call: Call,
     name: &str,
@@ -33,7 +33,7 @@ async fn send_call(
 
 /// Retries a call until the node no longer responds with `Unavailable`.
 async fn retry_until_available(
-    stage: &impl TestCluster,
+    stage: &TestCluster,
     node: usize,
     call: Call,
     name: &str,
@@ -48,7 +48,7 @@ async fn retry_until_available(
 }
 
 /// Creates the key `name` at `node`, and retries while the node responds with `Unavailable`.
-async fn create_with_retries(stage: &impl TestCluster, node: usize, name: &str) {
+async fn create_with_retries(stage: &TestCluster, node: usize, name: &str) {
     let created = retry_until_available(stage, node, Call::Create, name).await;
     // An attempt that timed out may have created the key.
     assert!(
@@ -65,8 +65,9 @@ fn others(node: usize) -> [usize; 2] {
 }
 
 /// A partitioned leader doesn't know that it has been replaced, and must not respond as the leader.
-pub(crate) async fn a_partitioned_leader_does_not_respond_as_leader<S: TestCluster>() {
-    let stage = S::build(&mut Rng::new(1), NODES, None).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_partitioned_leader_does_not_respond_as_leader() {
+    let stage = TestCluster::build(Keystore::Cluster, &mut Rng::new(1), NODES, None).await;
     let old = stage.likely_leader().await;
     let [one, other] = others(old);
     stage.network().set_both(old, one, LinkMode::Drop);
@@ -91,8 +92,9 @@ pub(crate) async fn a_partitioned_leader_does_not_respond_as_leader<S: TestClust
 }
 
 /// The cluster keeps working if two nodes can't reach each other but both reach the third.
-pub(crate) async fn the_cluster_survives_a_partial_partition<S: TestCluster>() {
-    let stage = S::build(&mut Rng::new(1), NODES, None).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn the_cluster_survives_a_partial_partition() {
+    let stage = TestCluster::build(Keystore::Cluster, &mut Rng::new(1), NODES, None).await;
     let leader = stage.likely_leader().await;
     for bridge in [leader, (leader + 1) % 3] {
         let [one, other] = others(bridge);
@@ -113,8 +115,16 @@ pub(crate) async fn the_cluster_survives_a_partial_partition<S: TestCluster>() {
 
 /// After the other nodes delete a key, a partitioned node serves it for at most `cluster.stale_reads` and then reports
 /// that it is unavailable. This also holds if the node believes that it is the leader.
-pub(crate) async fn a_deleted_key_is_not_served_for_longer_than_allowed<S: TestCluster>() {
-    let stage = S::build(&mut Rng::new(1), NODES, Some(Duration::from_secs(2))).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs an idle machine, because it bounds real time"]
+async fn timed_a_deleted_key_is_not_served_for_longer_than_allowed() {
+    let stage = TestCluster::build(
+        Keystore::Cluster,
+        &mut Rng::new(1),
+        NODES,
+        Some(Duration::from_secs(2)),
+    )
+    .await;
     let network = stage.network();
     for who in 0..2 {
         let victim = (stage.likely_leader().await + who) % 3;
@@ -153,8 +163,10 @@ pub(crate) async fn a_deleted_key_is_not_served_for_longer_than_allowed<S: TestC
 }
 
 /// With the default settings and fsyncs of one second on all disks, the cluster creates keys and elects a new leader.
-pub(crate) async fn a_cluster_with_slow_disks_replaces_its_leader<S: TestCluster>() {
-    let mut stage = S::build(&mut Rng::new(1), NODES, None).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn a_cluster_with_slow_disks_replaces_its_leader() {
+    let mut stage = TestCluster::build(Keystore::Cluster, &mut Rng::new(1), NODES, None).await;
     for node in 0..NODES {
         stage.begin_disk_fault(node, DiskFault::SlowFsyncs);
     }
@@ -174,8 +186,9 @@ pub(crate) async fn a_cluster_with_slow_disks_replaces_its_leader<S: TestCluster
 
 /// A leader whose disk fails exits with code 75. The other nodes continue, and the former leader receives their
 /// new keys after its restart.
-pub(crate) async fn a_leader_whose_disk_fails_exits_and_catches_up_later<S: TestCluster>() {
-    let mut stage = S::build(&mut Rng::new(1), NODES, None).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_fails_exits_and_catches_up_later() {
+    let mut stage = TestCluster::build(Keystore::Cluster, &mut Rng::new(1), NODES, None).await;
     for fault in [DiskFault::FailingFsyncs, DiskFault::FailingWrites] {
         let (leader, name) = (stage.likely_leader().await, format!("{fault:?}"));
         let other = others(leader)[0];

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_test_services::cluster_config;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -283,11 +284,7 @@ impl Cluster {
         generate_root_key(&first, "root.key");
         let root_key = first.read("root.key");
         let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
-        let members: String = ports
-            .iter()
-            .enumerate()
-            .map(|(index, port)| format!("    node{}: 127.0.0.1:{port}\n", index + 1))
-            .collect();
+        let members = cluster_config::members(1, &ports);
         let mut cluster = Self {
             nodes: Vec::new(),
             root_key,
@@ -464,16 +461,8 @@ impl Cluster {
         let (before, _) = recorded_config("http.yml")
             .split_once("keystore:")
             .expect("a keystore");
-        let config = format!(
-            "{before}cluster:\n  name: {name}\n  address: 127.0.0.1:{cluster_port}\n  \
-             advertise: 127.0.0.1:{cluster_port}\n  path: {{RUN}}/data\n  root_key:\n    \
-             file: {{RUN}}/root.key\n{}",
-            if members.is_empty() {
-                String::new()
-            } else {
-                format!("  members:\n{members}")
-            }
-        );
+        let config = before.to_owned()
+            + &cluster_config::section(name, cluster_port, "{RUN}", "data", members);
         self.nodes.push(Node {
             name: name.to_owned(),
             run,

@@ -18,7 +18,6 @@ pub(crate) mod key_group;
 pub(crate) mod key_model;
 pub(crate) mod machine;
 pub(crate) mod policy_register;
-pub(crate) mod ports;
 pub(crate) mod prerequisite;
 pub(crate) mod pty;
 pub(crate) mod rng;
@@ -26,5 +25,6 @@ pub(crate) mod seed;
 pub(crate) mod server;
 pub(crate) mod services;
 pub(crate) mod single_node;
-pub(crate) mod wait;
 pub(crate) mod workload;
+
+pub(crate) use keswick_test_services::{ports, wait};

@@ -32,6 +32,12 @@ pub(crate) struct TestDirectory {
     variables: Mutex<BTreeMap<String, String>>,
 }
 
+impl AsRef<Path> for TestDirectory {
+    fn as_ref(&self) -> &Path {
+        self.dir.path()
+    }
+}
+
 impl TestDirectory {
     /// Creates a directory that contains `server.key`, `server.crt`, `admin.key` and `admin.crt`.
     pub(crate) fn new() -> Arc<Self> {
@@ -59,6 +65,16 @@ impl TestDirectory {
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
+    }
+
+    /// Adds the commands `bao` and `vault` to `directory`. They use the server `bao`, with its root token.
+    pub(crate) fn install_bao(&self, bao: &keswick_test_services::bao::Bao, directory: &str) {
+        self.set_variable("BAO_ADDR", &bao.url());
+        self.set_variable("BAO_TOKEN", &bao.token);
+        for name in ["bao", "vault"] {
+            std::os::unix::fs::symlink(&bao.program, self.path(directory).join(name))
+                .expect("a link");
+        }
     }
 
     /// Writes a file, creating its parent directories.

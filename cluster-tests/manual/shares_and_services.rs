@@ -1,10 +1,10 @@
 //! Follows the manual for three nodes whose root key opens with key shares, and with either of two OpenBao servers.
 
+use keswick_test_services::bao::Bao;
 use serde_json::json;
 
 use super::reader::{Manual, Reader};
 use crate::harness::server::{TestDirectory, free_port};
-use crate::harness::services::bao::Bao;
 
 const SERVICES: &str = "deploy/auto-unseal.md";
 const SHARES: &str = "deploy/key-shares.md";

@@ -1,16 +1,16 @@
 //! Follows the manual for a server that stores its keys in OpenBao.
 
-use crate::harness::server::free_port;
-use crate::harness::services::bao::Bao;
+use keswick_test_services::bao::Bao;
 
 use super::reader::{Manual, Reader};
+use crate::harness::server::free_port;
 
 const PAGE: &str = "deploy/keystores.md";
 
 pub(super) fn follow(manual: &Manual) {
     let mut reader = Reader::new(manual);
     let bao = Bao::start(&reader.run);
-    bao.install_command_line("bin");
+    reader.run.install_bao(&bao, "bin");
     reader.places.extend([
         (":7373".to_owned(), format!(":{}", free_port())),
         ("https://vault.example.org:8200".to_owned(), bao.url()),

@@ -1,16 +1,16 @@
 //! Tests `kes key import-vault` with a real OpenBao.
 
+use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
 
 use super::{assert_fails, post, start, start_edge_server, with};
 use crate::harness::certs::{api_key, identity};
 use crate::harness::cluster::Node;
-use crate::harness::services::bao::Bao;
 use crate::keys::rotation::send_ok;
 
 fn start_source(node: &Node) -> Bao {
     let bao = Bao::start(&node.run);
-    bao.install_command_line("tmp");
+    node.run.install_bao(&bao, "tmp");
     bao.put("sys/mounts/transit", &json!({"type": "transit"}));
     bao
 }

@@ -14,8 +14,6 @@ mod audit_log;
 mod client;
 mod cluster;
 mod operation;
-#[path = "../../cluster-tests/harness/ports.rs"]
-mod ports;
 mod process;
 mod report;
 mod round;
@@ -218,8 +216,8 @@ async fn measure_shape(
     requests: &OperationPayloads,
 ) -> Result<Vec<Row>, Failure> {
     let mut lanes = [
-        RequestSlots::open(shape, &servers.ours).await?,
-        RequestSlots::open(shape, &servers.other).await?,
+        RequestSlots::open(shape, &servers.ours.target).await?,
+        RequestSlots::open(shape, &servers.other.target).await?,
     ];
     let processes = [servers.ours.pid(), servers.other.pid()];
     let mut rows = Vec::with_capacity(operations.len());

@@ -114,7 +114,7 @@ impl Drop for Server {
 
 /// A process ID.
 #[derive(Clone, Copy)]
-pub(crate) struct Pid(u32);
+pub(crate) struct Pid(pub(crate) u32);
 
 impl Pid {
     /// Returns the user and system CPU time of all threads since the start, in µs.

@@ -8,9 +8,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::Failure;
-use crate::client::{Http1, Http2};
+use crate::client::{Http1, Http2, Target};
 use crate::operation::EncodedRequest;
-use crate::process::{Pid, Server};
+use crate::process::Pid;
 use crate::shape::Shape;
 
 /// Unmeasured warm-up time at the start of each round.
@@ -47,13 +47,12 @@ pub(crate) struct Round {
 
 impl RequestSlots {
     /// Opens the connections that `shape` describes.
-    pub(crate) async fn open(shape: Shape, server: &Server) -> Result<Self, Failure> {
-        let opened = timeout(ROUND_TIMEOUT, Self::open_all(shape, server)).await;
+    pub(crate) async fn open(shape: Shape, target: &Target) -> Result<Self, Failure> {
+        let opened = timeout(ROUND_TIMEOUT, Self::open_all(shape, target)).await;
         opened.map_err(|_| "the connections take too long to open")?
     }
 
-    async fn open_all(shape: Shape, server: &Server) -> Result<Self, Failure> {
-        let target = &server.target;
+    async fn open_all(shape: Shape, target: &Target) -> Result<Self, Failure> {
         let mut lanes = Vec::new();
         match shape {
             Shape::Http1 { connections } => {

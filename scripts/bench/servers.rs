@@ -5,10 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use keswick_test_services::ports::free_port;
+
 use crate::Failure;
 use crate::client::{Credentials, Target};
 use crate::operation::OperationPayloads;
-use crate::ports::free_port;
 use crate::process::Server;
 
 /// Time for a started server to settle before its memory is measured.

@@ -41,7 +41,7 @@ const TOP_LEVEL: &[&str] = &[
 /// Test files that may sleep, each with the reason.
 const MAY_SLEEP: &[(&str, &str)] = &[
     (
-        "cluster-tests/harness/wait.rs",
+        "src/test_services/wait.rs",
         "bounded polling and paced load, for all other tests",
     ),
     ("src/base/testing/polling.rs", "the same for unit tests"),
@@ -105,6 +105,7 @@ const ENVIRONMENT: &[&str] = &[
     "cli/",
     "telemetry/",
     "live_tests.rs",
+    "test_services/bao.rs",
     "crypto/tls/system_roots.rs",
     "providers/aws/chain.rs",
 ];

@@ -7,6 +7,8 @@
 pub mod aws;
 pub mod azure;
 #[cfg(test)]
+mod common_tests;
+#[cfg(test)]
 pub(crate) mod compatibility_tests;
 pub mod entrust;
 pub mod fortanix;
@@ -17,6 +19,4 @@ mod limits;
 #[cfg(feature = "pkcs11")]
 pub mod pkcs11;
 pub mod rejected_credentials;
-#[cfg(test)]
-mod test_port;
 pub mod vault;

@@ -1,18 +1,27 @@
-//! Fakes of the services that tests can't run locally. They imitate the known behavior of the real services.
+//! Services for tests and benchmarks: a real OpenBao ([`bao`]), and fakes of the services that can't run locally.
 //!
 //! A [`RunningFake`] serves one [`Service`]. Start with [`server`], which injects faults. This crate uses no other crate of
 //! the workspace, because the black-box tests depend on it.
 
-#![expect(missing_docs, clippy::expect_used, reason = "all of this is test code")]
+#![expect(
+    missing_docs,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "all of this is test code"
+)]
 
 pub mod azure;
+pub mod bao;
+pub mod cluster_config;
 pub mod entrust;
 pub mod fortanix;
 pub mod gcp;
 pub mod keysecure;
 pub mod limits;
 pub mod pki;
+pub mod ports;
 pub mod server;
+pub mod wait;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,6 +1,6 @@
 //! Certificate files for tests: a CA, a server for `localhost`, and a client.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -14,6 +14,12 @@ use tempfile::TempDir;
 /// Temporary directory with `ca.pem`, `server.pem`, `server.key`, `client.pem` and `client.key`. Removed on drop.
 pub struct TempCertificateDirectory {
     dir: TempDir,
+}
+
+impl AsRef<Path> for TempCertificateDirectory {
+    fn as_ref(&self) -> &Path {
+        self.dir.path()
+    }
 }
 
 impl TempCertificateDirectory {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_test_services::bao::Bao;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -13,7 +14,6 @@ use crate::harness::cluster::{Cluster, Node};
 use crate::harness::machine::proxy::Network;
 use crate::harness::rng::Rng;
 use crate::harness::server::{TestDirectory, free_port, output_within};
-use crate::harness::services::bao::Bao;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, poll, wait_for};
 
 /// Pause before an operator repeats a command or looks at the status again.

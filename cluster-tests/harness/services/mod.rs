@@ -1,6 +1,5 @@
 //! Other servers that the tests run.
 
-pub(crate) mod bao;
 pub(crate) mod issuer;
 pub(crate) mod moto;
 pub(crate) mod otlp;

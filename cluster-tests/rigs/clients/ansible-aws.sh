@@ -32,7 +32,7 @@ connect 2
 kms_key '.changed == false' "$orders"
 
 step "a restart of all nodes"
-restart_nodes
+start_cluster
 kms_key '.changed == false' "$orders"
 
 step "a policy for one key"

@@ -15,13 +15,12 @@ bao() { client env VAULT_ADDR=$source VAULT_TOKEN=root "$clients" "$@"; }
 seaweedfs() { echo "$*" >&"${store[1]}" && read -r -t 300 -u "${store[0]}" && echo "$REPLY"; }
 
 step "SeaweedFS writes objects with OpenBao, across a rotation"
-daemon openbao "$clients" server -dev -dev-root-token-id=root -dev-listen-address=127.0.0.1:8200
+start_openbao "$clients" 8200
 wait_for bao secrets enable transit
 bao write -f transit/keys/objects >/dev/null
 client curl --silent --fail --fail-early -H 'X-Vault-Token: root' -d '{}' "$source/v1/transit/keys/key-[1-$count]" >/dev/null
 python=$(command -v "${PYTHON:-python3}")
 coproc store { exec env -i HOME="$work" AWS_EC2_METADATA_DISABLED=true "$python" -B "$here/python/with_seaweedfs.py" "$weed"; }
-pids+=($!)
 seaweedfs start $source root "$SSL_CERT_FILE"
 seaweedfs write
 bao write -f transit/keys/objects/rotate >/dev/null
@@ -45,7 +44,7 @@ echo "both runs took $((SECONDS - began)) s"
 prints "^Keys: $((count + 1)) already copied$" "$kes" "${copy[@]}"
 
 step "without OpenBao, SeaweedFS reads all objects and writes new ones"
-stop "${daemons[openbao]}"
+stop "$openbao"
 restricted=$(api_key_for objects encrypt decrypt)
 for _ in 1 2; do
     seaweedfs start "$second" "$restricted" "$SSL_CERT_FILE"

@@ -69,7 +69,7 @@ decrypts old
 decrypts new
 
 step "a restart of all nodes"
-restart_nodes
+start_cluster
 start_api_server
 decrypts old
 decrypts new

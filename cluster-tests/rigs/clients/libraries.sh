@@ -12,7 +12,6 @@ export DEV_CLUSTER_CONFIG=$'transit:\n  enabled: true\naws_kms:\n  enabled: true
 . cluster-tests/rigs/clients/cluster.sh
 "$kes" key create library
 while sleep 0.2; do "$kes" key rotate library >/dev/null || true; done &
-pids+=($!)
 eval "$(aws_credentials | sed 's/^/export /')"
-"$python" cluster-tests/rigs/clients/libraries.py "$second" "$kill_node"
+"$python" cluster-tests/rigs/clients/libraries.py "$second" "kill -9 ${nodes[1]}"
 "$kes" key info library | tail -3

@@ -30,7 +30,7 @@ start_nginx() { # SED-SCRIPT
 }
 
 DEV_CLUSTER_CONFIG=$'  without_quorum: decrypt\n  stale_reads: 2s\n'$DEV_CLUSTER_CONFIG
-restart_nodes
+start_cluster
 "$kes" key create k
 
 step "nginx without the Host header"
@@ -48,8 +48,8 @@ for port in 7373 8200; do
 done
 
 step "two of three nodes are lost"
-$kill_node
-kill -9 "$(pgrep --parent "$nodes" --full node2.yml)"
+kill_node 1
+kill_node 2
 wait_for rejects 'decrypt' "$kes" status --check ready --server "$(node_url 3)"
 wait_for prints '^2$' grep -c 'is DOWN' haproxy.log
 # Continue for longer than HAProxy would need to drop the last node.

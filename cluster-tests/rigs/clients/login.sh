@@ -22,7 +22,7 @@ encrypts() { token=$1 prints '^vault:v1:' bao write -field=ciphertext transit/en
 # Checks the status of a login, and the reason in the log.
 login_fails() { # STATUS REASON MOUNT ROLE JWT
     rejects "Code: $1" log_in "${@:3}"
-    wait_for grep -q "login failed.*$2" nodes/node1.err
+    wait_for grep -q "login failed.*$2" node1.log
 }
 diagnosis() { "$kes" diagnose --json || true; }
 
@@ -45,7 +45,7 @@ DEV_CLUSTER_CONFIG="$(commands "$manual" 'Without the chart' yaml | sed s/kubern
       roles:
         rgw: {audience: kms, claims: {/kubernetes.io/serviceaccount/name: rook-ceph-rgw}, policy: ceph}
 "
-restart_nodes
+start_cluster
 of_pod=$(jwt_of rook-ceph-rgw --bound-object-kind Pod --bound-object-name gateway) for_kms=$(jwt_of rook-ceph-rgw --audience kms)
 
 step "the cluster role was forgotten"
@@ -82,8 +82,8 @@ use_agent() { # SECONDS
     while [ "$SECONDS" -lt "$end" ]; do prints vault:v1: through_agent && sleep 0.2; done
 }
 use_agent 47
-$kill_node
-restart_nodes
+kill_node 1
+start_cluster
 encrypts "$issued"
 use_agent 17
 stop "${daemons[agent]}"

@@ -61,26 +61,18 @@ start_bao() {
         'mount --bind "$0" "$(realpath /etc/ssl/certs/ca-certificates.crt)" && exec "$@"' "$SSL_CERT_FILE" "${server[@]}")
     "${server[@]}" >"$work/bao.log" 2>&1 &
     bao=$!
-    pids+=("$bao")
 }
-until_status() { # CODE: exit code of `bao status` to wait for (0: unsealed, 2: sealed)
-    local code
-    for _ in $(seq 300); do
-        code=0
-        "$tools/bin/bao" status >"$work/status" 2>&1 || code=$?
-        [ "$code" != "$1" ] || return 0
-        sleep 0.1
-    done
-    cat "$work/status" "$work/bao.log" >&2
-    return 1
+has_status() { # CODE: exit code of `bao status` (0: unsealed, 2: sealed)
+    local code=0
+    "$tools/bin/bao" status || code=$?
+    [ "$code" = "$1" ]
 }
 start_bao
-until_status 2
+retry 120 has_status 2
 "$tools/bin/bao" operator init -recovery-shares=1 -recovery-threshold=1 >/dev/null
-until_status 0
+retry 120 has_status 0
 "$kes" key rotate unseal
-$kill_node
+kill_node 1
 stop "$bao"
 start_bao
-until_status 0
-cat "$work/status"
+wait_for has_status 0

@@ -13,7 +13,6 @@ export DEV_CLUSTER_CONFIG=$'transit:\n  enabled: true\naws_kms:\n  enabled: true
 
 "$kes" key create objects
 while sleep 0.5; do "$kes" key rotate objects >/dev/null || true; done &
-pids+=($!)
 
 # Clears the environment, because SeaweedFS and boto3 would use the caller's settings. The limit guards against hangs.
 check() { # KEY SETTING=VALUE...
@@ -21,7 +20,7 @@ check() { # KEY SETTING=VALUE...
         timeout --foreground 900 "$python" -B cluster-tests/rigs/clients/python/seaweedfs.py "$weed" "$@"
 }
 check objects type=openbao address="$second" token="$KES_API_KEY" transit_path=transit ca_cert="$SSL_CERT_FILE"
-$kill_node
+kill_node 1
 wait_for "$kes" key rotate objects >/dev/null
 credentials=$(aws_credentials)
 for key in alias/objects arn:aws:kms:eu-west-2:111122223333:key/objects; do

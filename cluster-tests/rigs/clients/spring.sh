@@ -21,7 +21,7 @@ DEV_CLUSTER_CONFIG='transit:
   login:
     jwt: {issuer: test, public_keys: [issuer.pem], roles: {app: {audience: kms, subject: app, policy: app, ttl: 15s}}}
 '
-restart_nodes
+start_cluster
 
 cat >agent.hcl <<END
 auto_auth {

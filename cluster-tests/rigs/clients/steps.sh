@@ -18,8 +18,6 @@ secret="4111 1111 1111 1111"
 region=eu-west-1
 key_arn() { echo "arn:aws:kms:$region:111122223333:key/$1"; }
 
-step() { echo "== $*"; }
-
 # Selects the node and the identity (default: the admin) that `client` uses. `kes` uses the same node, as the admin.
 connect() { # NODE [API-KEY]
     local credentials
@@ -44,20 +42,13 @@ daemon() { # NAME COMMAND...
     [ -z "${daemons[$1]:-}" ] || stop "${daemons[$1]}"
     env -i "${environment[@]}" timeout --foreground --kill-after 5 1800 "${@:2}" >"$work/$1.log" 2>&1 &
     daemons[$1]=$!
-    pids+=($!)
 }
 
 is_listening() { (: <>"/dev/tcp/127.0.0.1/$1"); }
 
-# Checks that a command fails, and that a line of its output matches an extended regular expression.
-rejects() { # PATTERN COMMAND...
-    local output
-    ! output=$("${@:2}" 2>&1) && grep -Eq -- "$1" <<<"$output" || fail "${*:2} was not rejected with '$1': $output"
-}
-
 # Kills the first node, and waits until the other nodes accept a change.
 kill_first_node() {
-    $kill_node
+    kill_node 1
     wait_for create_unused_key
 }
 create_unused_key() { KES_SERVER=$second "$kes" key create "unused-$SRANDOM"; }
@@ -97,7 +88,7 @@ common_steps() { # KEY OTHER-KEY DENIED OPERATION...
     decrypts "$key" new
 
     step "a restart of all nodes"
-    restart_nodes
+    start_cluster
     decrypts "$key" old
     decrypts "$other" other
 

@@ -8,8 +8,8 @@ set -euo pipefail
 source=http://127.0.0.1:8200
 at_source() { client env VAULT_ADDR=$source VAULT_TOKEN=root "$@"; }
 DEV_CLUSTER_CONFIG='transit: {enabled: true, mount: [transit, sops]}'
-restart_nodes
-daemon openbao bao server -dev -dev-root-token-id=root -dev-listen-address=127.0.0.1:8200
+start_cluster
+start_openbao "$(client which bao)" 8200
 echo "card: $secret" >plain.yaml
 for mount in transit sops; do
     wait_for at_source bao secrets enable -path=$mount transit
@@ -21,7 +21,7 @@ at_source bao write sys/quotas/rate-limit/all rate=50
 SECONDS=0
 prints '^Keys: 500 copied$' "$kes" key import-vault --from $source --token-file <(echo root) --mount transit --mount sops --make-exportable
 echo "the copy took $SECONDS s"
-stop "${daemons[openbao]}"
+stop "$openbao"
 for mount in transit sops; do
     sed -i "s|$source|$KES_SERVER|" $mount.yaml
     prints "$secret" client sops decrypt $mount.yaml

@@ -6,28 +6,20 @@ import secrets
 import ssl
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPSConnection
 from pathlib import Path
 
 import fixtures
 from fixtures import CLUSTER_PORT, KES_PORT, TIMEOUT, URL
+from processes import Process, cluster_section, wait_for
 from recorder import Recorder
 
 AWS = {"endpoint": URL, "region": fixtures.AWS_REGION}
 GOOGLE = {"endpoint": URL, "project_id": "project"}
 AZURE = {"endpoint": URL, "credentials": fixtures.AZURE_APPLICATION}
 SERVICE_ACCOUNT = {"GOOGLE_APPLICATION_CREDENTIALS": "service_account.json"}
-
-
-def wait_for(what: str, condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"timed out waiting for {what}")
-        time.sleep(0.1)
 
 
 class Kes:
@@ -61,25 +53,22 @@ class Kes:
     @contextmanager
     def server(self, settings: dict[str, object], **variables: str) -> Iterator[None]:
         self.configure(settings)
-        with open("server.log", "wb") as log:
-            arguments = [self.program, "server", "--config", "config.yml"]
-            process = subprocess.Popen(arguments, env=self.environment | variables, stdout=log, stderr=log)
+        process = Process(Path("server.log"))
+        process.log.unlink(missing_ok=True)
+        process.start_server(self.program, "config.yml", **self.environment | variables)
         try:
-            wait_for("the server", lambda: process.poll() is not None or self.attempt("key ls").returncode == 0)
+            wait_for("the server", lambda: not process.is_running() or self.attempt("key ls").returncode == 0)
             yield
         except Exception:
             print(Path("server.log").read_text()[-2000:], file=sys.stderr)
             raise
         finally:
             process.kill()
-            process.wait()
 
 
 def cluster(path: str, **more: object) -> dict[str, object]:
     """Returns the settings of a cluster of one node, whose data directory is `path`."""
-    address = f"127.0.0.1:{CLUSTER_PORT}"
-    node = {"name": "node", "address": address, "members": {"node": address}, "path": path}
-    return {"cluster": {**node, "root_key": {"file": "root.key"}, **more}}
+    return {"cluster": cluster_section("node", {"node": f"127.0.0.1:{CLUSTER_PORT}"}, path) | more}
 
 
 def use_keystore(kes: Kes, keystore: dict[str, object], **variables: str) -> None:

@@ -1,18 +1,8 @@
 # Enters a new temporary directory, and defines functions that control the nodes that `kes init --nodes` writes there.
 # Source it from the repository root, with the absolute path of the program in `kes`.
-: "${KES_ISOLATED:?the caller must run in scripts/testing/isolate.sh}" "${kes:?}"
-. cluster-tests/rigs/common/checks.sh
-
-work=$(mktemp -d)
+: "${kes:?}"
+. cluster-tests/rigs/common/workspace.sh
 declare -A pids=()
-clean_up() {
-    # shellcheck disable=SC2181 # This is the exit code of the script.
-    [ $? = 0 ] || tail -n 12 "$work"/*.log >&2 || true
-    kill -9 "${pids[@]}" 2>/dev/null || true
-    wait 2>/dev/null
-    rm -rf "$work"
-}
-trap clean_up EXIT
 cd "$work" || exit
 
 address() { echo "127.0.0.1:$((7363 + 10 * $1))"; } # N
@@ -27,7 +17,8 @@ start() { # NAME COMMAND...
     env -i "${environment[@]}" "${@:2}" >>"$1.log" 2>&1 &
     pids[$1]=$!
 }
-stop() { # NAME
+# Stops a program, which must exit without an error.
+shut_down() { # NAME
     kill "${pids[$1]}"
     client tail --pid "${pids[$1]}" --sleep-interval 0.1 --follow /dev/null || fail "$1 does not stop after SIGTERM"
     wait "${pids[$1]}" || fail "$1 has exited with $?"
@@ -54,6 +45,6 @@ renew() { # [OPTION]
     for node in 1 2 3; do
         new=$(openssl x509 -in "kes-cluster/node$node/server.crt")
         [ "$new" != "${former[node]}" ] || fail "node$node has no new certificate"
-        eventually presents "$node" "$new" || fail "node$node does not present its new certificate"
+        retry 120 presents "$node" "$new" || fail "node$node does not present its new certificate"
     done
 }

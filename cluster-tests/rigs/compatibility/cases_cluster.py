@@ -4,7 +4,8 @@ import re
 
 from client import Client, case_name
 from recording import Recording, restart, start, wait_for_port, wait_until_ready
-from server import DIRECTORY_KEYSTORE, cluster_node, repeat, wait_for
+from processes import repeat, wait_for
+from server import DIRECTORY_KEYSTORE, cluster_node
 
 
 def without_aws(recording: Recording) -> dict[str, object]:

@@ -9,7 +9,8 @@ from collections.abc import Callable
 
 from connection import Connection
 from outcome import MISSING, Outcome
-from server import TIMEOUT, Server, repeat, wait_for
+from processes import TIMEOUT, repeat, wait_for
+from server import Server
 from signature import signed_headers
 
 

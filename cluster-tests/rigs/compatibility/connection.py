@@ -5,7 +5,7 @@ import ssl
 from pathlib import Path
 
 from outcome import Outcome
-from server import TIMEOUT
+from processes import TIMEOUT
 
 # Routes whose responses never end.
 STREAMS = ("/v1/log/audit", "/v1/log/error")

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from connection import Connection
 from outcome import Json, Outcome
-from server import TIMEOUT, Program, wait_for
+from processes import TIMEOUT, Process, wait_for
+from server import Program
 from signature import signed_headers
 
 # API port of each server. The cluster port is the next one. The archives contain these ports, so they can't change.
@@ -27,42 +28,30 @@ def require(condition: object, problem: str) -> None:
         raise Failure(problem)
 
 
-class Node:
+class Node(Process):
     """One server, and the admin's client for it. All servers share one directory."""
 
     def __init__(self, program: Program, directory: Path, name: str) -> None:
         self.program, self.directory, self.name = program, directory, name
-        self.address, self.log = f"127.0.0.1:{PORTS[name]}", directory / f"{name}.log"
+        super().__init__(directory / f"{name}.log")
+        self.address = f"127.0.0.1:{PORTS[name]}"
         self.connection = self.connect()
-        self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        with self.log.open("ab") as log:
-            arguments = [str(self.program.path), "server", "--config", f"{self.name}.yml"]
-            self.process = subprocess.Popen(
-                arguments, cwd=self.directory, env={}, stdin=subprocess.DEVNULL, stdout=log, stderr=log
-            )
+        self.start_server(self.program.path, f"{self.name}.yml")
 
     def wait_until_ready(self) -> None:
         wait_for(f"{self.name} to be ready", lambda: self.send("GET /v1/ready").ok)
 
     def stop(self) -> None:
         self.connection.close()
-        if self.process:
-            self.process.terminate()
-            self.process.wait(TIMEOUT)
-
-    def kill(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait()
+        super().stop()
 
     def connect(self, certificate: str | None = "admin") -> Connection:
         return Connection(PORTS[self.name], self.directory, certificate)
 
     def send(self, route: str, body: object = None) -> Outcome:
-        if self.process is None or self.process.poll() is not None:
-            raise Failure(f"{self.name} has exited:\n{self.log.read_text()[-2000:]}")
+        self.check_running()
         return self.connection.send(route, None if body is None else json.dumps(body).encode(), {})
 
     def call(self, route: str, body: object = None) -> Json:

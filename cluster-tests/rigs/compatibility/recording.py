@@ -5,7 +5,8 @@ from typing import Any
 
 from client import Client
 from outcome import MISSING, Outcome
-from server import Credentials, Program, Server, wait_for
+from processes import wait_for
+from server import Credentials, Program, Server
 
 
 class Recording:

@@ -53,7 +53,7 @@ def main(verb: str = "", *arguments: str) -> int:
     with tempfile.TemporaryDirectory() as work:
         try:
             print(run(verb, [load_program(path, Path(work)) for path in paths], data, Path(work, "data")))
-        except (Failure, OSError) as error:
+        except (Failure, OSError, RuntimeError) as error:
             print(f"FAILED: {error}", file=sys.stderr)
             return 1
     return 0

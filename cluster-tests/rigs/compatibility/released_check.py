@@ -11,7 +11,8 @@ from pathlib import Path
 import released_make as stored
 from deployment import MEMBERS, SINGLE_SERVERS, Node, running
 from outcome import Json
-from server import Program, wait_for
+from processes import wait_for
+from server import Program
 
 
 def check(program: Program, directory: Path) -> str:

@@ -12,7 +12,8 @@ from pathlib import Path
 
 from deployment import MEMBERS, PORTS, SINGLE_SERVERS, Node, running
 from outcome import Json
-from server import Program, wait_for
+from processes import wait_for
+from server import Program
 
 # Number of ordinary keys of a single server. The cluster of three has twice as many.
 KEYS = int(os.environ.get("RELEASED_KEYS", "20"))
@@ -46,7 +47,7 @@ def make(program: Program, directory: Path) -> str:
         first.command("cluster snapshot save backup.kes")
     version = program.output(directory, "--version").split()[1]
     (directory / "expect.json").write_text(json.dumps({"version": version, "stores": stores}, indent=1))
-    for log in directory.glob("*.log"):
+    for log in [*directory.glob("*.log"), *directory.glob("*.out")]:
         log.unlink()
     return f"made by {version}: {sum(len(store['keys']) for store in stores.values())} keys"
 

@@ -9,7 +9,8 @@ from pathlib import Path
 from deployment import MEMBERS, Node, require, running
 from outcome import Json, Outcome
 from released_check import verify_keys, verify_listed
-from server import Program, repeat, wait_for
+from processes import repeat, wait_for
+from server import Program
 
 CLIENTS = 4
 DECRYPTIONS_PER_CREATION = 19

@@ -9,20 +9,15 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-# Limit of each wait in seconds. It is long because a busy machine is slow.
-TIMEOUT = 120
+from processes import TIMEOUT, Process, cluster_section
 
 # The check has its own network, so all ports are free. Outgoing connections use ports from 32768 upwards.
 PORTS = itertools.count(20000)
 
 DIRECTORY_KEYSTORE = {"keystore": {"fs": {"path": "keys"}}}
-
-T = TypeVar("T")
 
 
 def isolate(*options: str) -> None:
@@ -30,19 +25,6 @@ def isolate(*options: str) -> None:
     if not os.environ.get("KES_ISOLATED"):
         script = Path(__file__).resolve().parents[3] / "scripts/testing/isolate.sh"
         os.execv(script, [str(script), "--loopback", *options, sys.executable, *sys.argv])
-
-
-def repeat(attempt: Callable[[], T], is_final: Callable[[T], bool]) -> T:
-    """Repeats an attempt until its result is final or the time limit has passed, and returns the last result."""
-    deadline = time.monotonic() + TIMEOUT
-    while not is_final(result := attempt()) and time.monotonic() < deadline:
-        time.sleep(0.1)
-    return result
-
-
-def wait_for(what: str, condition: Callable[[], object]) -> None:
-    if not repeat(condition, bool):
-        raise TimeoutError(f"timed out waiting for {what}")
 
 
 class Program:
@@ -82,7 +64,7 @@ class Credentials:
         program.output(directory, "cluster root-key new --out root.key")
 
 
-class Server:
+class Server(Process):
     """A server that can be restarted with another program or configuration."""
 
     def __init__(self, program: Program, credentials: Credentials, settings: dict[str, Any]) -> None:
@@ -90,7 +72,7 @@ class Server:
         self.url = f"https://127.0.0.1:{self.port}"
         self.directory = Path(tempfile.mkdtemp(dir=credentials.directory.parent))
         shutil.copytree(credentials.directory, self.directory, dirs_exist_ok=True)
-        self.process: subprocess.Popen[bytes] | None = None
+        super().__init__(self.directory / "server.log")
         self.config: dict[str, Any] = {
             "version": "v1",
             "address": f"127.0.0.1:{self.port}",
@@ -104,29 +86,14 @@ class Server:
 
     def start(self) -> None:
         (self.directory / "config.yml").write_text(json.dumps(self.config, indent=2))
-        with (self.directory / "server.log").open("ab") as log:
-            arguments = [str(self.program.path), "server", "--config", "config.yml"]
-            self.process = subprocess.Popen(
-                arguments, cwd=self.directory, env={}, stdin=subprocess.DEVNULL, stdout=log, stderr=log
-            )
-
-    def check_running(self) -> None:
-        if self.process is None or self.process.poll() is not None:
-            raise RuntimeError(f"the server has exited:\n{(self.directory / 'server.log').read_text()[-2000:]}")
-
-    def stop(self) -> None:
-        if self.process:
-            self.process.terminate()
-            self.process.wait(TIMEOUT)
-
-    def kill(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait()
+        self.start_server(self.program.path, "config.yml")
 
 
 def cluster_node(name: str = "node1", *, joins: bool = False, **more: object) -> dict[str, Any]:
     """Returns the settings of a cluster of one node, or of a node that waits to join a cluster."""
     address = f"127.0.0.1:{next(PORTS)}"
-    start = {"advertise": address} if joins else {"members": {name: address}}
-    return {"cluster": {"name": name, "address": address, "path": "data", "root_key": {"file": "root.key"}, **start, **more}}
+    section = cluster_section(name, {name: address}, "data")
+    if joins:
+        del section["members"]
+        section["advertise"] = address
+    return {"cluster": section | more}

@@ -1,21 +1,11 @@
 # Functions for the checks of Compose and Kubernetes. Source it in the root of the project.
 # shellcheck source=cluster-tests/rigs/common/manual-blocks.sh
 . cluster-tests/rigs/common/manual-blocks.sh
+. cluster-tests/rigs/common/checks.sh
 
 set -E
 # Report only failures of the script itself. A failure in a subshell matters only if it makes the script fail.
 trap '[ "$BASH_SUBSHELL" != 0 ] || echo "FAILED: ${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND" >&2' ERR
-
-step() { echo "-- $1 (after $SECONDS s)"; }
-
-# Repeats a command until it succeeds. After SECONDS, prints its last output and fails.
-retry() { # SECONDS COMMAND...
-    local end=$((SECONDS + $1)) output
-    until output=$("${@:2}" 2>&1); do
-        [ "$SECONDS" -lt "$end" ] || { printf '%s\nwaited %s s for: %s\n' "$output" "$1" "${*:2}" >&2 && return 1; }
-        sleep 1
-    done
-}
 
 # Succeeds if a command fails with output that matches the regular expression PATTERN.
 fails_with() { # PATTERN COMMAND...

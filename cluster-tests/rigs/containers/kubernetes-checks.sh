@@ -25,8 +25,8 @@ voters() { kes cluster status --json | jq -r '.members[] | select(.voter) | "\(.
 has_voters() { is_healthy && [ "$(voters | wc -l)" = "$1" ]; }
 # Prints whether the quorum pod's container for a node is ready.
 has_quorum() { k get pod -l app.kubernetes.io/component=quorum -o json | jq ".items[].status.containerStatuses[]? | select(.name == \"$1\").ready"; }
-until_quorum() { retry 120 prints "$2" has_quorum "$1"; } # NODE true|false
-prints() { [ "$("${@:2}")" = "$1" ]; }                    # TEXT COMMAND...
+until_quorum() { retry 120 prints_exactly "$2" has_quorum "$1"; } # NODE true|false
+prints_exactly() { [ "$("${@:2}")" = "$1" ]; }                    # TEXT COMMAND...
 is_ready() { k wait --for=condition=Ready --timeout 0 "pod/$1"; }
 # Asks the API server whether the disruption budget allows evicting a pod.
 may_evict() {
@@ -118,7 +118,7 @@ scenario_upgrades() {
     k rollout restart statefulset/keswick >/dev/null
     check_cluster 3
     { kes diagnose --json || true; } | tee /logs/diagnose.json | jq -e '[.findings[].code] | index("restarted") and (index("crash_loop") | not)' >/dev/null
-    prints "$members" voters
+    prints_exactly "$members" voters
 }
 
 scenario_quorum() {
@@ -192,11 +192,11 @@ scenario_scaling() {
     start_node keswick-0
     start_node keswick-1
     check_cluster 5
-    prints "$five" voters
+    prints_exactly "$five" voters
     upgrade 'replicas: 3'
     k wait --for=delete --timeout 3m pod/keswick-{3,4} >/dev/null
     check_cluster 3
-    prints "$three" voters
+    prints_exactly "$three" voters
 
     step "3 nodes become 5 with the old volumes"
     upgrade 'replicas: 5'
@@ -236,7 +236,7 @@ scenario_recovery() {
     follow Install 3 >/dev/null
     use_service
     check_cluster 3
-    prints "$members" voters
+    prints_exactly "$members" voters
 
     step "most volumes are lost"
     local title='When most volumes are lost'
@@ -269,7 +269,7 @@ scenario_login() {
     step "an upgrade keeps the token secret"
     secret=$(k get secret keswick-token -o 'jsonpath={.data}')
     upgrade "$settings"
-    prints "$secret" k get secret keswick-token -o 'jsonpath={.data}'
+    prints_exactly "$secret" k get secret keswick-token -o 'jsonpath={.data}'
 
     step "the nodes start again after the roles are removed"
     upgrade
@@ -296,7 +296,7 @@ scenario_secrets() {
     prepare_release
     etcdctl get --print-value-only /registry/secrets/kms/keswick-admin >stored
     grep -aq '^k8s:enc:kms:v2:keswick:' stored
-    prints 0 grep -acF "$KES_API_KEY" stored
+    prints_exactly 0 grep -acF "$KES_API_KEY" stored
 
     step "a new API server reads Secrets from before the rotation of their key"
     outer kes key rotate kubernetes >/dev/null

@@ -11,10 +11,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../../.."
 library=$(find /usr/lib -maxdepth 3 -name libfaketimeMT.so.1 -print -quit)
 [ -n "$library" ] || { echo "libfaketime is missing (Debian: faketime)" >&2; exit 1; }
-work=$(mktemp -d)
 . cluster-tests/rigs/crash/cluster.sh
-trap 'stop_all; rm -rf "$work"' EXIT
-prepare
 
 jump() { # NODE OFFSET
     echo "$2" >"clock$1.new"
@@ -22,10 +19,10 @@ jump() { # NODE OFFSET
 }
 for node in 1 2 3; do
     jump "$node" +0
-    start "$node" LD_PRELOAD="$library" FAKETIME_TIMESTAMP_FILE="$work/clock$node" \
-        FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1
+    LD_PRELOAD="$library" FAKETIME_TIMESTAMP_FILE="$PWD/clock$node" \
+        FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1 start_node "$node"
 done
-for node in 1 2 3; do until_true "node$node is healthy" is_healthy "$node"; done
+for node in 1 2 3; do retry 60 is_healthy "$node"; done
 term=$(status 1 | field term)
 number=0
 check() { # WHAT
@@ -51,11 +48,11 @@ for jumps in "+1h +0 +0" "-1h +0 +0" "+1h -1h +0" "+0 +0 +0" "-1h -1h +1h"; do
     check "clocks at $jumps"
 done
 # Check that the clock jumps took effect: the last log line of node 3 must be dated one hour ahead.
-tail -n 1 node3.out | grep -q "$(date -u -d '+1 hour' +%Y-%m-%dT%H)" || fail "the clocks did not jump"
+tail -n 1 "$work/node3.log" | grep -q "$(date -u -d '+1 hour' +%Y-%m-%dT%H)" || fail "the clocks did not jump"
 # A node that starts with a wrong clock must be able to rejoin the cluster.
-kill "${pids[3]}"
-wait "${pids[3]}" || true
-start 3 LD_PRELOAD="$library" FAKETIME_TIMESTAMP_FILE="$work/clock3" \
-    FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1
-until_true "node3 is healthy" is_healthy 3
+kill "${nodes[3]}"
+wait "${nodes[3]}" || true
+LD_PRELOAD="$library" FAKETIME_TIMESTAMP_FILE="$PWD/clock3" \
+    FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1 start_node 3
+retry 60 is_healthy 3
 echo "a node that starts an hour ahead gets in"

@@ -13,33 +13,31 @@ cd "$(dirname "$0")/../../.."
 if [ -z "${IN_NAMESPACE:-}" ]; then
     exec env IN_NAMESPACE=1 unshare --mount --map-root-user "$0" "$@"
 fi
-work=$(mktemp -d)
 . cluster-tests/rigs/crash/cluster.sh
-trap 'stop_all; umount "$work"/data* 2>/dev/null; rm -rf "$work"' EXIT
-prepare
+release_files() { umount "$work"/nodes/data?; }
 for node in 1 2 3; do
     mkdir "data$node"
     mount -t tmpfs -o size=100m,mode=700 tmpfs "data$node"
-    start "$node"
+    start_node "$node"
 done
-for node in 1 2 3; do until_true "node$node is healthy" is_healthy "$node"; done
+for node in 1 2 3; do retry 60 is_healthy "$node"; done
 create 1 before
 leader=$(status 1 | field leader)
 full=${leader#node}
 other=$((1 + full % 3))
-ballast=$work/data$full/ballast.tmp
+ballast=$PWD/data$full/ballast.tmp
 
 dd if=/dev/zero of="$ballast" bs=1M count=50 status=none
 another_leads() { local now; now=$(status "$other" | field leader); [ -n "$now" ] && [ "$now" != "$leader" ]; }
-until_true "another node leads" another_leads
+retry 60 another_leads
 is_full() { [ "$(status "$1" | field health)" = "disk full" ]; }
-for node in 1 2 3; do until_true "the status of node$node tells" is_full "$node"; done
+for node in 1 2 3; do retry 60 is_full "$node"; done
 for number in $(seq 20); do create "$other" "meanwhile-$number" || fail "create $number"; done
 dek "$full" before || fail "no reads while the disk is full"
 echo "with one disk nearly full: another node leads, changes and reads go on"
 
 rm "$ballast"
-for node in 1 2 3; do until_true "node$node is healthy again" is_healthy "$node"; done
+for node in 1 2 3; do retry 60 is_healthy "$node"; done
 for number in $(seq 20); do
     dek "$full" "meanwhile-$number" || fail "it lacks a key"
 done
@@ -47,10 +45,10 @@ echo "with room again: it has caught up"
 
 # Fill the disk completely. The node then writes only votes, which fit into pages that it has already allocated.
 dd if=/dev/zero of="$ballast" bs=4k status=none 2>/dev/null || true
-for node in 1 2 3; do until_true "the status of node$node tells again" is_full "$node"; done
+for node in 1 2 3; do retry 60 is_full "$node"; done
 for number in $(seq 20); do create "$other" "full-$number" || fail "create $number on a full disk"; done
-kill -0 "${pids[full]}" || fail "it ended"
+kill -0 "${nodes[full]}" || fail "it ended"
 rm "$ballast"
-for node in 1 2 3; do until_true "node$node is healthy at last" is_healthy "$node"; done
+for node in 1 2 3; do retry 60 is_healthy "$node"; done
 for number in $(seq 20); do dek "$full" "full-$number" || fail "it lacks a key"; done
 echo "with a disk that is full: the same"

@@ -6,7 +6,8 @@ set -euo pipefail
 here=$(realpath "$(dirname "$0")")
 cd "$here/../../../scripts/helm"
 
-step() { printf '\n== %s\n' "$*"; }
+# shellcheck source=cluster-tests/rigs/common/checks.sh
+. "$here/../common/checks.sh"
 work=$(mktemp -d)
 isolate=$(realpath ../testing/isolate.sh)
 trap '"$isolate" rm -rf "$work"' EXIT

@@ -55,9 +55,9 @@ def use_after(stage: Stage, *commands: str) -> None:
 
 
 def pause(stage: Stage, node: str, seconds: float) -> None:
-    stage.processes[node].send_signal(signal.SIGSTOP)
+    stage.processes[node].child.send_signal(signal.SIGSTOP)
     time.sleep(seconds)
-    stage.processes[node].send_signal(signal.SIGCONT)
+    stage.processes[node].child.send_signal(signal.SIGCONT)
 
 
 def slow_follower(stage: Stage) -> None:

@@ -9,7 +9,8 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 from causes import INCIDENTS, Incident
-from stage import NODES, Stage, wait_for
+from processes import wait_for
+from stage import NODES, Stage
 
 # How long alerts are watched: at least long enough for rules with `for: 1m`, and at most for those with `for: 5m`.
 WATCH_SECONDS_MIN, WATCH_SECONDS_MAX = 100, 400

@@ -11,21 +11,14 @@ import ssl
 import subprocess
 import tempfile
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
+
+from processes import Process, cluster_section, wait_for
 
 NODES = ("node1", "node2", "node3")
 PORTS = itertools.count(20000)
 RULES = Path(__file__).resolve().parents[3] / "scripts/prometheus/alerts.yml"
-
-
-def wait_for(what: str, condition: Callable[[], object], seconds: float = 120) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(what)
-        time.sleep(0.5)
 
 
 class Stage(contextlib.ExitStack):
@@ -38,7 +31,7 @@ class Stage(contextlib.ExitStack):
         self.home = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.ports = {name: next(PORTS) for name in (*NODES, "prometheus")}
         self.members = {name: f"127.0.0.1:{next(PORTS)}" for name in NODES}
-        self.processes: dict[str, subprocess.Popen] = {}
+        self.processes = {name: Process(self.home / f"{name}.log") for name in self.ports}
         self.threads: list[threading.Thread] = []
         self.is_over = threading.Event()
         self.identities: dict[str, str] = {}
@@ -76,8 +69,7 @@ class Stage(contextlib.ExitStack):
                 "monitor": {"allow": ["/v1/metrics", "/v1/diagnose"], "identities": [ids["monitor"]]},
             },
             "audit": {"mode": "required", "file": {"path": f"{node}.audit"}},
-            "cluster": {"name": node, "address": self.members[node], "path": f"{node}/data",
-                        "root_key": {"file": "root.key"}, "members": self.members},
+            "cluster": cluster_section(node, self.members, f"{node}/data"),
         }
         (self.home / f"{node}.yml").write_text(json.dumps(config))
 
@@ -92,8 +84,9 @@ class Stage(contextlib.ExitStack):
         config = {"global": {"scrape_interval": "5s", "evaluation_interval": "5s"},
                   "rule_files": [str(RULES)], "scrape_configs": [job]}
         (self.home / "prometheus.yml").write_text(json.dumps(config))
-        self.spawn("prometheus", ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=prometheus",
-                                  f"--web.listen-address=127.0.0.1:{self.ports['prometheus']}"])
+        command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=prometheus",
+                   f"--web.listen-address=127.0.0.1:{self.ports['prometheus']}"]
+        self.processes["prometheus"].spawn(command, PATH=os.environ["PATH"])
 
         def has_scraped() -> bool:
             with contextlib.suppress(OSError, ValueError):
@@ -112,17 +105,11 @@ class Stage(contextlib.ExitStack):
         firing = (alert for alert in self.prometheus("alerts")["alerts"] if alert["state"] == "firing")
         return {alert["labels"]["alertname"]: alert["annotations"]["summary"] for alert in firing}
 
-    def spawn(self, name: str, command: list[str], **variables: str) -> None:
-        with open(self.home / f"{name}.log", "ab") as log:
-            self.processes[name] = subprocess.Popen(command, cwd=self.home, stdout=subprocess.DEVNULL, stderr=log,
-                                                    env={"PATH": os.environ["PATH"], **variables})
-
     def start(self, node: str, program: str, **variables: str) -> None:
-        self.spawn(node, [program, "server", "--config", f"{node}.yml"], **variables)
+        self.processes[node].start_server(program, f"{node}.yml", **variables)
 
     def kill(self, name: str) -> None:
         self.processes[name].kill()
-        self.processes[name].wait()
 
     def stop_all(self) -> None:
         self.is_over.set()

@@ -17,22 +17,10 @@ svg=${3:-}
 [ -n "$jaeger" ] || jaeger=$(bash cluster-tests/rigs/jaeger/build.sh)
 jaeger=$(realpath "$jaeger")
 
-work=$(mktemp -d)
-pids=()
-stop() {
-    [ ${#pids[@]} -eq 0 ] || kill "${pids[@]}" 2>/dev/null || true
-    wait
-    rm -rf "$work"
-}
-trap stop EXIT
+. cluster-tests/rigs/common/workspace.sh
 
 "$jaeger" >"$work/jaeger.log" 2>&1 &
-pids+=($!)
-for attempt in $(seq 300); do
-    curl -sf http://127.0.0.1:16686/api/services >/dev/null && break
-    [ "$attempt" -lt 300 ] || { tail -20 "$work/jaeger.log" >&2; exit 1; }
-    sleep 0.1
-done
+retry 120 curl -sf http://127.0.0.1:16686/api/services
 
 export OTEL_EXPORTER_OTLP_ENDPOINT=http://127.0.0.1:4317 OTEL_METRICS_EXPORTER=none OTEL_TRACES_SAMPLER=parentbased_always_off
 first=$((20000 + $$ % 1000 * 10))
@@ -40,16 +28,9 @@ mkdir "$work/cluster"
 # Create the admin identity as a certificate too, for curl: `kes` can't set the `traceparent` header.
 "$kes" identity new --key "$work/admin.key" --cert "$work/admin.crt" >/dev/null
 "$kes" identity "$work/admin.key" >"$work/cluster/admin-apikey.txt"
+# Let dev-cluster.sh run the nodes, so that one test covers this use of it.
 DEV_CLUSTER_PORT=$first KES=$kes bash scripts/dev-cluster.sh "$work/cluster" >"$work/cluster.log" 2>&1 &
-pids+=($!)
-for attempt in $(seq 600); do
-    [ -f "$work/cluster/admin-apikey.txt" ] &&
-        KES_API_KEY=$(cat "$work/cluster/admin-apikey.txt") SSL_CERT_FILE=$work/cluster/server.crt \
-            "$kes" cluster status -s "https://127.0.0.1:$first" >"$work/status" 2>/dev/null &&
-        grep -q healthy "$work/status" && break
-    [ "$attempt" -lt 600 ] || { cat "$work/cluster.log" >&2; exit 1; }
-    sleep 0.1
-done
+retry 120 grep -q "Three nodes are one cluster" "$work/cluster.log"
 
 export KES_API_KEY SSL_CERT_FILE=$work/cluster/server.crt
 KES_API_KEY=$(cat "$work/cluster/admin-apikey.txt")

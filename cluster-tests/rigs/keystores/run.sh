@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../../.."
 filter=${1:-}
 . cluster-tests/rigs/keystores/servers.sh
 
-step() { printf '\n== %s\n' "$*"; }
+. cluster-tests/rigs/common/checks.sh
 
 # Number of test programs in which FILTER matched no test. It only has to match in one of the two.
 unmatched=0

@@ -20,10 +20,10 @@ mc() { client "$mc" --config-dir "$work/mc" --quiet "$@"; }
 get() { client curl --silent --show-error --fail "http://$store/$1"; }
 start_store() { # [VARIABLE=VALUE]
     start minio "${with_variables[@]}" minio-access/env env "$@" "$minio" server --address "$store" data
-    eventually mc ls store >/dev/null || fail "minio is not ready"
+    retry 120 mc ls store >/dev/null || fail "minio is not ready"
 }
 restart_store() { # [VARIABLE=VALUE]
-    stop minio
+    shut_down minio
     start_store "$@"
 }
 
@@ -32,7 +32,7 @@ objects=()
 write_and_read() { # NAME [KEY]
     local name
     mc pipe ${2:+--enc-kms "store/bucket=$2"} "store/bucket/$1" <<<"$1" >/dev/null
-    prints "arn:aws:kms:${2:-minio-default}\"" mc stat --json "store/bucket/$1"
+    mentions "arn:aws:kms:${2:-minio-default}\"" mc stat --json "store/bucket/$1"
     objects+=("$1")
     for name in "${objects[@]}"; do
         [ "$(mc cat "store/bucket/$name")" = "$name" ] || fail "the object $name can't be read, or has changed"
@@ -45,7 +45,7 @@ load_has_written() { local now && now=$(load_checksum) && [ "$now" != "$1" ]; } 
 wait_for_load() {
     local former
     former=$(load_checksum) || fail "a request to the object store has failed"
-    eventually load_has_written "$former" || fail "load.py writes no objects"
+    retry 120 load_has_written "$former" || fail "load.py writes no objects"
 }
 # No request may fail. Durations are not checked, because other tests run at the same time.
 start_load() { # TITLE
@@ -54,9 +54,9 @@ start_load() { # TITLE
 }
 stop_load() {
     wait_for_load
-    stop load
+    shut_down load
     tail -n 2 load.log
-    prints '"aws:kms"' mc stat --json store/bucket/0
+    mentions '"aws:kms"' mc stat --json store/bucket/0
 }
 
 create_cluster() {
@@ -76,7 +76,7 @@ restart_nodes() { # N...
             restart_store
             start_load "restarts of the remaining nodes"
         fi
-        stop "node$node"
+        shut_down "node$node"
         wait_for_load
         start_nodes "$node"
     done
@@ -143,7 +143,7 @@ client "$kes" init --from kept/kes-cluster >/dev/null
 start_nodes 1 2 3 4
 former_admin() { client "${with_variables[@]}" kept/kes-cluster/admin.env "$kes" "$@"; }
 former_admin cluster snapshot restore snapshot
-for node in 1 2 3 4; do eventually prints archive former_admin key ls --server "$(address "$node")"; done
+for node in 1 2 3 4; do retry 120 mentions archive former_admin key ls --server "$(address "$node")"; done
 former_admin cluster save-id kes-cluster >/dev/null
 write_and_read after-restore
 restart_store

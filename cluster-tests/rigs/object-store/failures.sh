@@ -19,13 +19,10 @@ reads() { # WHEN
     echo "$1: read"
 }
 reads "three nodes"
-kill -9 "$(sed -n 's/^ *kill -9 //p' "$work/cluster.log")" # the command that dev-cluster.sh prints
+kill_node 1
 reads "one node is dead"
 stop "$store"
-stop "$cluster"
-cluster=''
-for node in 1 2 3; do start_node "$node"; done
-until_ready 1 2 3
+start_cluster
 start_store
 reads "after a restart of everything"
 
@@ -35,16 +32,15 @@ under_load() { # WHAT COMMAND...
     # No operation may fail or take more than 3 s.
     python3 cluster-tests/rigs/object-store/load.py "$bucket" 0 3 "$1" >"$work/load" 2>&1 &
     load=$!
-    until_so "clients put and get" grep -q . "$work/load"
+    retry 120 grep -q . "$work/load"
     "${@:2}"
     kill "$load"
     wait "$load" || promises=broken
-    load=''
     cat "$work/load"
 }
 requests() { # N
     # Only the first line is needed. Ignore the error: kes fails when it writes to the closed pipe.
-    { KES_SERVER=$(server "$1") "$kes" metric --rate 100ms 2>/dev/null || true; } |
+    { KES_SERVER=$(node_url "$1") "$kes" metric --rate 100ms 2>/dev/null || true; } |
         sed -n 's/.*request_success":\([0-9]*\).*/\1/p;q'
 }
 find_used() { # sets `used` to a node that the object store calls (after a failure, it calls several)
@@ -88,7 +84,7 @@ kill_unused() {
     local node
     find_used
     for node in 1 2 3; do
-        [ "$node" = "$used" ] || { kill -9 "${nodes[$node]}"; wait "${nodes[$node]}" 2>/dev/null || true; }
+        [ "$node" = "$used" ] || kill_node "$node"
     done
     sleep 8
 }
@@ -104,6 +100,6 @@ until_ready "$used"
 # nodes, so the next step would kill a node in use, which can fail requests (see connect/object-stores.md).
 stop "$store"
 start_store
-until_so "the bucket is public" curl --fail "http://127.0.0.1:$((first + 5))/bucket/hello"
+retry 120 curl --fail "http://127.0.0.1:$((first + 5))/bucket/hello"
 under_load "all nodes but one that the store asks are killed" kill_unused
 [ "$promises" = kept ] || { echo "operations failed, or took longer than they may" >&2; exit 1; }

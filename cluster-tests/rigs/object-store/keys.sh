@@ -7,8 +7,6 @@ cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/object-store/setup.sh
 
 default='minio-default'
-step() { printf '\n== %s\n' "$*"; }
-fail() { echo "$*" >&2; exit 1; }
 restart_store() {
     stop "$store"
     start_store
@@ -25,7 +23,7 @@ reads() { # WHEN OBJECT...
 # Prints an HMAC made with the default key. The object store derives its root credentials from such an HMAC.
 hmac() {
     curl --silent --show-error --fail --cacert "$SSL_CERT_FILE" --cert "$work/client.crt" --key "$work/client.key" \
-        -X PUT -d '{"message":"cm9vdA=="}' "$(server 1)/v1/key/hmac/$default"
+        -X PUT -d '{"message":"cm9vdA=="}' "$(node_url 1)/v1/key/hmac/$default"
 }
 has_users() { # needs a timeout: the object store never responds while it can't read its users
     timeout 10 "$mc" --config-dir "$work/mc" admin user list kes 2>/dev/null | grep -q user
@@ -58,7 +56,7 @@ keyrotate:
     key: $default
 EOF
 mc batch start kes "$work/job.yml"
-until_so "the job is done" is_rekeyed
+retry 120 is_rekeyed
 reads "after the job" before after
 restart_store
 reads "after the job and a restart of the store" before after

@@ -8,9 +8,8 @@ cd "$(dirname "$0")/../../.."
 bao=$(realpath "$4") keys=${5:-10000}
 
 export BAO_ADDR=http://127.0.0.1:$((first + 6)) BAO_TOKEN=root
-"$bao" server -dev -dev-no-store-token -dev-root-token-id=root -dev-listen-address="${BAO_ADDR#http://}" >"$work/bao.log" 2>&1 &
-nodes[4]=$!
-until_so "OpenBao is up" "$bao" secrets enable -path=kv -version=2 kv
+start_openbao "$bao" $((first + 6))
+"$bao" secrets enable -path=kv -version=2 kv
 "$bao" auth enable approle
 sed -n '/^```hcl/,/^```/{/^path "kv/p}' src/docs/deploy/keystores.md | "$bao" policy write kes -
 "$bao" write auth/approle/role/kes token_policies=kes token_ttl=20m
@@ -24,14 +23,7 @@ keystore="keystore:
       secret: $("$bao" write -f -field=secret_id auth/approle/role/kes/secret-id)
 "
 
-# Start the nodes from this script, which then knows where to send signals.
-stop "$cluster"
-cluster=''
-for node in 1 2 3; do
-    cp "$work/nodes/node$node.yml" "$work/nodes/plain$node.yml"
-    start_node "$node"
-done
-until_ready 1 2 3
+for node in 1 2 3; do cp "$work/nodes/node$node.yml" "$work/nodes/plain$node.yml"; done
 seq -f 'minio-%.0f' 0 $((keys - 1)) | xargs -P 8 -n 100 "$kes" key create
 start_store
 mc mb kes/bucket
@@ -45,33 +37,32 @@ configure() { # TEXT: appends it to the original configuration of each node, whi
         before=$(reloads "$node")
         { cat "$work/nodes/plain$node.yml"; printf '%s' "$1"; } >"$work/nodes/node$node.yml"
         kill -HUP "${nodes[$node]}"
-        until_so "node$node has reloaded" has_reloaded "$node" "$before"
+        retry 120 has_reloaded "$node" "$before"
     done
 }
-step() { "$kes" cluster status --json | python3 -c 'import json, sys; print(json.load(sys.stdin).get("migration", {}).get("step"))'; }
+migration_step() { "$kes" cluster status --json | python3 -c 'import json, sys; print(json.load(sys.stdin).get("migration", {}).get("step"))'; }
 migrate() { # DIRECTION TEXT: TEXT is the configuration afterwards
     local began=$SECONDS
     configure "  migrate: true"$'\n'"$keystore"
     "$kes" cluster migrate "$1"
-    until [ "$(step)" = complete ]; do
+    until [ "$(migration_step)" = complete ]; do
         [ $((SECONDS - began)) -lt 1200 ] || { echo "$1 does not complete" >&2; exit 1; }
         sleep 1
     done
     # With many keys, the command returns before the comparison has ended.
-    "$kes" cluster migrate cut-over || until_so "the cut-over" is_over
+    "$kes" cluster migrate cut-over || retry 300 is_over
     configure "$2"
     echo "$1: $("$kes" key ls | wc -l) keys in $((SECONDS - began)) s"
 }
-is_over() { sleep 0.4 && [ "$(step)" = None ]; }
+is_over() { [ "$(migration_step)" = None ]; }
 
 LOAD_KEYS=$keys python3 cluster-tests/rigs/object-store/load.py "http://127.0.0.1:$((first + 5))/bucket" 0 15 "both migrations" >"$work/load" 2>&1 &
 load=$!
-until_so "clients put and get" grep -q . "$work/load"
+retry 120 grep -q . "$work/load"
 migrate to-keystore "$keystore"
 migrate into-cluster ""
 kill "$load"
 failed=0
 wait "$load" || failed=1
-load=''
 cat "$work/load"
 exit "$failed"

@@ -5,15 +5,11 @@ set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --loopback bash "$0" "$@"
 cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/common/manual-blocks.sh
-. cluster-tests/rigs/common/checks.sh
 manual=$PWD/src/docs/deploy/cluster.md section='Decrypt without a quorum'
 DEV_CLUSTER_CONFIG="$(commands "$manual" "$section" yaml | sed 1d)
 "
 export DEV_CLUSTER_CONFIG
 . cluster-tests/rigs/object-store/setup.sh
-stop "$cluster"
-for node in 1 2 3; do start_node "$node"; done
-until_ready 1 2 3
 
 step "objects are written with three keys"
 "$kes" key create minio-other minio-disabled
@@ -33,7 +29,7 @@ step "everything is killed, and one node returns"
 kill -9 "$store" "${nodes[@]}"
 wait "$store" "${nodes[@]}" 2>/dev/null || true
 start_node 2
-eventually prints 'decrypt only' "$kes" status --server "$(server 2)"
+retry 120 mentions 'decrypt only' "$kes" status --server "$(node_url 2)"
 start_store
 for name in {default,other}-{1..20}; do
     [ "$(mc cat "kes/bucket/$name")" = "$name" ] || fail "$name is not what it was"
@@ -41,7 +37,7 @@ done
 curl --silent --show-error --fail "http://127.0.0.1:$((first + 5))/minio/health/ready"
 mc pipe kes/bucket/during-the-outage <<<new >/dev/null
 for name in minio-disabled unknown; do
-    prints 'no quorum and only decrypts' "$kes" key decrypt --server "$(server 2)" "$name" "$ciphertext"
+    mentions 'no quorum and only decrypts' "$kes" key decrypt --server "$(node_url 2)" "$name" "$ciphertext"
 done
 
 step "the other nodes return"

@@ -5,14 +5,11 @@ set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] || exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --loopback bash "$0" "$@"
 cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/common/manual-blocks.sh
-. cluster-tests/rigs/common/checks.sh
 manual=$PWD/src/docs/deploy/two-sites.md
 . cluster-tests/rigs/object-store/setup.sh
-link='' writer='' rejoin=''
-trap 'kill -9 $link 2>/dev/null || true; stop $writer $rejoin $load $store $cluster "${nodes[@]}"; rm -rf "$work"' EXIT
 
 port() { echo $((first + 10 * ($1 - 1) + $2)); } # NODE 1: the port for other nodes; NODE 2: the same port behind the link
-servers() { for node in "$@"; do server "$node"; done | paste -sd,; }
+servers() { for node in "$@"; do node_url "$node"; done | paste -sd,; }
 voters_are() { [ "$("$kes" cluster status --json | jq -r '[.members[] | select(.voter).name] | sort | join(" ")')" = "$*" ]; }
 # Replaces the shell with the command of a section of the manual that has PATTERN.
 follow() { # SECTION PATTERN [SED_SCRIPT] [FLAG...]
@@ -29,12 +26,11 @@ start_link() {
 start_load() { # WHAT
     python3 cluster-tests/rigs/object-store/load.py "http://127.0.0.1:$((first + 5))/bucket" 0 20 "$1" >"$work/load" 2>&1 &
     load=$!
-    until_so "clients put and get" grep -q . "$work/load"
+    retry 120 grep -q . "$work/load"
 }
 end_load() {
     kill "$load"
     wait "$load" || { cat "$work/load" && fail "a request of the object store has failed"; }
-    load=''
     cat "$work/load"
 }
 # Creates a key, and saves a data key of it.
@@ -51,7 +47,7 @@ all_keys_decrypt() {
 
 step "a second site is added"
 id=$("$kes" cluster status --json | jq -r .cluster_id)
-stop "$cluster"
+stop_cluster
 for node in {4..6}; do
     sed "s/name: node1/name: node$node/; s/data1/data$node/; /^  members:/,\$d; s/:$(port 1 0)/:$(port "$node" 0)/
         s/address: \(.*\):$(port 1 1)/address: \1:$(port "$node" 1)\n  advertise: \1:$(port "$node" 1)/" \
@@ -69,7 +65,7 @@ for node in {1..6}; do
 done
 until_ready 1 2 3
 for node in {4..6}; do
-    until_so "node$node runs" "$kes" cluster status --server "$(server "$node")"
+    retry 120 "$kes" cluster status --server "$(node_url "$node")"
     (follow 'Add a second site' ' join ' "s/node4 .*/node$node 127.0.0.1:$(port "$node" 1)/")
 done
 until_ready 4 5 6
@@ -77,8 +73,8 @@ MINIO_KMS_KES_ENDPOINT=$(servers {1..6}) start_store
 "$kes" cluster essential-key add minio-default
 mc mb kes/bucket
 mc anonymous set public kes/bucket
-eventually prints 'east: node1, node2, node3$' "$kes" cluster status --server "$(server 1)"
-eventually prints 'west: node4, node5, node6; up to date' "$kes" cluster status
+retry 120 mentions 'east: node1, node2, node3$' "$kes" cluster status --server "$(node_url 1)"
+retry 120 mentions 'west: node4, node5, node6; up to date' "$kes" cluster status
 
 step "planned switches"
 start_load "the sites are switched, also with a command that is killed after each step"
@@ -112,10 +108,10 @@ MINIO_KMS_KES_ENDPOINT=$(servers 4 5 6) start_store
 start_load "the second site takes over"
 kill -STOP "$link"
 create lost
-eventually prints 'west: .* behind' "$kes" cluster status
+retry 120 mentions 'west: .* behind' "$kes" cluster status
 kill -9 "${nodes[@]:1:3}"
 KES_SERVER=$(servers 4 5 6)
-eventually prints 'complete as of' "$kes" cluster status
+retry 120 mentions 'complete as of' "$kes" cluster status
 began=$SECONDS
 # The log of each node is equally new, because no change was in flight when the link was cut.
 stop "${nodes[4]}"
@@ -124,9 +120,9 @@ start_node 4
 until_ready 4 5 6
 echo "the second site has a leader $((SECONDS - began)) s after the takeover began"
 [ $((SECONDS - began)) -lt 30 ] || fail "that is too late"
-prints 'taken over' decrypt lost
-prints 'taken over' "$kes" key create lost
-eventually voters_are node4 node5 node6
+mentions 'taken over' decrypt lost
+mentions 'taken over' "$kes" key create lost
+retry 120 voters_are node4 node5 node6
 end_load
 
 step "the first site returns"
@@ -135,7 +131,7 @@ start_link
 for node in 1 2 3; do
     (follow 'The first site returns' ' rejoin ' "s|/etc/kes/config.yml|node$node.yml|" --yes) >"$work/rejoin.log" 2>&1 &
     rejoin=$!
-    until_so "node$node may start" grep -q "Start node$node" "$work/rejoin.log"
+    retry 120 grep -q "Start node$node" "$work/rejoin.log"
     start_node "$node"
     wait "$rejoin" || fail "$(cat "$work/rejoin.log")"
     cat "$work/rejoin.log"

@@ -9,19 +9,12 @@ cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/openapi/install.sh
 [ -n "${KES_ISOLATED:-}" ] || exec scripts/testing/isolate.sh --loopback --caches cluster-tests/rigs/openapi/check.sh "$kes"
 . cluster-tests/rigs/common/manual-blocks.sh
+. cluster-tests/rigs/common/workspace.sh
 
-checkout=$PWD page=$PWD/src/docs/use/applications.md work=$(mktemp -d) server=''
+page=$PWD/src/docs/use/applications.md
 export GNUPGHOME=$work PATH=$work/bin:$api_tools/bin:$PATH
 unset MINIO_KES_SERVER MINIO_KES_API_KEY
-clean_up() {
-    # shellcheck disable=SC2181 # This is the exit code of the script.
-    [ $? = 0 ] || tail -n 15 "$work/server.log" >&2 || true
-    [ -z "$server" ] || { kill "$server" && wait "$server"; } || true
-    gpgconf --kill gpg-agent || true
-    rm -rf "$work"
-}
-trap clean_up EXIT
-fail() { echo "FAILED: $*" >&2 && exit 1; }
+release_files() { gpgconf --kill gpg-agent; }
 cd "$work"
 mkdir bin
 ln -s "$kes" bin/kes
@@ -41,7 +34,6 @@ openapi-python-client generate --fail-on-warning --path "$checkout/proto/openapi
 port=$((20000 + $$ % 1000 * 10))
 kes init --port "$port" >/dev/null
 kes server --config kes-cluster/node1/config.yml >server.log 2>&1 &
-server=$!
 # shellcheck source=/dev/null
 . kes-cluster/admin.env
 kes status --wait >/dev/null

@@ -4,19 +4,10 @@
 set -euo pipefail
 cd /release
 
-step() { printf '\n-- %s\n' "$*"; }
-fail() { echo "$*" >&2; journalctl --no-pager -n 30 -u kes; exit 1; }
-
 # shellcheck source=cluster-tests/rigs/packages/follow-manual.sh
 . ./follow-manual.sh
 
-ready() {
-    for _ in $(seq 100); do
-        kes status --check ready && return
-        sleep 0.1
-    done
-    fail "the server is not ready"
-}
+ready() { retry 10 kes status --check ready; }
 
 # Installs the package with the function `install`, and checks the first start, the sandbox, restart and upgrade.
 check() {

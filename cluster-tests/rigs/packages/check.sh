@@ -8,8 +8,7 @@ dist=$(realpath "$1")
 here=cluster-tests/rigs/packages
 . cluster-tests/rigs/packages/debian.sh
 
-step() { printf '\n== %s (after %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
-fail() { echo "$*" >&2; exit 1; }
+. cluster-tests/rigs/common/checks.sh
 
 work=$(mktemp -d)
 # Use --one-file-system, because debootstrap may leave this machine's devices mounted below $work.

@@ -5,7 +5,7 @@
 create_debian() { # ROOT PACKAGES
     debootstrap --variant=minbase --include="systemd-sysv,dbus,$2" stable "$1" >"$1.log" || { tail "$1.log" >&2; return 1; }
     mkdir "$1/release"
-    cp cluster-tests/rigs/packages/follow-manual.sh cluster-tests/rigs/common/manual-blocks.sh "$1/release"
+    cp cluster-tests/rigs/packages/follow-manual.sh cluster-tests/rigs/common/{checks,manual-blocks}.sh "$1/release"
 }
 
 # Boots the system, runs COMMAND as a service, and prints its output.

@@ -16,3 +16,6 @@ chmod +x /usr/local/bin/sudo
 
 # shellcheck source=cluster-tests/rigs/common/manual-blocks.sh
 . /release/manual-blocks.sh
+# shellcheck source=cluster-tests/rigs/common/checks.sh
+. /release/checks.sh
+trap '[ $? = 0 ] || journalctl --no-pager -n 60 -u bao -u "kes*"' EXIT

@@ -6,16 +6,6 @@ cd /release
 # shellcheck source=cluster-tests/rigs/packages/follow-manual.sh
 . ./follow-manual.sh
 
-step() { printf '\n-- %s\n' "$*"; }
-fail() { echo "$*" >&2; journalctl --no-pager -n 60 -u bao -u 'kes*'; exit 1; }
-retry() { # SECONDS COMMAND...
-    local end=$((SECONDS + $1))
-    until "${@:2}" >/dev/null 2>&1; do
-        [ "$SECONDS" -lt "$end" ] || fail "not within $1 s: ${*:2}"
-        sleep 0.1
-    done
-}
-
 # Client port of each service that needs OpenBao: a single server, a cluster in front of it, and a node that it unseals.
 declare -A ports=([kes-single]=7001 [kes-node1]=7011 [kes-node2]=7012 [kes-node3]=7013 [kes-unsealed]=7021)
 at() { KES_SERVER=https://127.0.0.1:$1 kes "${@:2}" --insecure; }

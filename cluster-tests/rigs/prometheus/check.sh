@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
-step() { printf '\n== %s\n' "$*"; }
+. cluster-tests/rigs/common/checks.sh
 need() { command -v "$1" >/dev/null 2>&1; }
 
 if [ -z "${KES_ISOLATED:-}" ]; then

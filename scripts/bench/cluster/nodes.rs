@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use keswick_base::secret::SecretString;
 use keswick_crypto::at_rest::RootKey;
+use keswick_test_services::cluster_config;
+use keswick_test_services::ports::free_port;
 use serde_json::Value;
 
 use crate::Failure;
@@ -46,13 +48,8 @@ impl Nodes {
         write("server.crt", &credentials.server_certificate_pem())?;
         write("server.key", credentials.server_key_pem().expose())?;
         write("root.key", RootKey::generate()?.to_text().expose())?;
-        let mut members = String::new();
-        let mut cluster_addresses = Vec::new();
-        for index in 0..COUNT {
-            let address = free_address();
-            members += &format!("    node{index}: {address}\n");
-            cluster_addresses.push(address);
-        }
+        let ports = [(); COUNT].map(|()| free_port());
+        let members = cluster_config::members(0, &ports);
         let mut nodes = Self {
             targets: Vec::new(),
             admin_key: credentials.admin_key(),
@@ -60,19 +57,24 @@ impl Nodes {
             directory: directory.to_owned(),
             kes: kes.to_owned(),
         };
-        for (index, cluster_address) in cluster_addresses.iter().enumerate() {
+        for (index, port) in ports.into_iter().enumerate() {
             let target = Target::new(free_address(), &credentials)?;
             let (address, admin) = (target.address, credentials.admin_identity());
-            let path = directory.display();
+            let path = directory.to_string_lossy();
+            let cluster = cluster_config::section(
+                &format!("node{index}"),
+                port,
+                &path,
+                &format!("data{index}"),
+                &members,
+            );
             let more = sections(index);
             // Set `keep_deleted: 0s`, because removed keys would accumulate and hide any other growth.
             let config = format!(
                 "version: v1\naddress: {address}\nadmin:\n  identity: {admin}\n\
                  tls:\n  key: {path}/server.key\n  cert: {path}/server.crt\n\
                  log:\n  error: on\n  audit: off\n\
-                 cluster:\n  name: node{index}\n  address: {cluster_address}\n  \
-                 path: {path}/data{index}\n  root_key:\n    file: {path}/root.key\n  \
-                 keep_deleted: 0s\n  members:\n{members}{more}"
+                 {cluster}  keep_deleted: 0s\n{more}"
             );
             write(&format!("node{index}.yml"), &config)?;
             nodes.targets.push(target);

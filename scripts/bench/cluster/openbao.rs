@@ -16,7 +16,7 @@ use super::openbao_nodes::OpenBao;
 use super::transit;
 use crate::client::Target;
 use crate::operation::{EncodedRequest, Operation, OperationPayloads};
-use crate::process::Server;
+use crate::process::Pid;
 use crate::round::RequestSlots;
 use crate::shape::Shape;
 use crate::{Failure, ProgramPaths};
@@ -66,7 +66,7 @@ pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), 
     floor::measure(directory.path())?;
     let transit = |_| "transit:\n  enabled: true\n".to_owned();
     let ours = Nodes::start(directory.path(), &programs.kes, transit).await?;
-    let theirs = OpenBao::start(directory.path(), &args.openbao).await?;
+    let theirs = OpenBao::start(directory.path(), &args.openbao)?;
     let mut clusters = vec![
         ("Keswick", Cluster::Ours(ours)),
         ("OpenBao", Cluster::OpenBao(theirs)),
@@ -134,13 +134,13 @@ impl Cluster {
         length: Duration,
         results: &mut ClusterResults,
     ) -> Result<(), Failure> {
-        let server = self.server(self.leader().await?)?;
-        let mut slots = RequestSlots::open(SHAPE, server).await?;
+        let leader = self.leader().await?;
+        let mut slots = RequestSlots::open(SHAPE, &self.targets()[leader]).await?;
         for (request, figure) in [
             (&requests.kes, Figure::DecryptCpu),
             (&requests.transit, Figure::TransitCpu),
         ] {
-            let round = slots.run(request, server.pid(), length).await?;
+            let round = slots.run(request, self.pid(leader)?, length).await?;
             results.record(figure, round.cpu_microseconds);
         }
         Ok(())
@@ -183,20 +183,22 @@ impl Cluster {
     async fn leader(&self) -> Result<usize, Failure> {
         match self {
             Self::Ours(nodes) => nodes.until_healthy().await,
-            Self::OpenBao(nodes) => nodes.leader().await,
+            Self::OpenBao(nodes) => Ok(nodes.leader()),
         }
     }
 
-    fn server(&self, index: usize) -> Result<&Server, Failure> {
+    fn pid(&self, index: usize) -> Result<Pid, Failure> {
         match self {
-            Self::Ours(nodes) => nodes.server(index),
-            Self::OpenBao(nodes) => nodes.server(index),
+            Self::Ours(nodes) => Ok(nodes.server(index)?.pid()),
+            Self::OpenBao(nodes) => Ok(Pid(nodes.servers[index]
+                .process_id()
+                .ok_or("a node of OpenBao is down")?)),
         }
     }
 
     /// Returns the total CPU time of all nodes, in µs.
     fn cpu(&self) -> Result<u64, Failure> {
-        let times = (0..COUNT).map(|index| self.server(index)?.pid().cpu_microseconds());
+        let times = (0..COUNT).map(|index| self.pid(index)?.cpu_microseconds());
         times.sum()
     }
 
@@ -216,14 +218,14 @@ impl Cluster {
         tokio::time::sleep(STEADY_LOAD_DURATION).await;
         match self {
             Self::Ours(nodes) => nodes.take(leader)?.kill(),
-            Self::OpenBao(nodes) => nodes.kill(leader),
+            Self::OpenBao(nodes) => nodes.servers[leader].kill(),
         }
         let seen = until_resumed(&mut writes, Instant::now()).await?;
         stop.store(true, Ordering::Relaxed);
         writer.await?;
         match self {
             Self::Ours(nodes) => nodes.restart(leader).await.map(drop)?,
-            Self::OpenBao(nodes) => nodes.restart(leader).await?,
+            Self::OpenBao(nodes) => nodes.restart(leader),
         }
         Ok(longest_gap(&seen))
     }

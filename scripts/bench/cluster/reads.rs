@@ -38,7 +38,7 @@ pub(super) async fn compare(
 ) -> Result<(), Failure> {
     let mut lanes = Vec::new();
     for (_, index, _) in loads {
-        lanes.push(RequestSlots::open(SHAPE, nodes.server(index)?).await?);
+        lanes.push(RequestSlots::open(SHAPE, &nodes.server(index)?.target).await?);
     }
     let mut measured: [Vec<Round>; 2] = [Vec::new(), Vec::new()];
     for number in 0..rounds as usize {

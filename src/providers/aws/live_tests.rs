@@ -15,12 +15,12 @@ use keswick_http_client::{ClientSettings, HttpClient, Request};
 use keswick_keystore::KeyStore;
 use keswick_keystore::testing::contract::{self, AcceptedValues};
 use keswick_keystore::wrapping::WrappingKey as _;
+use keswick_test_services::ports::free_port;
 use reqwest::Url;
 use serde_json::{Value, json};
 
 use super::api::JSON;
 use super::{AwsSettings, AwsStore, AwsWrappingKey, StaticCredentials, StoreError};
-use crate::test_port::free_port;
 
 const MOTO_TIMEOUT: Duration = Duration::from_secs(60);
 

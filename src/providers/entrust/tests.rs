@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
-use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
 use keswick_keystore::testing::fault_checks::{self, name};
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, Fault};
@@ -12,22 +11,10 @@ use serde_json::json;
 
 use super::test_service::{FakeKeyControl, error_response};
 use super::{EntrustConfig, EntrustStore};
+use crate::common_tests::common_tests;
 use crate::compatibility_tests;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeps_the_contract() {
-    let values = AcceptedValues {
-        large: contract::LARGE,
-        text_only: false,
-    };
-    contract::check_remote(
-        values,
-        AcceptedNames::All,
-        FakeKeyControl::start,
-        async |control| control.open().await,
-    )
-    .await;
-}
+common_tests!("entrust", EntrustStore, FakeKeyControl, text_only: false);
 
 #[tokio::test]
 async fn stored_values_match_minio_kes() {
@@ -55,14 +42,6 @@ async fn faults_are_classified_correctly() {
         FakeResponse::json(200, &json!({ "secret_data": "!", "secrets": null })),
     ];
     fault_checks::check(&control.server, &odd, async || control.open().await).await;
-}
-
-#[tokio::test]
-async fn a_stopped_server_is_unreachable() {
-    let control = FakeKeyControl::start();
-    let store = control.open().await;
-    drop(control);
-    fault_checks::check_unreachable(&store, "entrust: ").await;
 }
 
 #[tokio::test]
@@ -222,19 +201,4 @@ async fn a_retried_delete_succeeds_but_a_second_delete_is_not_found() {
     store.delete(name("key")).await.expect("deleted");
     let again = store.delete(name("key")).await;
     assert!(matches!(again, Err(StoreError::NotFound)));
-}
-
-#[tokio::test]
-async fn the_server_certificate_is_verified() {
-    let any = FakeKeyControl::start();
-    fault_checks::check_ca_verification(async |endpoint, ca| {
-        let config = EntrustConfig {
-            endpoint,
-            ca,
-            ..any.config()
-        };
-        let opened = EntrustStore::open(config).await;
-        opened.err().expect("an error").to_string()
-    })
-    .await;
 }

@@ -2,7 +2,6 @@
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
-use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
 use keswick_keystore::testing::fault_checks::{self, name};
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
@@ -10,22 +9,10 @@ use serde_json::json;
 
 use super::test_service::{API_KEY, FakeSdkms, error_response};
 use super::{FortanixConfig, FortanixStore};
+use crate::common_tests::common_tests;
 use crate::compatibility_tests;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeps_the_contract() {
-    let values = AcceptedValues {
-        large: contract::LARGE,
-        text_only: false,
-    };
-    contract::check_remote(
-        values,
-        AcceptedNames::All,
-        FakeSdkms::start,
-        async |sdkms| sdkms.open().await,
-    )
-    .await;
-}
+common_tests!("fortanix", FortanixStore, FakeSdkms, text_only: false);
 
 #[tokio::test]
 async fn stored_values_match_minio_kes() {
@@ -81,14 +68,6 @@ async fn faults_are_classified_correctly() {
         error_response(403, "forbidden"),
     ];
     fault_checks::check(&sdkms.server, &odd, async || sdkms.open().await).await;
-}
-
-#[tokio::test]
-async fn a_stopped_server_is_unreachable() {
-    let sdkms = FakeSdkms::start();
-    let store = sdkms.open().await;
-    drop(sdkms);
-    fault_checks::check_unreachable(&store, "fortanix: ").await;
 }
 
 #[tokio::test]
@@ -215,19 +194,4 @@ async fn a_rejected_api_key_is_an_error_and_not_a_missing_key() {
         fault_checks::get(&store, "key").await.expect("a value"),
         "value"
     );
-}
-
-#[tokio::test]
-async fn the_server_certificate_is_verified() {
-    let any = FakeSdkms::start();
-    fault_checks::check_ca_verification(async |endpoint, ca| {
-        let config = FortanixConfig {
-            endpoint,
-            ca,
-            ..any.config()
-        };
-        let opened = FortanixStore::open(config).await;
-        opened.err().expect("an error").to_string()
-    })
-    .await;
 }

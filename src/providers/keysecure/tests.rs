@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use keswick_base::secret::SecretString;
-use keswick_keystore::testing::contract::{self, AcceptedNames, AcceptedValues};
 use keswick_keystore::testing::fault_checks::{self, name};
 use keswick_keystore::{KeyStore, StoreError};
 use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
@@ -11,22 +10,10 @@ use serde_json::json;
 
 use super::test_service::{FakeManager, REFRESH_TOKEN, error_response};
 use super::{KeySecureConfig, KeySecureStore};
+use crate::common_tests::common_tests;
 use crate::compatibility_tests;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeps_the_contract() {
-    let values = AcceptedValues {
-        large: contract::LARGE,
-        text_only: true,
-    };
-    contract::check_remote(
-        values,
-        AcceptedNames::All,
-        FakeManager::start,
-        async |manager| manager.open().await,
-    )
-    .await;
-}
+common_tests!("keysecure", KeySecureStore, FakeManager, text_only: true);
 
 #[tokio::test]
 async fn stored_values_match_minio_kes() {
@@ -91,14 +78,6 @@ async fn null_is_an_empty_listing_only_without_secrets() {
         let listed = store.list("", None, 10).await;
         assert_eq!(listed.ok().map(|page| page.names.len()), expected);
     }
-}
-
-#[tokio::test]
-async fn a_stopped_server_is_unreachable() {
-    let manager = FakeManager::start();
-    let store = manager.open().await;
-    drop(manager);
-    fault_checks::check_unreachable(&store, "keysecure: ").await;
 }
 
 #[tokio::test]
@@ -217,19 +196,4 @@ async fn timed_short_lived_tokens_are_replaced_before_they_expire() {
     }
     let log_ins = manager.state().log_ins.len();
     assert!((3..10).contains(&log_ins), "{log_ins} log-ins");
-}
-
-#[tokio::test]
-async fn the_server_certificate_is_verified() {
-    let any = FakeManager::start();
-    fault_checks::check_ca_verification(async |endpoint, ca| {
-        let config = KeySecureConfig {
-            endpoint,
-            ca,
-            ..any.config()
-        };
-        let opened = KeySecureStore::open(config).await;
-        opened.err().expect("an error").to_string()
-    })
-    .await;
 }

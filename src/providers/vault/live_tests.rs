@@ -8,26 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use http::Method;
 use keswick_base::name::KeyName;
 use keswick_base::secret::{SecretBytes, SecretString};
 use keswick_crypto::key_version::KeyVersion;
-use keswick_http_client::{Roots, TlsOptions};
 use keswick_keystore::KeyStore;
 use keswick_keystore::testing::contract::{self, AcceptedValues};
 use keswick_test_services::pki::TempCertificateDirectory;
 use keswick_test_services::server::{FakeResponse, FakeServer};
+use keswick_test_services::wait::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
 use super::config::{KubernetesTokenSource, VaultAuthMethod, VaultTransit};
 use super::{StoreError, VaultStore};
-use crate::test_port::free_port;
-use bao::{Bao, POLICY, WAIT_TIMEOUT};
-
-/// Returns the path of the OpenBao executable.
-fn program() -> String {
-    std::env::var("KES_TEST_OPENBAO").expect("the path of OpenBao in KES_TEST_OPENBAO")
-}
+use bao::{Bao, POLICY};
 
 fn transit() -> Option<VaultTransit> {
     Some(VaultTransit {
@@ -52,7 +45,7 @@ async fn get(store: &VaultStore, key: &str) -> Result<String, StoreError> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn keeps_the_contract() {
-    let bao = Bao::start().await;
+    let bao = Bao::start();
     let values = AcceptedValues {
         large: contract::LARGE,
         text_only: true,
@@ -60,7 +53,7 @@ async fn keeps_the_contract() {
     let folders = AtomicUsize::new(0);
     for (version, transit) in [("v1", None), ("v2", None), ("v2", transit())] {
         contract::check_with(values, async || {
-            let mut config = bao.config(version, bao.app_role("kes").await);
+            let mut config = bao.config(version, bao.login_for("kes"));
             config.prefix = format!("folder/{}", folders.fetch_add(1, Ordering::SeqCst));
             config.transit = transit.as_ref().map(|transit| VaultTransit {
                 engine: transit.engine.clone(),
@@ -75,7 +68,7 @@ async fn keeps_the_contract() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn only_one_of_two_processes_creates_a_key() {
-    let bao = Bao::start().await;
+    let bao = Bao::start();
     let stores = [
         Arc::new(bao.open("v2").await),
         Arc::new(bao.open("v2").await),
@@ -114,7 +107,7 @@ async fn only_one_of_two_processes_creates_a_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn stored_keys_are_interchangeable_with_minio_kes() {
-    let bao = Bao::start().await;
+    let bao = Bao::start();
     let vectors = include_str!("../../crypto/testdata/stored_keys.json");
     let vectors: Vec<Value> = serde_json::from_str(vectors).expect("vectors");
     let mut read = 0;
@@ -131,7 +124,7 @@ async fn stored_keys_are_interchangeable_with_minio_kes() {
                 "v1" => json!({ &key: text }),
                 _ => json!({ "data": { &key: text } }),
             };
-            bao.put(&format!("{path}/{key}"), entry).await;
+            bao.put(&format!("{path}/{key}"), &entry);
             let found = store.get(name(&key)).await.expect("a value");
             assert!(found.expose() == text.as_bytes(), "{key}");
             let is_valid = vector["ok"] == true;
@@ -147,9 +140,7 @@ async fn stored_keys_are_interchangeable_with_minio_kes() {
                 .create(name(&own), value(&text))
                 .await
                 .expect("created");
-            let raw = bao
-                .call_as_root(Method::GET, &format!("{path}/{own}"), json!(null))
-                .await;
+            let raw = bao.root_request("GET", &format!("{path}/{own}"), &json!(null));
             let fields = if version == "v1" {
                 &raw["data"]
             } else {
@@ -164,22 +155,20 @@ async fn stored_keys_are_interchangeable_with_minio_kes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn wrapped_keys_outlive_a_rotation() {
-    let bao = Bao::start().await;
-    let mut config = bao.config("v2", bao.app_role("kes").await);
+    let bao = Bao::start();
+    let mut config = bao.config("v2", bao.login_for("kes"));
     config.transit = transit();
     let store = VaultStore::open(config).await.expect("open");
     store
         .create(name("old"), value("value-1"))
         .await
         .expect("created");
-    bao.put("transit/keys/wrap/rotate", json!({})).await;
+    bao.put("transit/keys/wrap/rotate", &json!({}));
     store
         .create(name("new"), value("value-2"))
         .await
         .expect("created");
-    let raw = bao
-        .call_as_root(Method::GET, "kv2/data/new", json!(null))
-        .await;
+    let raw = bao.root_request("GET", "kv2/data/new", &json!(null));
     let wrapped = raw["data"]["data"]["new"].as_str().expect("a text");
     assert!(wrapped.starts_with("vault:v2:"), "{wrapped}");
     assert_eq!(get(&store, "old").await.expect("a value"), "value-1");
@@ -189,32 +178,29 @@ async fn wrapped_keys_outlive_a_rotation() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_soft_deleted_entry_is_unreadable_and_blocks_its_name() {
-    let bao = Bao::start().await;
+    let bao = Bao::start();
     let store = bao.open("v2").await;
     store
         .create(name("key"), value("value"))
         .await
         .expect("created");
-    bao.call_as_root(Method::DELETE, "kv2/data/key", json!(null))
-        .await;
+    bao.root_request("DELETE", "kv2/data/key", &json!(null));
     let deleted = get(&store, "key").await;
     assert!(matches!(deleted, Err(StoreError::Deleted { .. })));
     let again = store.create(name("key"), value("again")).await;
     assert!(again.expect_err("refused").to_string().contains("undelete"));
-    bao.put("kv2/undelete/key", json!({ "versions": [1] }))
-        .await;
+    bao.put("kv2/undelete/key", &json!({ "versions": [1] }));
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
     // A later version that was written by hand is ignored.
-    bao.put("kv2/data/key", json!({ "data": { "key": "later" } }))
-        .await;
+    bao.put("kv2/data/key", &json!({ "data": { "key": "later" } }));
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn startup_errors_name_the_wrong_setting() {
-    let bao = Bao::start().await;
-    let wrong_secret = match bao.app_role("kes").await {
+    let bao = Bao::start();
+    let wrong_secret = match bao.login_for("kes") {
         VaultAuthMethod::AppRole {
             engine,
             namespace,
@@ -228,7 +214,7 @@ async fn startup_errors_name_the_wrong_setting() {
         },
         other @ VaultAuthMethod::Kubernetes { .. } => other,
     };
-    let wrong_engine = match bao.app_role("kes").await {
+    let wrong_engine = match bao.login_for("kes") {
         VaultAuthMethod::AppRole {
             namespace,
             id,
@@ -242,13 +228,13 @@ async fn startup_errors_name_the_wrong_setting() {
         },
         other @ VaultAuthMethod::Kubernetes { .. } => other,
     };
-    let mut missing = bao.config("v2", bao.app_role("kes").await);
+    let mut missing = bao.config("v2", bao.login_for("kes"));
     missing.engine = "none".to_owned();
-    let mut other_kind = bao.config("v2", bao.app_role("kes").await);
+    let mut other_kind = bao.config("v2", bao.login_for("kes"));
     other_kind.engine = "transit".to_owned();
-    let mut version_1 = bao.config("v2", bao.app_role("kes").await);
+    let mut version_1 = bao.config("v2", bao.login_for("kes"));
     version_1.engine = "kv1".to_owned();
-    let mut version_2 = bao.config("v1", bao.app_role("kes").await);
+    let mut version_2 = bao.config("v1", bao.login_for("kes"));
     version_2.engine = "kv2".to_owned();
     let cases = [
         (
@@ -289,7 +275,7 @@ async fn startup_errors_name_the_wrong_setting() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn timed_tokens_of_every_kind_are_replaced_in_time() {
-    let bao = Bao::start().await;
+    let bao = Bao::start();
     let roles = [
         (
             "short",
@@ -305,8 +291,8 @@ async fn timed_tokens_of_every_kind_are_replaced_in_time() {
         ),
     ];
     for (role, settings) in roles {
-        bao.role(role, settings).await;
-        let config = bao.config("v2", bao.app_role(role).await);
+        bao.role(role, settings);
+        let config = bao.config("v2", bao.login_for(role));
         let store = VaultStore::open(config).await.expect("open");
         store
             .create(name(role), value("value"))
@@ -322,20 +308,18 @@ async fn timed_tokens_of_every_kind_are_replaced_in_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn namespaces_are_isolated() {
-    let bao = Bao::start().await;
-    bao.put("sys/namespaces/team", json!({})).await;
+    let bao = Bao::start();
+    bao.put("sys/namespaces/team", &json!({}));
     let mount = json!({ "type": "kv", "options": { "version": "2" } });
-    bao.put("team/sys/mounts/kv2", mount).await;
+    bao.put("team/sys/mounts/kv2", &mount);
     let policy = POLICY.replace("kv2/", "team/kv2/")
         + r#" path "team/kv2/*" { capabilities = ["create", "update", "read", "delete", "list"] }"#;
-    bao.put("sys/policies/acl/team", json!({ "policy": policy }))
-        .await;
+    bao.put("sys/policies/acl/team", &json!({ "policy": policy }));
     bao.role(
         "team",
         json!({ "token_policies": "team", "token_ttl": "2s" }),
-    )
-    .await;
-    let login = match bao.app_role("team").await {
+    );
+    let login = match bao.login_for("team") {
         VaultAuthMethod::AppRole {
             engine, id, secret, ..
         } => VaultAuthMethod::AppRole {
@@ -365,9 +349,9 @@ async fn namespaces_are_isolated() {
     while began.elapsed() < Duration::from_secs(4) {
         assert_eq!(get(&store, "key").await.expect("a value"), "value");
     }
-    let tokens = bao.tokens().await;
+    let tokens = bao.tokens();
     store.close().await.expect("closed");
-    assert_eq!(bao.tokens().await, tokens - 1, "the token is revoked");
+    assert_eq!(bao.tokens(), tokens - 1, "the token is revoked");
     let outside = bao.open("v2").await;
     assert!(matches!(
         get(&outside, "key").await,
@@ -378,7 +362,7 @@ async fn namespaces_are_isolated() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_service_account_of_kubernetes_logs_in() {
-    let bao = Bao::start().await;
+    let bao = Bao::start();
     let kubernetes = FakeServer::start(|_| {
         let user =
             json!({ "username": "system:serviceaccount:default:kes", "uid": "u-1", "groups": [] });
@@ -390,27 +374,24 @@ async fn a_service_account_of_kubernetes_logs_in() {
     });
     let pki = TempCertificateDirectory::generate();
     let ca = std::fs::read_to_string(pki.path("ca.pem")).expect("a certificate");
-    bao.put("sys/auth/kubernetes", json!({ "type": "kubernetes" }))
-        .await;
+    bao.put("sys/auth/kubernetes", &json!({ "type": "kubernetes" }));
     bao.put(
         "auth/kubernetes/config",
-        json!({
+        &json!({
             "kubernetes_host": format!("http://{}", kubernetes.address()),
             "token_reviewer_jwt": jwt("reviewer"),
             "disable_local_ca_jwt": true,
             "kubernetes_ca_cert": ca,
         }),
-    )
-    .await;
+    );
     bao.put(
         "auth/kubernetes/role/kes",
-        json!({
+        &json!({
             "bound_service_account_names": "kes",
             "bound_service_account_namespaces": "default",
             "token_policies": "kes",
         }),
-    )
-    .await;
+    );
     pki.write("token", &(jwt("kes") + "\n"));
     let login = VaultAuthMethod::Kubernetes {
         engine: "kubernetes".to_owned(),
@@ -453,77 +434,31 @@ fn jwt(name: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn tls_with_a_client_certificate() {
-    let program = program();
-    let pki = TempCertificateDirectory::generate();
-    let port = free_port();
-    let path = |name: &str| pki.path(name).display().to_string();
-    pki.write(
-        "bao.hcl",
-        &format!(
-            r#"storage "inmem" {{}}
-listener "tcp" {{
-  address = "127.0.0.1:{port}"
-  tls_cert_file = "{}"
-  tls_key_file = "{}"
-  tls_client_ca_file = "{}"
-  tls_require_and_verify_client_cert = true
-}}
-api_addr = "https://localhost:{port}"
-"#,
-            path("server.pem"),
-            path("server.key"),
-            path("ca.pem")
-        ),
-    );
-    let tls = TlsOptions {
-        roots: Roots::Only(pki.path("ca.pem")),
-        client_certificate: Some((pki.path("client.pem"), pki.path("client.key"))),
+    let bao = Bao::start();
+    let with = async |ca: Option<&str>, client: bool| {
+        let mut config = bao.config("v1", bao.login_for("kes"));
+        config.endpoints = vec![format!("https://localhost:{}", bao.tls_port)];
+        config.ca = ca.map(|file| bao.pki.path(file));
+        config.client_certificate =
+            client.then(|| (bao.pki.path("client.key"), bao.pki.path("client.pem")));
+        VaultStore::open(config).await
     };
-    let config = format!("-config={}", path("bao.hcl"));
-    let url = format!("https://localhost:{port}");
-    let mut bao = Bao::launch(&program, &["server", &config], url, tls).await;
-    let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
-    let init = bao.put("sys/init", shares).await;
-    bao.put("sys/unseal", json!({ "key": init["keys_base64"][0] }))
-        .await;
-    bao.token = init["root_token"].as_str().expect("a token").to_owned();
-    bao.set_up_over_tls(&pki).await;
-}
-
-impl Bao {
-    async fn set_up_over_tls(&self, pki: &TempCertificateDirectory) {
-        let mount = json!({ "type": "kv", "options": { "version": "1" } });
-        self.put("sys/mounts/kv1", mount).await;
-        self.put("sys/policies/acl/kes", json!({ "policy": POLICY }))
-            .await;
-        self.put("sys/auth/approle", json!({ "type": "approle" }))
-            .await;
-        self.role("kes", json!({ "token_policies": "kes", "token_ttl": "1h" }))
-            .await;
-        let with = async |ca: Option<&str>, client: bool| {
-            let mut config = self.config("v1", self.app_role("kes").await);
-            config.ca = ca.map(|file| pki.path(file));
-            config.client_certificate =
-                client.then(|| (pki.path("client.key"), pki.path("client.pem")));
-            VaultStore::open(config).await
-        };
-        let store = with(Some("ca.pem"), true).await.expect("open");
-        store
-            .create(name("key"), value("value"))
-            .await
-            .expect("created");
-        let error = with(None, true)
-            .await
-            .err()
-            .expect("not trusted")
-            .to_string();
-        assert!(
-            error.contains("keystore.vault.endpoint") && error.contains("UnknownIssuer"),
-            "{error}"
-        );
-        assert!(
-            with(Some("ca.pem"), false).await.is_err(),
-            "without a certificate"
-        );
-    }
+    let store = with(Some("ca.pem"), true).await.expect("open");
+    store
+        .create(name("key"), value("value"))
+        .await
+        .expect("created");
+    let error = with(None, true)
+        .await
+        .err()
+        .expect("not trusted")
+        .to_string();
+    assert!(
+        error.contains("keystore.vault.endpoint") && error.contains("UnknownIssuer"),
+        "{error}"
+    );
+    assert!(
+        with(Some("ca.pem"), false).await.is_err(),
+        "without a certificate"
+    );
 }

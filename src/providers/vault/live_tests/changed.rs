@@ -1,6 +1,5 @@
 //! Tests of changes that operators make to a real Vault while the keystore is open.
 
-use http::Method;
 use keswick_keystore::{KeyStore, StoreError};
 use serde_json::json;
 
@@ -17,15 +16,14 @@ fn failure<T>(result: Result<T, StoreError>) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
-    let bao = Bao::start().await;
+    let bao = Bao::start();
     let store = bao.open("v2").await;
     let created = store.create(name("key"), value("value")).await;
     created.expect("created");
     for version in ["1", "2"] {
-        bao.call_as_root(Method::DELETE, "sys/mounts/kv2", json!(null))
-            .await;
+        bao.root_request("DELETE", "sys/mounts/kv2", &json!(null));
         let mount = json!({ "type": "kv", "options": { "version": version } });
-        bao.put("sys/mounts/kv2", mount).await;
+        bao.put("sys/mounts/kv2", &mount);
         for text in [
             failure(get(&store, "key").await),
             failure(store.create(name("key"), value("another value")).await),
@@ -46,13 +44,12 @@ async fn a_recreated_engine_is_not_treated_as_an_empty_keystore() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
-    let bao = Bao::start().await;
+    let bao = Bao::start();
     let store = bao.open("v2").await;
     let created = store.create(name("key"), value("value")).await;
     created.expect("created");
     for _ in 0..10 {
-        bao.put("kv2/data/key", json!({ "data": { "key": "value" } }))
-            .await;
+        bao.put("kv2/data/key", &json!({ "data": { "key": "value" } }));
     }
     for text in [
         failure(get(&store, "key").await),
@@ -62,34 +59,26 @@ async fn a_key_whose_first_version_was_pruned_can_be_repaired() {
         assert!(text.contains("if version 11 has the same"), "{text}");
     }
     // Follow the repair steps in the error message.
-    let latest = bao
-        .call_as_root(Method::GET, "kv2/data/key", json!(null))
-        .await;
-    bao.call_as_root(Method::DELETE, "kv2/metadata/key", json!(null))
-        .await;
-    bao.put("kv2/data/key", json!({ "data": latest["data"]["data"] }))
-        .await;
+    let latest = bao.root_request("GET", "kv2/data/key", &json!(null));
+    bao.root_request("DELETE", "kv2/metadata/key", &json!(null));
+    bao.put("kv2/data/key", &json!({ "data": latest["data"]["data"] }));
     assert_eq!(get(&store, "key").await.expect("a value"), "value");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn a_key_that_vault_would_delete_is_not_created() {
-    let bao = Bao::start().await;
+    let bao = Bao::start();
     let store = bao.open("v2").await;
     let after = |time: &str| json!({ "delete_version_after": time });
-    bao.put("kv2/config", after("1h")).await;
+    bao.put("kv2/config", &after("1h"));
     let text = failure(store.create(name("key"), value("value")).await);
     assert!(text.contains("delete_version_after"), "{text}");
     // A key that already has a deletion time can be kept by undeleting it.
-    bao.put("kv2/data/old", json!({ "data": { "old": "value" } }))
-        .await;
-    bao.put("kv2/config", after("0s")).await;
-    bao.put("kv2/undelete/old", json!({ "versions": [1] }))
-        .await;
-    let old = bao
-        .call_as_root(Method::GET, "kv2/data/old", json!(null))
-        .await;
+    bao.put("kv2/data/old", &json!({ "data": { "old": "value" } }));
+    bao.put("kv2/config", &after("0s"));
+    bao.put("kv2/undelete/old", &json!({ "versions": [1] }));
+    let old = bao.root_request("GET", "kv2/data/old", &json!(null));
     assert_eq!(old["data"]["metadata"]["deletion_time"], "");
     let created = store.create(name("key"), value("value")).await;
     created.expect("created");

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 ///
 /// It is generous because machines can be busy, and a passing test never waits that long. Use a shorter timeout only
 /// where the duration distinguishes two outcomes.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Polls `probe` until it returns a value. Panics with `what` after `limit`.
 #[track_caller]
-pub(crate) fn wait_for<T>(what: &str, limit: Duration, probe: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for<T>(what: &str, limit: Duration, probe: impl FnMut() -> Option<T>) -> T {
     match poll(limit, probe) {
         Some(value) => value,
         None => panic!("waited {limit:?} in vain for: {what}"),
@@ -20,7 +20,7 @@ pub(crate) fn wait_for<T>(what: &str, limit: Duration, probe: impl FnMut() -> Op
 }
 
 /// Polls `probe` until it returns a value. Returns `None` after `limit`.
-pub(crate) fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<T> {
+pub fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {
         if let Some(value) = probe() {
@@ -34,11 +34,11 @@ pub(crate) fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> 
 }
 
 /// Sleeps for `pause` between two steps of a deliberately paced load.
-pub(crate) async fn pace(pause: Duration) {
+pub async fn pace(pause: Duration) {
     tokio::time::sleep(pause).await;
 }
 
 /// Sleeps until `moment`, for example to simulate network delay.
-pub(crate) async fn until(moment: tokio::time::Instant) {
+pub async fn until(moment: tokio::time::Instant) {
     tokio::time::sleep_until(moment).await;
 }

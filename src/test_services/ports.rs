@@ -15,12 +15,12 @@ static NEXT_PORT: LazyLock<AtomicU16> = LazyLock::new(|| {
 });
 
 /// Returns a port that is unused and that no other test has been given.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     free_ports(1)
 }
 
 /// Returns the first of `count` consecutive ports like [`free_port`].
-pub(crate) fn free_ports(count: u16) -> u16 {
+pub fn free_ports(count: u16) -> u16 {
     loop {
         let port = NEXT_PORT.fetch_add(count, Ordering::Relaxed);
         if !PORTS.contains(&port) {
@@ -35,7 +35,7 @@ pub(crate) fn free_ports(count: u16) -> u16 {
 ///
 /// The socket doesn't listen, so it can't keep a server from using the port. This matters because the socket can
 /// outlive its handle: a child process that another thread spawns holds a copy until it calls `exec`.
-pub(crate) fn probe(port: u16) -> Option<Socket> {
+pub fn probe(port: u16) -> Option<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).ok()?;
     socket.set_reuse_address(true).ok()?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

@@ -2,46 +2,46 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::prerequisite::required_path;
-use crate::harness::server::{TestDirectory, free_port, output_within};
-use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::ports::free_port;
+use crate::wait::{WAIT_TIMEOUT, wait_for};
 
-/// An OpenBao server with on-disk storage. Killed when dropped.
-pub(crate) struct Bao {
-    program: String,
-    run: Arc<TestDirectory>,
+/// A directory for the files of servers, which exists as long as this value.
+pub trait Directory: AsRef<Path> + Send + Sync + 'static {}
+
+impl<T: AsRef<Path> + Send + Sync + 'static> Directory for T {}
+
+/// An OpenBao server. Killed when dropped.
+pub struct Bao {
+    pub program: PathBuf,
+    /// Whether the server uses only one processor. With more, Go's scheduler spends processor time on looking for work.
+    pub is_single_threaded: bool,
+    directory: Arc<dyn Directory>,
+    config: String,
     /// Raft node ID, which is also the name of the server's directory.
     node: String,
     child: Option<Child>,
     port: u16,
     unseal_key: String,
-    token: String,
+    /// The root token.
+    pub token: String,
 }
 
 impl Bao {
-    /// Starts and unseals a new server with its files in `run`.
-    pub(crate) fn start(run: &Arc<TestDirectory>) -> Self {
-        let mut bao = Self::prepare(run, "bao");
-        bao.launch();
-        let init = bao.put(
-            "sys/init",
-            &json!({ "secret_shares": 1, "secret_threshold": 1 }),
-        );
-        bao.unseal_key = init["keys_base64"][0].as_str().expect("a key").to_owned();
-        bao.token = init["root_token"].as_str().expect("a token").to_owned();
-        bao.unseal();
-        bao
+    /// Starts and unseals a new server with its files in `directory`.
+    pub fn start(directory: &Arc<impl Directory>) -> Self {
+        Self::prepare(directory.clone(), "bao").initialize()
     }
 
     /// Starts a new server that unseals itself with the `seal` configuration block.
-    pub(crate) fn start_with_auto_unseal(run: &Arc<TestDirectory>, seal: &str) -> Self {
-        let mut bao = Self::prepare(run, "bao");
+    pub fn start_with_auto_unseal(directory: &Arc<impl Directory>, seal: &str) -> Self {
+        let mut bao = Self::prepare(directory.clone(), "bao");
         bao.set_seal_config(seal);
         bao.launch();
         let shares = json!({ "recovery_shares": 1, "recovery_threshold": 1 });
@@ -54,72 +54,60 @@ impl Bao {
     }
 
     /// Sets the server's `seal` (auto-unseal) configuration block, effective from the next start.
-    pub(crate) fn set_seal_config(&self, seal: &str) {
-        let file = format!("{}.hcl", self.node);
-        let config = self.run.read(&file);
-        let (before, _) = config.split_once("seal \"").unwrap_or((&config, ""));
-        self.run.write(&file, format!("{before}{seal}"));
+    pub fn set_seal_config(&mut self, seal: &str) {
+        let end = self.config.find("seal \"").unwrap_or(self.config.len());
+        self.config.replace_range(end.., seal);
     }
 
-    /// Adds a listener that requires mutual TLS, effective from the next start, and returns its URL. It presents
-    /// `bao.crt` with the key `bao.key`, and accepts only the client certificate `bao-clients.crt`.
-    pub(crate) fn add_tls_listener(&self) -> String {
-        let (file, port) = (format!("{}.hcl", self.node), free_port());
-        let [certificate, key, client] = ["bao.crt", "bao.key", "bao-clients.crt"]
-            .map(|name| self.run.path(name).display().to_string());
-        let listener = format!(
-            r#"listener "tcp" {{
-  address = "127.0.0.1:{port}"
-  cluster_address = "127.0.0.1:{cluster}"
-  tls_cert_file = "{certificate}"
-  tls_key_file = "{key}"
-  tls_require_and_verify_client_cert = true
-  tls_client_ca_file = "{client}"
-}}
-"#,
-            cluster = free_port()
-        );
-        self.run.write(&file, self.run.read(&file) + &listener);
-        format!("https://127.0.0.1:{port}")
+    /// Adds a TLS listener, effective from the next start, and returns its port. The arguments are names of files in the
+    /// directory. With `clients`, the listener requires a certificate that this file verifies.
+    pub fn add_tls_listener(&mut self, certificate: &str, key: &str, clients: Option<&str>) -> u16 {
+        let mut tls = format!("tls_cert_file = {certificate:?}\ntls_key_file = {key:?}");
+        if let Some(clients) = clients {
+            tls += &format!(
+                "\ntls_require_and_verify_client_cert = true\ntls_client_ca_file = {clients:?}"
+            );
+        }
+        let port = free_port();
+        self.config += &listener(port, free_port(), &tls);
+        port
     }
 
     /// Adds a standby server to the cluster. A standby serves reads itself.
-    pub(crate) fn add_standby(&self, node: &str) -> Self {
-        let mut bao = Self::prepare(&self.run, node);
-        bao.unseal_key.clone_from(&self.unseal_key);
-        bao.token.clone_from(&self.token);
-        bao.launch();
-        let leader = json!({ "leader_api_addr": self.url() });
-        bao.put("sys/storage/raft/join", &leader);
-        bao.unseal_member();
-        bao
+    pub fn add_standby(&self, node: &str) -> Self {
+        Self::prepare(Arc::clone(&self.directory), node).join(self)
     }
 
-    fn prepare(run: &Arc<TestDirectory>, node: &str) -> Self {
+    /// Configures a server with Raft storage, for [`Self::initialize`] or [`Self::join`].
+    pub fn prepare(directory: Arc<dyn Directory>, node: &str) -> Self {
+        let path = (*directory).as_ref().join(node);
+        std::fs::create_dir(&path).expect("directory");
+        let storage = format!(
+            "storage \"raft\" {{\npath = {path:?}\nnode_id = {node:?}\nperformance_multiplier = 1\n}}"
+        );
+        Self::with_storage(directory, node, &storage)
+    }
+
+    /// Configures a single server that starts quickly, and loses its data when it stops.
+    pub fn prepare_in_memory(directory: Arc<dyn Directory>) -> Self {
+        Self::with_storage(directory, "bao", r#"storage "inmem" {}"#)
+    }
+
+    fn with_storage(directory: Arc<dyn Directory>, node: &str, storage: &str) -> Self {
         let (port, cluster) = (free_port(), free_port());
-        std::fs::create_dir(run.path(node)).expect("directory");
-        let path = run.path(node).display().to_string();
-        run.write(
-            &format!("{node}.hcl"),
-            format!(
-                r#"storage "raft" {{
-  path = "{path}"
-  node_id = "{node}"
-  performance_multiplier = 1
-}}
-listener "tcp" {{
-  address = "127.0.0.1:{port}"
-  cluster_address = "127.0.0.1:{cluster}"
-  tls_disable = true
-}}
-api_addr = "http://127.0.0.1:{port}"
-cluster_addr = "http://127.0.0.1:{cluster}"
-"#
-            ),
+        let addresses = format!(
+            "api_addr = \"http://127.0.0.1:{port}\"\ncluster_addr = \"http://127.0.0.1:{cluster}\""
         );
         Self {
-            program: required_path("KES_TEST_OPENBAO"),
-            run: Arc::clone(run),
+            program: std::env::var_os("KES_TEST_OPENBAO")
+                .unwrap_or_default()
+                .into(),
+            is_single_threaded: true,
+            directory,
+            config: format!(
+                "{storage}\n{addresses}\n{}",
+                listener(port, cluster, "tls_disable = true")
+            ),
             node: node.to_owned(),
             child: None,
             port,
@@ -128,38 +116,65 @@ cluster_addr = "http://127.0.0.1:{cluster}"
         }
     }
 
+    /// Starts and unseals a prepared server as the first of its cluster.
+    pub fn initialize(mut self) -> Self {
+        self.launch();
+        let init = self.put(
+            "sys/init",
+            &json!({ "secret_shares": 1, "secret_threshold": 1 }),
+        );
+        self.unseal_key = init["keys_base64"][0].as_str().expect("a key").to_owned();
+        self.token = init["root_token"].as_str().expect("a token").to_owned();
+        self.unseal();
+        self
+    }
+
+    /// Starts and unseals a prepared server as a standby of `active`.
+    pub fn join(mut self, active: &Self) -> Self {
+        self.unseal_key.clone_from(&active.unseal_key);
+        self.token.clone_from(&active.token);
+        self.launch();
+        self.put(
+            "sys/storage/raft/join",
+            &json!({ "leader_api_addr": active.url() }),
+        );
+        self.unseal_member();
+        self
+    }
+
     /// Starts the process, or restarts it after [`Self::kill`]. The server starts sealed.
-    pub(crate) fn launch(&mut self) {
-        let child = Command::new(&self.program)
-            .arg("server")
-            .arg(format!(
-                "-config={}",
-                self.run.path(&format!("{}.hcl", self.node)).display()
-            ))
-            // With more threads, Go's scheduler spends processor time on looking for work.
-            .env("GOMAXPROCS", "1")
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap_or_else(|error| panic!("{}: {error}", self.program));
-        self.child = Some(child);
+    pub fn launch(&mut self) {
+        let file = format!("{}.hcl", self.node);
+        std::fs::write((*self.directory).as_ref().join(&file), &self.config).expect("written");
+        let child = self.command().args(["server", "-config", &file]).spawn();
+        self.child = Some(child.expect(
+            "OpenBao at KES_TEST_OPENBAO: see 'Ignored tests' in src/docs/design/testing.md",
+        ));
         wait_for("OpenBao to answer", WAIT_TIMEOUT, || {
             self.try_root_request("GET", "sys/seal-status", &json!(null))
         });
     }
 
-    /// Adds the commands `bao` and `vault` to `directory`. They use this server, with the root token.
-    pub(crate) fn install_command_line(&self, directory: &str) {
-        self.run.set_variable("BAO_ADDR", &self.url());
-        self.run.set_variable("BAO_TOKEN", &self.token);
-        for name in ["bao", "vault"] {
-            let link = self.run.path(directory).join(name);
-            std::os::unix::fs::symlink(&self.program, link).expect("a link");
-        }
+    fn command(&self) -> Command {
+        let directory = (*self.directory).as_ref();
+        let mut command = Command::new(self.program.canonicalize().unwrap_or_default());
+        command
+            .current_dir(directory)
+            .env_clear()
+            .env("HOME", directory)
+            .envs(self.is_single_threaded.then_some(("GOMAXPROCS", "1")))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        command
+    }
+
+    /// Returns the process ID, or `None` if the server is not running.
+    pub fn process_id(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
     }
 
     /// Kills the process.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
             let _ = child.wait();
@@ -167,17 +182,17 @@ cluster_addr = "http://127.0.0.1:{cluster}"
     }
 
     /// Sends a signal to the process.
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         let child = self.child.as_ref().expect("a running server");
         kill_process(Pid::from_child(child), signal).expect("signal");
     }
 
-    pub(crate) fn seal(&self) {
+    pub fn seal(&self) {
         self.put("sys/seal", &json!({}));
     }
 
     /// Unseals the server and waits until it is active.
-    pub(crate) fn unseal(&self) {
+    pub fn unseal(&self) {
         self.put("sys/unseal", &json!({ "key": self.unseal_key }));
         wait_for("OpenBao to be active", WAIT_TIMEOUT, || {
             let (status, _) = self.try_root_request("GET", "sys/health", &json!(null))?;
@@ -186,7 +201,7 @@ cluster_addr = "http://127.0.0.1:{cluster}"
     }
 
     /// Unseals a member of a cluster and waits until it serves, as the active server or as a standby.
-    pub(crate) fn unseal_member(&self) {
+    pub fn unseal_member(&self) {
         self.put("sys/unseal", &json!({ "key": self.unseal_key }));
         // The member accepts the token only after it has replicated the data.
         wait_for("the member to be ready", WAIT_TIMEOUT, || {
@@ -197,7 +212,7 @@ cluster_addr = "http://127.0.0.1:{cluster}"
 
     /// Waits until the cluster has `count` voters. Shortens the default delay of 10 s before a new member becomes a
     /// voter.
-    pub(crate) fn wait_for_voters(&self, count: usize) {
+    pub fn wait_for_voters(&self, count: usize) {
         let settings = json!({ "server_stabilization_time": "1s" });
         self.put("sys/storage/raft/autopilot/configuration", &settings);
         wait_for("the members to have votes", WAIT_TIMEOUT, || {
@@ -210,34 +225,35 @@ cluster_addr = "http://127.0.0.1:{cluster}"
     }
 
     /// Returns whether this server is the active one of its cluster.
-    pub(crate) fn is_active(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         let answer = self.try_root_request("GET", "sys/leader", &json!(null));
         let leader = answer.and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
         leader.is_some_and(|leader| leader["is_self"] == true)
     }
 
     /// Runs `bao operator raft snapshot COMMAND FILE` against this server. Returns whether it succeeded.
-    pub(crate) fn snapshot(&self, command: &str, file: &str) -> bool {
-        let mut tool = self.run.program(
-            &self.program,
-            &["operator", "raft", "snapshot", command, file],
-        );
-        tool.env("BAO_ADDR", self.url())
-            .env("BAO_TOKEN", &self.token);
-        output_within(&mut tool, WAIT_TIMEOUT).status.success()
+    pub fn snapshot(&self, command: &str, file: &str) -> bool {
+        // The command has a time limit of its own.
+        self.command()
+            .args(["operator", "raft", "snapshot", command, file])
+            .env("BAO_ADDR", self.url())
+            .env("BAO_TOKEN", &self.token)
+            .status()
+            .expect("OpenBao")
+            .success()
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    pub fn port(&self) -> u16 {
         self.port
     }
 
     /// Returns the server's base URL.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
     /// Mounts a KV engine of `version` at `path` and waits until it is usable.
-    pub(crate) fn mount(&self, path: &str, version: &str) {
+    pub fn mount(&self, path: &str, version: &str) {
         let options = json!({ "type": "kv", "options": { "version": version } });
         self.put(&format!("sys/mounts/{path}"), &options);
         let listed = if version == "2" {
@@ -254,7 +270,7 @@ cluster_addr = "http://127.0.0.1:{cluster}"
     }
 
     /// Creates an AppRole with `policy` and the settings `role`. Returns its role ID and a secret ID.
-    pub(crate) fn app_role(&self, policy: &str, role: &Value) -> (String, String) {
+    pub fn app_role(&self, policy: &str, role: &Value) -> (String, String) {
         self.put("sys/policies/acl/kes", &json!({ "policy": policy }));
         let _ = self.try_root_request("PUT", "sys/auth/approle", &json!({ "type": "approle" }));
         self.put("auth/approle/role/kes", role);
@@ -266,7 +282,7 @@ cluster_addr = "http://127.0.0.1:{cluster}"
     }
 
     /// Waits until this server knows a newly created role, and then logs in. Polling with logins would lock the role.
-    pub(crate) fn wait_for_role(&self, (id, secret): &(String, String)) {
+    pub fn wait_for_role(&self, (id, secret): &(String, String)) {
         wait_for("the role's secret to be known", WAIT_TIMEOUT, || {
             let path = "auth/approle/role/kes/secret-id?list=true";
             let (status, _) = self.try_root_request("GET", path, &json!(null))?;
@@ -277,12 +293,12 @@ cluster_addr = "http://127.0.0.1:{cluster}"
     }
 
     /// Sends a `PUT` request with the root token. Panics unless it succeeds.
-    pub(crate) fn put(&self, path: &str, body: &Value) -> Value {
+    pub fn put(&self, path: &str, body: &Value) -> Value {
         self.root_request("PUT", path, body)
     }
 
     /// Sends a request with the root token. Panics unless it succeeds.
-    pub(crate) fn root_request(&self, method: &str, path: &str, body: &Value) -> Value {
+    pub fn root_request(&self, method: &str, path: &str, body: &Value) -> Value {
         let (status, answer) = self
             .try_root_request(method, path, body)
             .expect("an answer");
@@ -292,7 +308,7 @@ cluster_addr = "http://127.0.0.1:{cluster}"
 
     /// Sends a request and returns the status and body, or `None` if there is no response. Uses HTTP/1.0, so that the
     /// body ends with the connection.
-    pub(crate) fn try_root_request(
+    pub fn try_root_request(
         &self,
         method: &str,
         path: &str,
@@ -327,4 +343,10 @@ impl Drop for Bao {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+fn listener(port: u16, cluster_port: u16, tls: &str) -> String {
+    format!(
+        "listener \"tcp\" {{\naddress = \"127.0.0.1:{port}\"\ncluster_address = \"127.0.0.1:{cluster_port}\"\n{tls}\n}}\n"
+    )
 }
