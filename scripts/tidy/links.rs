@@ -129,7 +129,7 @@ fn broken_references(pages: &BTreeMap<&str, Page>, file: &str, text: &str) -> Ve
             .trim_start_matches("../");
         // Scripts that test packages copy single pages next to themselves.
         let is_copy = |path: &str| {
-            file.starts_with("scripts/packages/")
+            file.contains("/packages/")
                 && file.ends_with(".sh")
                 && path.ends_with(&format!("/{name}"))
         };

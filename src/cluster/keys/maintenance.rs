@@ -253,7 +253,7 @@ impl<R: Replica> RaftKeyStore<R> {
             }
         }
         for (name, key, number) in due.versions {
-            let erase = match self.erasure_op(&name, key, number, false) {
+            let erase = match self.version_purge_op(&name, key, number, false) {
                 // The key was removed in the meantime.
                 Err(StoreError::NotFound) => continue,
                 erase => erase?,

@@ -381,13 +381,13 @@ impl<R: Replica> RaftKeyStore<R> {
             None => self.current_key_id(name).await?,
         };
         self.check_members(name, check).await?;
-        self.propose_change(self.erasure_op(name, key, number, true)?)
+        self.propose_change(self.version_purge_op(name, key, number, true)?)
             .await?;
         Ok(self.raft.until_wiped().await)
     }
 
     /// Builds the operation that erases a version of `key`, which is the current key named `name` or a part of a key.
-    pub(crate) fn erasure_op(
+    pub(crate) fn version_purge_op(
         &self,
         name: &str,
         key: RequestId,

@@ -212,11 +212,19 @@ mod tests {
 
     #[test]
     fn an_unknown_issuer_error_suggests_ssl_cert_file() {
-        let text = |reason: &str| {
-            lookup_error(&CredentialsError::provider_error(reason), None).to_string()
+        let text = |is_tls_mismatch| {
+            let reason = Cause {
+                text: String::new(),
+                is_tls_mismatch,
+            };
+            let latest = Err(RemoteError::Connect {
+                origin: String::new(),
+                reason,
+            });
+            lookup_error(&CredentialsError::provider_error("failed"), Some(&latest)).to_string()
         };
-        assert!(text("invalid peer certificate: UnknownIssuer").contains("set SSL_CERT_FILE"));
-        assert!(!text("connection refused").contains("SSL_CERT_FILE"));
+        assert!(text(true).contains("set SSL_CERT_FILE"));
+        assert!(!text(false).contains("SSL_CERT_FILE"));
     }
 
     #[test]
