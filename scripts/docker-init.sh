@@ -65,6 +65,12 @@ policy:
     - /v1/api
     identities:
     - $minio
+audit:
+  mode: best-effort
+  file:
+    path: /var/lib/kes/audit.jsonl
+    keep:
+      size: 900MiB
 cluster:
   name: \${KES_NODE}
   address: 0.0.0.0:7374

@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-tests=$(cargo test -p keswick --test cluster --no-run --message-format json-render-diagnostics |
+tests=$(cargo test --test cluster --no-run --message-format json-render-diagnostics |
     jq -r 'select(.target.name == "cluster") | .executable')
 # Tests usually see a read-only checkout.
 KES_TEST_REWRITE=1 scripts/testing/isolate.sh --loopback --write proto/openapi --write src/docs/reference "$tests" references::

@@ -1,9 +1,11 @@
 //! Tests of the command line.
 
 pub(crate) mod access;
+mod audit_search;
 pub(crate) mod certificates;
 mod changed_access;
 mod encrypted_files;
+mod everyday_jobs;
 pub(crate) mod first_steps;
 pub(crate) mod growth;
 pub(crate) mod http_proxy;

@@ -20,6 +20,10 @@ pub(super) struct NewCluster {
 impl NewCluster {
     /// Writes the files of `nodes` nodes, and reserves the ports of at least three.
     pub(super) fn init(nodes: u16) -> Self {
+        Self::init_with(nodes, &[])
+    }
+
+    pub(super) fn init_with(nodes: u16, flags: &[&str]) -> Self {
         let (run, port) = (TestDirectory::new(), free_ports(10 * nodes.max(3)));
         let args = [
             "init",
@@ -29,7 +33,7 @@ impl NewCluster {
             "--port",
             &port.to_string(),
         ];
-        let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
+        let output = output_within(run.command(&args).args(flags), WAIT_TIMEOUT);
         assert!(output.status.success(), "{output:?}");
         Self { run, port }
     }

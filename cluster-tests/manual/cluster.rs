@@ -1,10 +1,9 @@
 //! Follows the manual for a three-node cluster: bootstrap, everyday operation, loss of a majority, and loss of all
 //! disks.
 
+use super::reader::{Manual, Reader};
 use crate::harness::ports::free_ports;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-
-use super::reader::{Manual, Reader};
 
 const PAGE: &str = "deploy/cluster.md";
 const MEMBERS: &str = "operate/members.md";
@@ -68,6 +67,8 @@ impl Operator<'_> {
                 .write(&format!("node{node}/{directory}/empty"), "");
         }
         self.follow(PAGE, "sudo install");
+        // Replace the section of `kes init --audit` with that of the manual.
+        self.replace_in_config(node, "\naudit:", "\nx-audit:");
         let others = [
             self.reader.manual.block("connect/aws-kms.md", "aws_kms:"),
             self.reader
@@ -144,6 +145,7 @@ fn everyday_operation(operator: &mut Operator<'_>) {
         ("operate/server.md", "kes status --check live"),
         ("connect/kubernetes-secrets.md", "kes key create kubernetes"),
         ("operate/backup.md", "kes cluster snapshot ls"),
+        ("operate/audit.md", "kes audit search"),
         ("operate/audit.md", "kes audit key"),
         ("operate/audit.md", "kes audit verify"),
     ] {

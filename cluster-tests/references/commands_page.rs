@@ -17,7 +17,7 @@ pub(super) fn render() -> String {
 fn add_command(run: &TestDirectory, command: &str, page: &mut String) {
     let args = Vec::from_iter(command.split(' ').skip(1).chain(["--help"]));
     let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
-    let help = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    let help = String::from_utf8(output.stdout).expect("text");
     let mut paragraphs = Vec::from_iter(help.trim_end().split("\n\n"));
     let usage = paragraphs[0].strip_prefix("Usage:\n").expect(&help);
     assert!(usage.trim().starts_with(command), "{command}: {help}");
@@ -25,11 +25,10 @@ fn add_command(run: &TestDirectory, command: &str, page: &mut String) {
     let level = if args.len() > 2 { "###" } else { "##" };
     page.push_str(&format!("\n{level} {command}\n\n{}.\n", escape(purpose)));
 
-    let list = paragraphs
-        .iter()
-        .position(|text| text.starts_with("Commands:"));
-    let list = list.map_or("", |index| paragraphs.remove(index));
-    let subcommands = Vec::from_iter(list.lines().skip(1).map(|line| {
+    let lists = paragraphs.extract_if(.., |text| {
+        text.starts_with("Commands:") || text.contains(" commands:\n  ")
+    });
+    let subcommands = Vec::from_iter(lists.flat_map(|list| list.lines().skip(1)).map(|line| {
         let (name, purpose) = line.trim().split_once(' ').expect("a command");
         (format!("{command} {name}"), escape(purpose.trim()))
     }));

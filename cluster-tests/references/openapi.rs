@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use keswick_access::Access;
 use keswick_api::{Route, kes_routes};
 use keswick_wire::{
-    aws_secrets, cluster, diagnosis, identity, key, log, log_level, policy, reload, status,
+    audit_search, aws_secrets, cluster, diagnosis, identity, key, log, log_level, policy, reload,
+    status,
 };
 use schemars::Schema;
 use schemars::generate::SchemaSettings;
@@ -219,7 +220,7 @@ fn derived_schemas() -> Map<String, Value> {
     let mut requests = schemas!(settings.clone().for_deserialize();
         aws_secrets::AwsSecretsRequest, cluster::JoinRequest, cluster::MemberChangeRequest,
         key::KeyEditRequest, key::KeyVersionChangeRequest, key::RestoreOrPurgeRequest,
-        key::RotationScheduleRequest, log_level::ModuleLevelOverride,
+        key::RotationScheduleRequest, log_level::ModuleLevelOverride, audit_search::AuditQuery,
     );
     requests.extend(schemas!(settings.for_serialize();
         aws_secrets::AwsSecretsResponse, cluster::ClusterStatus, cluster::KeyShareStatus,
@@ -230,6 +231,7 @@ fn derived_schemas() -> Map<String, Value> {
         key::KeyPurgeResponse, key::KeyRotationResponse, log::AuditEvent, log::ErrorEvent,
         log_level::LogLevels, policy::PolicyDescription, policy::PolicyList, policy::PolicyResponse,
         reload::ReloadReport, status::ApiRoute, status::StatusResponse, status::VersionResponse,
+        audit_search::SearchPart,
     ));
     requests
 }

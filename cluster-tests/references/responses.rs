@@ -368,6 +368,9 @@ async fn real_responses_fit_the_description() {
     }
     let level = json!({"module": "raft", "level": "warn", "seconds": 60});
     admin.expect("changeLogLevel", level, 200).await;
+    admin
+        .expect("searchAuditLog", json!({"key": "my-key"}), 200)
+        .await;
     for call in ["bootstrapCluster", "rotateRootKey", "migrateKeys cut-over"] {
         admin.fails(call, 409).await;
     }

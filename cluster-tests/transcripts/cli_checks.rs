@@ -48,7 +48,7 @@ pub(super) fn compare(
     let recorded = &case["got"];
     let stdout = fill(recorded["stdout"].as_str().unwrap_or(""));
     match expectation["check"].as_str() {
-        // Help exits with code 2 for every command, regardless of the recording.
+        // Help has its own exit codes, regardless of the recording.
         Some("help_text") => help_text(case, got),
         check => {
             exit_code(recorded, expectation, got)?;
@@ -182,15 +182,23 @@ fn check_contains_all(parts: &[String], text: &str) -> Result<(), String> {
 }
 
 fn help_text(case: &Value, got: &ActualOutput) -> Result<(), String> {
-    if got.exit != Some(2) {
-        let shown = format!("{:?}, {:?} {:?}", got.exit, got.stdout, got.stderr);
-        return Err(mismatch_message("exit", "2", shown));
+    // MinIO KES also treats requested help as an error, which is an intended difference.
+    let is_requested = strings(&case["args"])
+        .iter()
+        .any(|word| word == "-h" || word == "--help");
+    let code = if is_requested { 0 } else { 2 };
+    let (shown, other) = match is_requested || case["tty"] == true {
+        true => (&got.stdout, &got.stderr),
+        false => (&got.stderr, &got.stdout),
+    };
+    if got.exit != Some(code) || !other.is_empty() {
+        return Err(mismatch_message(
+            "exit",
+            code.to_string(),
+            format!("{:?}, {:?} {:?}", got.exit, got.stdout, got.stderr),
+        ));
     }
-    let terminal = case["tty"] == true;
-    if !terminal && !got.stdout.is_empty() {
-        return Err(mismatch_message("stdout", "", &got.stdout));
-    }
-    let text = normalize::strip_escapes(if terminal { &got.stdout } else { &got.stderr });
+    let text = normalize::strip_escapes(shown);
     let words = strings(&case["args"]);
     let words = words
         .iter()

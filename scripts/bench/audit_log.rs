@@ -38,6 +38,7 @@ fn record(number: u32) -> RequestRecord<'static> {
     RequestRecord {
         time: Timestamp::now(),
         identity: Cow::Borrowed(IDENTITY),
+        policy: None,
         method: Cow::Borrowed("PUT"),
         path: path.into(),
         key_at: Some("/v1/key/decrypt/".len()),

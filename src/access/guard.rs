@@ -193,6 +193,13 @@ impl Guard {
                 trail.check(request.info.received)?;
             }
             request.is_due.set(true);
+            request.policy = request
+                .info
+                .peer
+                .identity
+                .as_ref()
+                .ok()
+                .and_then(|identity| self.authorizer.policy_name(identity));
         }
         match access {
             Access::Public => {}
@@ -215,6 +222,13 @@ impl Guard {
             }
         }
         Ok(())
+    }
+
+    /// Names `identity` in the audit record of a login. The rate limit for unknown clients never drops a successful login.
+    pub fn set_login_identity(&self, request: &Request<'_>, identity: &Identity) {
+        request
+            .login_identity
+            .get_or_init(|| (identity.clone(), self.authorizer.policy_name(identity)));
     }
 
     /// Authorizes a request again after a delay, because its permission may have been revoked in the meantime.

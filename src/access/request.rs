@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Instant;
 
 use keswick_base::clock::Timestamp;
@@ -90,8 +91,10 @@ pub struct Request<'a> {
     /// Rule that the log suggests after a denial instead of the path. Set if the path has a random name.
     pub rule_to_suggest: Option<&'static str>,
     pub(crate) identity: Identity,
-    /// Identity that the body of a login request has proven.
-    login_identity: OnceCell<Identity>,
+    /// Identity that the body of a login request has proven, and the name of its policy.
+    pub(crate) login_identity: OnceCell<(Identity, Option<Arc<str>>)>,
+    /// Name of the client's policy. Only set if there is an audit log.
+    pub(crate) policy: Option<Arc<str>>,
     /// Whether a policy allowed the request, or the client is the admin.
     pub(crate) is_authorized: bool,
     /// Whether this node had caught up with the cluster's policies when it checked the request.
@@ -116,6 +119,7 @@ impl<'a> Request<'a> {
             rule_to_suggest: None,
             identity: Identity::unknown(),
             login_identity: OnceCell::new(),
+            policy: None,
             is_authorized: false,
             has_current_policies: false,
             is_unknown_client: false,
@@ -129,11 +133,6 @@ impl<'a> Request<'a> {
     /// Returns the client's identity. It is unknown before authorization and on public routes.
     pub fn identity(&self) -> &Identity {
         &self.identity
-    }
-
-    /// Names `identity` in the audit record of a login. The rate limit for unknown clients never drops a successful login.
-    pub fn set_login_identity(&self, identity: Identity) {
-        self.login_identity.get_or_init(|| identity);
     }
 
     /// Returns whether a policy allowed the request, or the client is the admin.
@@ -192,9 +191,16 @@ impl<'a> Request<'a> {
         status: u16,
         answer: ResponseDelivery,
     ) -> RequestRecord<'_> {
+        let (identity, policy) = self
+            .login_identity
+            .get()
+            .map_or((&self.identity, &self.policy), |(identity, policy)| {
+                (identity, policy)
+            });
         RequestRecord {
             time: Timestamp::now(),
-            identity: Cow::Borrowed(self.login_identity.get().unwrap_or(&self.identity).as_str()),
+            identity: Cow::Borrowed(identity.as_str()),
+            policy: policy.as_deref().map(Cow::Borrowed),
             method: Cow::Borrowed(self.info.method),
             path: Cow::Borrowed(&*self.info.path),
             key_at: self.info.key_at,
@@ -243,6 +249,21 @@ impl<'a> Request<'a> {
                     .await
             }
         }
+    }
+
+    /// Submits the audit record of a successful request, and waits until it and the earlier records are in the file.
+    ///
+    /// # Errors
+    ///
+    /// [`AuditLogUnwritable`] if the write fails or takes too long.
+    pub async fn succeeded_and_written(&self) -> Result<(), AuditLogUnwritable> {
+        let Some(trail) = self.take_audit_obligation() else {
+            return Ok(());
+        };
+        trail
+            .submit_awaited(&self.record(RequestOutcome::Allowed, 200, ResponseDelivery::Sent))
+            .done()
+            .await
     }
 
     /// Submits the audit record for a successful request. Returns the pending write if the response must wait for it.

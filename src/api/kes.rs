@@ -12,8 +12,8 @@ use keswick_wire::transit::{COMPARE_BACKUP_QUERY, IMPORT_BACKUP_QUERY, TransitQu
 
 use crate::context::Api;
 use crate::handlers::{
-    aws_secrets, cluster, dotted_names, identity, key, lifecycle, log, log_level, policy, reload,
-    snapshot, status, unseal, vault_keys,
+    audit_search, aws_secrets, cluster, dotted_names, identity, key, lifecycle, log, log_level,
+    policy, reload, snapshot, status, unseal, vault_keys,
 };
 use crate::message::error::ApiError;
 use crate::message::error_reply::{
@@ -232,6 +232,7 @@ impl FrontEndOperation for Operation {
             Self::ErrorLog => log::errors(api, request),
             Self::AuditLog => log::audit(api, request),
             Self::LogLevel => log_level::change(api, &body),
+            Self::SearchAuditLog => Box::pin(audit_search::search_log(api, request, body)).await,
             Self::Reload => Box::pin(reload::reload(api, request)).await,
             Self::ClusterStatus => Box::pin(cluster::status(api)).await,
             Self::JoinCluster => Box::pin(cluster::join(api, request, body)).await,

@@ -7,6 +7,7 @@ use keswick_access::Access;
 use keswick_crypto::at_rest::SNAPSHOT_HEAD_BYTES;
 use keswick_login::Logins;
 use keswick_telemetry::metrics::MeasuredRoute;
+use keswick_wire::audit_search::AUDIT_SEARCH_PATH;
 use keswick_wire::aws_secrets::AWS_SECRETS_PATH;
 use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
 use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
@@ -57,6 +58,7 @@ pub(crate) enum Operation {
     ChangeAwsSecrets,
     ErrorLog,
     AuditLog,
+    SearchAuditLog,
     LogLevel,
     Reload,
     ClusterStatus,
@@ -117,6 +119,7 @@ impl Operation {
                 | Self::SupportBundle
                 | Self::ErrorLog
                 | Self::AuditLog
+                | Self::SearchAuditLog
                 | Self::ClusterStatus
         )
     }
@@ -233,7 +236,7 @@ const fn policy_route(
 }
 
 /// All routes. The most frequently called ones come first.
-pub(crate) static ROUTES: [Route; 66] = [
+pub(crate) static ROUTES: [Route; 67] = [
     key_route(keswick_keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
@@ -297,6 +300,12 @@ pub(crate) static ROUTES: [Route; 66] = [
     },
     server_route(Operation::ErrorLog, "/v1/log/error", 0, false),
     server_route(Operation::AuditLog, "/v1/log/audit", 0, false),
+    Route {
+        method: "POST",
+        access: Access::Admin,
+        body_bytes_max: CHANGE_BYTES_MAX,
+        ..server_route(Operation::SearchAuditLog, AUDIT_SEARCH_PATH, 15, false)
+    },
     Route {
         method: "PUT",
         access: Access::Admin,

@@ -11,9 +11,9 @@ use super::files::FileError;
 use super::identity::IdentityError;
 use super::migrate::MigrateError;
 use super::terminal::hints::hint_for;
-use super::terminal::output::{print_labeled_error, print_stderr};
+use super::terminal::output::{Output, print_labeled_error, print_stderr};
 
-/// Exit code after printing help, whether on request or because arguments are missing.
+/// Exit code after printing help because a command is incomplete.
 const EXIT_HELP: u8 = 2;
 
 /// Exit code of a migration that finished but left out some keys.
@@ -25,6 +25,9 @@ pub(crate) enum Failure {
     /// Print the help text of this command instead of running it.
     #[error("help for {0}")]
     Help(String),
+    /// This command needs a subcommand. Its help text is printed as the error.
+    #[error("incomplete command {0}")]
+    Incomplete(String),
     /// The arguments are invalid.
     #[error("{message}{}", hint.as_ref().map(|hint| format!(". See '{hint} --help'")).unwrap_or_default())]
     Usage {
@@ -95,6 +98,14 @@ impl Failure {
     pub(crate) fn report(self) -> ExitCode {
         match self {
             Self::Help(command) => {
+                return match Output::detect().print(&usage::help(&command)) {
+                    Err(Self::Output(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
+                        Self::Output(error).report()
+                    }
+                    _ => ExitCode::SUCCESS,
+                };
+            }
+            Self::Incomplete(command) => {
                 print_stderr(&usage::help(&command));
                 return ExitCode::from(EXIT_HELP);
             }

@@ -49,7 +49,7 @@ use failure::Failure;
 use terminal::output::Output;
 
 /// Runs the command given in the process arguments and returns the exit code: 0 for success, 1 for an error, 2 for
-/// help, 3 for a migration that left out keys.
+/// an incomplete command, 3 for a migration that left out keys.
 pub fn run() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     // Ignore the error: it only occurs if a default provider is already installed.
@@ -110,7 +110,7 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Completion(args)) => completion::run(args),
         Some(Command::Man(args)) => man::run(args),
         Some(Command::Update(_)) => update::run(),
-        Some(Command::Server(_)) | None => Err(Failure::Help("kes".to_owned())),
+        Some(Command::Server(_)) | None => Err(Failure::Incomplete("kes".to_owned())),
     }
 }
 

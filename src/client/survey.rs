@@ -1,13 +1,16 @@
-//! Requests that each server must handle itself: the facts for a diagnosis, and a reload.
+//! Requests that each server must handle itself: the facts for a diagnosis, a reload, and a search of its audit log.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keswick_wire::audit_search::{AUDIT_SEARCH_PATH, AuditQuery, SearchPart};
 use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH, Survey, parse_survey};
+use keswick_wire::go_json::to_go_json;
 use keswick_wire::reload::{NOT_APPLIED_STATUS, RELOAD_PATH, ReloadReport, parse_reload_report};
 use reqwest::Method;
 use tokio::sync::watch;
 
+use crate::LogStream;
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
 use crate::explain::go_method;
@@ -68,6 +71,18 @@ impl Client {
             result
         });
         join_all(requests).await
+    }
+
+    /// Starts a search of the audit log of the configured server with this `index`. The caller must limit the time.
+    pub async fn search_audit_log(
+        &self,
+        index: usize,
+        query: &AuditQuery,
+    ) -> Result<LogStream<SearchPart>, ClientError> {
+        let mut call = Call::new(Method::POST, AUDIT_SEARCH_PATH).with_body(to_go_json(query));
+        call.timeout = None;
+        let response = self.transport.send(&self.endpoints[index], &call).await?;
+        response.into_success().await.map(LogStream::new)
     }
 
     async fn survey(&self, endpoint: &Endpoint, path: &str) -> Result<Survey, ClientError> {

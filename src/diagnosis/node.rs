@@ -35,6 +35,7 @@ const RULES: &[fn(&NodeReport) -> Option<Finding>] = &[
     logins,
     audit_failure,
     audit_changes,
+    audit_path_conflict,
     restarts,
     server_certificate,
     node_certificate,
@@ -209,6 +210,17 @@ fn audit_changes(report: &NodeReport) -> Option<Finding> {
     let action = "run 'kes audit verify' on the node; see 'KesAuditLogChanged' in repair/alerts.md";
     (report.audit.as_ref()?.foreign_changes > 0)
         .then(|| Finding::new(Warning, "audit_changed", message, action))
+}
+
+fn audit_path_conflict(report: &NodeReport) -> Option<Finding> {
+    let action =
+        "give each server its own `audit.file.path`; see 'Troubleshooting' in operate/audit.md";
+    Some(Finding::new(
+        Warning,
+        "audit_shared",
+        report.audit.as_ref()?.path_conflict.clone()?,
+        action,
+    ))
 }
 
 fn restarts(report: &NodeReport) -> Option<Finding> {

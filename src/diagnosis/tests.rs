@@ -188,7 +188,7 @@ fn no_reason_for_not_serving_hides_another() {
             set_phase(node, "audit log not writable");
             node.audit = Some(AuditFacts {
                 error: Some(String::new()),
-                foreign_changes: 0,
+                ..AuditFacts::default()
             });
         },
     );

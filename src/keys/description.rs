@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use keswick_base::clock::Timestamp;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_crypto::key_version::{DecodeError, KeyVersion};
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -219,6 +220,13 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
         rotate_every_hours: stored.schedule.map(|schedule| schedule.every),
         rotate_in_hours: stored.schedule.map(|schedule| schedule.next),
         last_use: last.map(last_use),
+        uses_recorded_hours: stored.uses_recorded_since.and_then(|time| {
+            (Timestamp::now().seconds - time.seconds)
+                .div_euclid(3600)
+                .try_into()
+                .ok()
+        }),
+        uses_recorded_since: stored.uses_recorded_since.map(|time| time.to_rfc3339()),
         imported: first.key.vault_format().map(|format| VaultOrigin {
             kind: format.cipher.as_str().to_owned(),
             derived: format.is_derived(),

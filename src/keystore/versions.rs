@@ -109,6 +109,8 @@ pub struct StoredKey {
     pub first: VersionState,
     /// Last recorded use of the first version, if any.
     pub first_use: Option<LastUse>,
+    /// Time from which all uses are recorded, or `None` if that is unknown.
+    pub uses_recorded_since: Option<Timestamp>,
     /// Versions after the first, in ascending order.
     pub later: Vec<StoredVersion>,
     /// Whether the whole key is disabled.
@@ -145,6 +147,7 @@ impl From<SecretBytes> for StoredKey {
             value,
             first: VersionState::Enabled,
             first_use: None,
+            uses_recorded_since: None,
             later: Vec::new(),
             is_disabled: false,
             schedule: None,

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keswick_access::audit::actor::{AuditActor, AuditConsoleSettings};
-use keswick_access::audit::{self, AuditLogError, AuditLogSettings, AuditSink, writer};
+use keswick_access::audit::{
+    self, AuditLogError, AuditLogSettings, AuditSink, LogLocation, writer,
+};
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_config::Config;
@@ -107,9 +109,13 @@ pub(crate) fn start(
 ) -> Result<AuditSink, NodeError> {
     let sink = AuditActor::start_with(console, shown, Arc::clone(metrics), watch("audit"));
     let trail = match trail {
-        Some(settings) => {
+        Some(mut settings) => {
+            let location = LogLocation::lock(&mut settings);
+            if let Some(conflict) = location.conflict() {
+                tracing::warn!("this server {conflict}; give each its own 'audit.file.path'");
+            }
             let figures = metrics.enable_audit_metrics();
-            Some(writer::start(settings, figures, watch("audit log"))?)
+            Some(writer::start(settings, figures, watch("audit log"))?.at(location))
         }
         None => None,
     };

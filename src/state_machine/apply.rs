@@ -70,7 +70,7 @@ impl Batch<'_> {
     }
 
     fn perform(&mut self, id: RequestId, op: &Op) -> Result<Outcome, Rejection> {
-        match op {
+        let outcome = match op {
             Op::Bootstrap {
                 cluster_id,
                 root,
@@ -264,7 +264,9 @@ impl Batch<'_> {
                 self.set_header(Header { note, ..header });
                 Ok(Outcome::Done)
             }
-        }
+        }?;
+        self.restart_use_recording(op);
+        Ok(outcome)
     }
 
     /// Runs `change`, and discards all of its changes if it fails.

@@ -236,7 +236,7 @@ fn count_max(kind: RecordKind) -> u64 {
         RecordKind::Answer => CLUSTER_RESPONSES_MAX as u64,
         RecordKind::Version | RecordKind::RemovedVersion => CLUSTER_VERSIONS_MAX as u64,
         RecordKind::Settings => CLUSTER_KEYS_MAX as u64,
-        RecordKind::Use => (CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX) as u64,
+        RecordKind::Use => (2 * CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX) as u64,
         RecordKind::Deleted => CLUSTER_REMOVED_MAX as u64,
         RecordKind::Attributes => KeyAttributes::COUNT_MAX as u64,
     }

@@ -74,6 +74,9 @@ pub const TAKEOVER_RESTORES_LEVEL: Level = 5;
 /// Feature level from which scheduled rotations follow each other without an additional hour.
 pub(crate) const PUNCTUAL_ROTATIONS_LEVEL: Level = 5;
 
+/// Feature level from which the state knows since when the uses of each key are recorded.
+pub(crate) const USE_RECORDING_LEVEL: Level = 5;
+
 /// Test-only feature level of `Op::Note`. Only builds with debug assertions can support it.
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;
 

@@ -36,7 +36,7 @@ pub use keys::essential::{ESSENTIAL_KEYS_MAX, EssentialChange, EssentialMark};
 pub use keys::merge::{MergedKey, MergedRecord};
 pub use keys::removed_keys::{RemovedKeyRecord, RemovedStage, removed_id, removed_version_id};
 pub use keys::settings::{KeySettings, Schedule, SettingChange};
-pub use keys::uses::{KeyUse, LastUse};
+pub use keys::uses::{KeyUse, LastUse, RECORDING_START};
 pub use keys::versions::{VersionChange, version_id};
 pub use keys::whole_key::{NamedKeys, RemovedKey, WholeKey};
 pub use level::{Level, MinimumRelease};

@@ -579,7 +579,7 @@ impl Record for KeySettings {
 
 impl Record for LastUse {
     const KIND: RecordKind = RecordKind::Use;
-    const COUNT_MAX: usize = CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX;
+    const COUNT_MAX: usize = 2 * CLUSTER_KEYS_MAX + CLUSTER_VERSIONS_MAX;
 
     fn map(state: &mut State) -> &mut Map<Self> {
         &mut state.uses

@@ -158,6 +158,8 @@ pub struct AuditFacts {
     pub error: Option<String>,
     /// How often another process has changed, replaced or deleted the audit log in the last 24 hours.
     pub foreign_changes: usize,
+    /// Where the server writes its audit log instead, if another server has used the configured file.
+    pub path_conflict: Option<String>,
 }
 
 /// Earlier runs of a cluster node.

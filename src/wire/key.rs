@@ -44,6 +44,12 @@ pub struct KeyDescription {
     /// Last use of the key, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_use: Option<KeyLastUse>,
+    /// Time from which `last_use` includes all uses, in RFC 3339 format; omitted if unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uses_recorded_since: Option<String>,
+    /// Whole hours from that time until now, by the server's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uses_recorded_hours: Option<u32>,
     /// Free text that describes the key.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,

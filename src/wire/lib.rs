@@ -6,6 +6,7 @@
 //! Each module has the bodies of one group of routes, such as [`key::KeyDescription`]. Start with [`request`] and
 //! [`response`], which have the bodies for encryption and decryption.
 
+pub mod audit_search;
 pub mod aws_kms;
 pub mod aws_secrets;
 pub mod cluster;

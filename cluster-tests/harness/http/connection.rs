@@ -143,10 +143,11 @@ impl Connection {
         deadline: Instant,
     ) -> Result<String, ConnectionEnd> {
         loop {
-            lines.take_chunks(&mut self.unread)?;
+            let taken = lines.take_chunks(&mut self.unread);
             if let Some(line) = lines.pop() {
                 return Ok(line);
             }
+            taken?;
             read_more(&mut self.stream, &mut self.unread, deadline).await?;
         }
     }

@@ -84,4 +84,5 @@ def monitoring(client: Client) -> None:
         client.record(f"GET /v1/metrics as {kind}", client.send("GET /v1/metrics", headers={"Accept": kind}))
     for body in [{}, *variants({"module": "raft", "level": "warn"}, seconds=3600)]:
         client.kes("PUT /v1/log/level", body)
+    client.kes("POST /v1/log/search", {})
     client.kes("POST /v1/reload")

@@ -30,7 +30,8 @@ encrypt_a_bucket() {
     done
     follow connect/object-stores.md "Store an encrypted object" | tee output
     grep -q 'SSE-KMS (arn:aws:kms:minio-default)' output
-    kill %1
+    # Limit the command of the manual to the children of this shell.
+    eval "$(grep -o 'pkill -f [^`]*' "$root/src/docs/connect/object-stores.md") --parent $$"
     wait %1
     [ "$(mc cat store/bucket/hello)" = hello ]
 }

@@ -3,8 +3,8 @@
 //! Hot path: `AuditLog::check` reads three numbers, and records go into a per-thread buffer (`intake`). A request waits
 //! for the write only if it makes a change, or if the disk or the sync setting requires it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use keswick_base::recent_events::RecentEvents;
@@ -14,6 +14,7 @@ use keswick_wire::diagnosis::AuditFacts;
 use tokio::sync::oneshot;
 
 use super::error::AuditLogUnwritable;
+use super::file::location::LogLocation;
 use super::intake::RecordBuffers;
 use super::rate_limit::RecordRateLimiter;
 use super::record::{RequestOutcome, RequestRecord};
@@ -45,6 +46,7 @@ pub(super) struct UnrecordedRequestCounts {
 pub(super) struct AuditLogState {
     pub(super) mode: Mode,
     pub(super) intake: RecordBuffers,
+    location: OnceLock<LogLocation>,
     is_writable: AtomicBool,
     /// Reason of the latest failure to write the audit log.
     pub(super) last_error: Published<String>,
@@ -72,6 +74,7 @@ impl AuditLogState {
         Self {
             mode,
             intake: RecordBuffers::new(node),
+            location: OnceLock::new(),
             is_writable: AtomicBool::new(true),
             last_error: Published::new(String::new()),
             foreign_changes: RecentEvents::default(),
@@ -108,6 +111,7 @@ impl AuditLogState {
         };
         AuditFacts {
             error,
+            path_conflict: self.location.get().and_then(LogLocation::conflict),
             foreign_changes: self.foreign_changes.within(DAY).len(),
         }
     }
@@ -307,9 +311,25 @@ impl AuditLog {
             self.submit(record);
             return None;
         }
+        Some(self.submit_awaited(record))
+    }
+
+    /// Submits a record, and returns its pending write in either mode.
+    pub(crate) fn submit_awaited(&self, record: &RequestRecord<'_>) -> PendingWrite {
         let (sender, written) = oneshot::channel();
         self.push(record, Some(sender));
-        Some(PendingWrite(written))
+        PendingWrite(written)
+    }
+
+    /// Keeps the lock of `location` as long as the log is open.
+    pub fn at(self, location: LogLocation) -> Self {
+        self.shared().location.get_or_init(|| location);
+        self
+    }
+
+    /// Returns what was given to [`Self::at`].
+    pub fn location(&self) -> Option<&LogLocation> {
+        self.shared().location.get()
     }
 
     fn push(&self, record: &RequestRecord<'_>, written: Option<oneshot::Sender<bool>>) {

@@ -82,6 +82,7 @@ impl OwnChangeRecorder {
         let record = RequestRecord {
             time: Timestamp::now(),
             identity: Cow::Borrowed(""),
+            policy: None,
             method: Cow::Borrowed(METHOD),
             path: Cow::Owned(format!("{}{}", change.route, change.key)),
             key_at: Some(change.route.len()),

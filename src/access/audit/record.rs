@@ -67,6 +67,8 @@ pub struct RequestRecord<'a> {
     pub time: Timestamp,
     /// Identity of the client, or empty if it has none.
     pub identity: Cow<'a, str>,
+    /// Name of the policy that the client had when it was checked, if any.
+    pub policy: Option<Cow<'a, str>>,
     /// HTTP method.
     pub method: Cow<'a, str>,
     /// Percent-decoded path.
@@ -94,6 +96,7 @@ impl RequestRecord<'_> {
     pub fn into_owned(self) -> RequestRecord<'static> {
         RequestRecord {
             identity: Cow::Owned(self.identity.into_owned()),
+            policy: self.policy.map(|policy| Cow::Owned(policy.into_owned())),
             method: Cow::Owned(self.method.into_owned()),
             path: Cow::Owned(self.path.into_owned()),
             time: self.time,

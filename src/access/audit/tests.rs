@@ -38,6 +38,7 @@ pub(super) fn record(number: usize) -> RequestRecord<'static> {
             nanos: 5,
         },
         identity: Cow::Borrowed("3ecf"),
+        policy: None,
         method: Cow::Borrowed("PUT"),
         path: format!("/v1/key/decrypt/key-{number}").into(),
         key_at: Some("/v1/key/decrypt/".len()),

@@ -4,7 +4,7 @@
 //! Files are streamed, including compressed ones.
 
 mod diagnosis;
-mod source;
+pub(super) mod source;
 
 use std::path::{Path, PathBuf};
 
@@ -105,9 +105,9 @@ struct ValidLine {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Position {
+pub(super) struct Position {
     file: PathBuf,
-    line: u64,
+    pub(super) line: u64,
 }
 
 struct Verifier {

@@ -2,11 +2,12 @@
 //!
 //! Hot path: one load of the published policy set, one or two lookups, and a few prefix comparisons.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use futures_util::future::BoxFuture;
 use keswick_base::identity::Identity;
 use keswick_base::tasks::published::Published;
+use keswick_wire::audit_search::ADMIN_POLICY;
 use tokio::sync::Semaphore;
 
 use super::pattern::Pattern;
@@ -203,6 +204,16 @@ impl Authorizer {
             },
             None => AccessDenied::NoRule { policy, path },
         })
+    }
+
+    /// Returns the name of the policy of `identity` for an audit record, or `None` if it has none. Hot path.
+    pub(crate) fn policy_name(&self, identity: &Identity) -> Option<Arc<str>> {
+        static ADMIN: LazyLock<Arc<str>> = LazyLock::new(|| ADMIN_POLICY.into());
+        let policies = self.policies.load();
+        Some(Arc::clone(match policies.is_admin(identity) {
+            true => &ADMIN,
+            false => policies.assigned_policy(identity)?.name,
+        }))
     }
 
     /// Returns the current policies.

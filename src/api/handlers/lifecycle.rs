@@ -1,6 +1,7 @@
 //! Handlers of the key lifecycle routes under `/v1/key/`: schedule rotation, disable, enable, remove, restore, purge,
 //! edit, and list removed keys.
 
+use keswick_access::audit::Detail;
 use keswick_base::name::is_valid_name;
 use keswick_keys::{
     Deleted, Disable, Edit, Enable, ListDeleted, Permission, Purge, PurgePrecondition, Remove,
@@ -27,6 +28,9 @@ pub(crate) async fn handle_operation(
     body: Body,
 ) -> Result<Reply, ApiError> {
     let (keys, request) = (api.keys(), &request.common);
+    let record_version = |version: Option<u32>| {
+        version.inspect(|number| request.add_detail("version", Detail::Text(number.to_string())))
+    };
     match operation {
         keswick_keys::Operation::Schedule => {
             let permission = Permission::of(request)?;
@@ -35,28 +39,31 @@ pub(crate) async fn handle_operation(
         }
         keswick_keys::Operation::Disable => {
             let permission = Permission::of(request)?;
-            let version = parse_body::<KeyVersionChangeRequest>(body)?.version;
+            let version = record_version(parse_body::<KeyVersionChangeRequest>(body)?.version);
             keys.change(permission, Disable { version }).await?;
         }
         keswick_keys::Operation::Enable => {
             let permission = Permission::of(request)?;
-            let version = parse_body::<KeyVersionChangeRequest>(body)?.version;
+            let version = record_version(parse_body::<KeyVersionChangeRequest>(body)?.version);
             keys.change(permission, Enable { version }).await?;
         }
         keswick_keys::Operation::Remove => {
             let permission = Permission::of(request)?;
-            let version = parse_body::<KeyVersionChangeRequest>(body)?.version;
+            let version = record_version(parse_body::<KeyVersionChangeRequest>(body)?.version);
             let version = version.ok_or(ApiError::InvalidBody)?;
             keys.change(permission, Remove { version }).await?;
         }
         keswick_keys::Operation::Restore => {
             let permission = Permission::of(request)?;
-            let restore = parse_restore(parse_body(body)?)?;
+            let request: RestoreOrPurgeRequest = parse_body(body)?;
+            record_version(request.version);
+            let restore = parse_restore(request)?;
             keys.change(permission, restore).await?;
         }
         keswick_keys::Operation::Purge => {
             let permission = Permission::of(request)?;
             let request: RestoreOrPurgeRequest = parse_body(body)?;
+            record_version(request.version);
             let purge = Purge {
                 deleted: parse_deleted_target(&request)?,
                 check: match request.skip_member_check {

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_core::Stream;
-use futures_util::StreamExt as _;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use keswick_access::audit::AuditEvent;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -19,7 +18,7 @@ use crate::message::reply::{Reply, ReplyBody, StreamAborted, StreamBody};
 use crate::request::routed_request::RoutedRequest;
 
 /// Content type of the log streams.
-const STREAM_TYPE: &str = "application/x-ndjson";
+pub(super) const STREAM_TYPE: &str = "application/x-ndjson";
 
 pub(crate) fn errors(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let lines = api.error_log.subscribe().ok_or(ApiError::Overloaded)?;

@@ -1,5 +1,6 @@
 //! The handlers of the KES API, one file for each group of routes.
 
+pub(crate) mod audit_search;
 pub(crate) mod aws_secrets;
 pub(crate) mod cluster;
 pub(crate) mod dotted_names;

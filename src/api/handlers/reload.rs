@@ -1,5 +1,8 @@
 //! Handler of `/v1/reload`, which makes this server read its configuration files again, as SIGHUP does.
 
+use std::collections::BTreeMap;
+
+use keswick_raft::ClusterView;
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::reload::{ReloadReport, ReloadResult};
 
@@ -44,16 +47,23 @@ fn identify_server(api: &Api, mut report: ReloadReport) -> ReloadReport {
     report.settings.clone_from(&config.shared);
     if let Some(cluster) = &api.cluster {
         let (_, view) = cluster.own_view();
-        let hex = |id: u64| format!("{id:016x}");
-        let members = view.members.iter();
-        report.node_id = hex(view.node_id);
-        report.members = members
-            .map(|known| (hex(known.id), known.member.name.clone()))
-            .collect();
+        (report.node_id, report.members) = node_and_members(&view);
         if !view.is_member() {
             let warning = "this node is not a member of a cluster, so it may not know which other nodes need a reload";
             report.warnings.push(warning.to_owned());
         }
     }
     report
+}
+
+/// Returns the ID of this node, and the names of the members by their IDs.
+pub(super) fn node_and_members(view: &ClusterView) -> (String, BTreeMap<String, String>) {
+    let hex = |id: u64| format!("{id:016x}");
+    (
+        hex(view.node_id),
+        view.members
+            .iter()
+            .map(|known| (hex(known.id), known.member.name.clone()))
+            .collect(),
+    )
 }

@@ -191,6 +191,7 @@ fn is_listed(operation: Operation, has_cluster: bool) -> bool {
         | Operation::Diagnose
         | Operation::SupportBundle
         | Operation::Reload
+        | Operation::SearchAuditLog
         | Operation::ChangeAwsSecrets => has_cluster,
         _ => true,
     }

@@ -74,7 +74,8 @@ async fn verify(
     let (token, metadata) = mount
         .log_in(&login.role, login.jwt.expose(), request.common.info.peer.ip)
         .await?;
-    request.common.set_login_identity(token.identity.clone());
+    api.guard()
+        .set_login_identity(&request.common, &token.identity);
     match is_known(api, &token.identity).await {
         Ok(true) => Ok((token, metadata)),
         Ok(false) => Err(LoginError::Rejected("its policy does not exist".to_owned())),

@@ -92,7 +92,10 @@ pub(super) async fn approle_login(
     let key = ApiKey::parse(login.take_secret().expose());
     let key = key.map_err(|_| ApiError::Unusable(INVALID_ROLE.into()))?;
     let identity = key.identity();
-    if Identity::from_user_input(&login.role_id) != identity || !is_known(api, &identity).await? {
+    let is_accepted =
+        Identity::from_user_input(&login.role_id) == identity && is_known(api, &identity).await?;
+    api.guard().set_login_identity(&request.common, &identity);
+    if !is_accepted {
         return Err(ApiError::Unusable(INVALID_ROLE.into()));
     }
     Ok(token_reply(api, request, key.to_text().expose(), &identity))

@@ -265,7 +265,12 @@ impl TransitSettings {
         let Some(below) = self.strip_mount(path) else {
             let &(expected, _, call) = SERVER_ROUTES.iter().find(|(_, known, _)| *known == path)?;
             let is_allowed = method == expected || (method, expected) == ("HEAD", "GET");
-            return Some(transit_route(only_if(is_allowed, call), ""));
+            let mut route = transit_route(only_if(is_allowed, call), "");
+            // No policy is checked for these routes, so logs and audit records can show their real paths.
+            if path.starts_with("auth/") {
+                route.path = Cow::Borrowed(head.path);
+            }
+            return Some(route);
         };
         if matches!(below, "keys" | "keys/") {
             let lists = method == "LIST" || (method == "GET" && wants_list(head));

@@ -94,6 +94,10 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     } else {
         output.print(&grant.configuration(&wanted.rules))?;
     }
+    if !is_granted && connect::dev_trust::has_used_development_key() {
+        let message = "the development server admits only its admin; for a server with policies, run 'kes init'";
+        return Err(Failure::Refused(message.to_owned()));
+    }
     is_granted.then_some(()).ok_or_else(|| Failure::Refused(format!(
         "the credentials are in '{shown}', but have no access yet: a server without a cluster has its policies in its \
          configuration. Add this policy there, and run 'kes reload'"

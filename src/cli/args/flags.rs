@@ -93,6 +93,9 @@ pub(crate) struct DescribeArgs {
 pub(crate) struct ListArgs {
     #[command(flatten)]
     pub(crate) connection: ConnectionFlags,
+    /// Print only the names, without a heading
+    #[arg(short, long, conflicts_with = "json")]
+    pub(crate) quiet: bool,
     /// Print a JSON array
     #[arg(long)]
     pub(crate) json: bool,

@@ -5,6 +5,8 @@
 
 pub(crate) mod duration;
 pub(crate) mod flags;
+mod guesses;
+mod headings;
 pub(crate) mod positional;
 pub(crate) mod usage;
 
@@ -22,7 +24,7 @@ pub(crate) use super::identity::args::{
 pub(crate) use super::init::args::{CertCommand, InitArgs};
 pub(crate) use super::key::args::{
     KeyCommand, KeyEditArgs, KeyListArgs, KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs,
-    KeyRotateArgs, KeyUseArgs, KeyVersionCommand,
+    KeyRotateArgs, KeyVersionCommand,
 };
 pub(crate) use super::kubernetes_kms::args::KubernetesKmsArgs;
 pub(crate) use super::log::args::{LogArgs, LogCommand, LogLevelArgs};
@@ -54,7 +56,9 @@ Files of the packages:
     /usr/share/doc/keswick    Manual; begin with start/getting-started.md
 
 Examples:
-    $ kes init
+    $ kes init --audit
+    $ kes server --config kes-cluster/node1/config.yml >server.log 2>&1 &
+    $ . kes-cluster/admin.env && kes cluster status --wait
     $ kes key create my-key
     $ kes diagnose";
 
@@ -146,7 +150,7 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: ClusterCommand,
     },
-    /// Check the audit log of a server
+    /// Search and verify audit logs
     #[command(
         subcommand_required = true,
         arg_required_else_help = true,

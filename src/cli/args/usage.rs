@@ -1,7 +1,6 @@
 //! Parses the command line like Go's spf13/pflag, and reports errors with pflag's wording.
 //!
-//! clap does the parsing, and only this module handles clap's errors. If the user asks for help, the help text goes to
-//! standard error and the exit code is 2.
+//! clap does the parsing, and only this module handles clap's errors.
 
 use std::error::Error as _;
 use std::ffi::OsString;
@@ -9,7 +8,7 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
 
-use super::Cli;
+use super::{Cli, guesses, headings};
 use crate::args;
 use crate::failure::Failure;
 use crate::terminal::output::quote;
@@ -57,7 +56,10 @@ pub(crate) fn help(command: &str) -> String {
         .help_template(template)
         .term_width(100)
         .render_help();
-    format!("{}\n", help.to_string().trim_end())
+    format!(
+        "{}\n",
+        headings::group_commands(command, help.to_string().trim_end())
+    )
 }
 
 /// Makes `command` and its subcommands parse flags as pflag does.
@@ -87,9 +89,10 @@ fn apply_pflag_rules(command: Command) -> Command {
 fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure {
     let (path, command) = selected_command(arguments);
     let message = match error.kind() {
-        ErrorKind::DisplayHelp
-        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
-        | ErrorKind::MissingSubcommand => return Failure::Help(path),
+        ErrorKind::DisplayHelp => return Failure::Help(path),
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand => {
+            return Failure::Incomplete(path);
+        }
         ErrorKind::InvalidSubcommand => {
             let name = context(error, ContextKind::InvalidSubcommand);
             if name == "help" {
@@ -99,7 +102,10 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
                     .cloned();
                 return Failure::Help(selected_command(&Vec::from_iter(others)).0);
             }
-            let suggestion = suggestion(error, ContextKind::SuggestedSubcommand, &name);
+            let suggestion = match guesses::meant_command(&path, &name) {
+                Some(meant) => format!(" (did you mean '{meant}'?)"),
+                None => suggestion(error, ContextKind::SuggestedSubcommand, &name),
+            };
             let parent = path.rsplit(' ').next().unwrap_or(&path);
             format!("{} is not a {parent} command{suggestion}", quote(&name))
         }

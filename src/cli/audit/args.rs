@@ -4,11 +4,54 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::filters::{
+    parse_client, parse_key, parse_operation, parse_outcome, parse_since, parse_until,
+};
+use crate::args::flags::ConnectionFlags;
+
 /// The commands under `kes audit`.
 #[derive(Subcommand)]
 pub(crate) enum AuditCommand {
+    Search(AuditSearchArgs),
     Verify(AuditVerifyArgs),
     Key(AuditKeyArgs),
+}
+
+/// Show who has done what, how often and when
+#[derive(Args)]
+#[command(
+    override_usage = "kes audit search [options] [DIRECTORY...]",
+    after_help = "Without a directory, asks all servers of KES_SERVER, as the admin. The exit status is 1 if the logs of\n\
+                  the period are incomplete. Signatures are not verified.\n\n\
+                  Examples:\n    $ kes audit search --key my-key --since 1d\n    \
+                  $ kes audit search --outcome denied --json kes-cluster/node1"
+)]
+pub(crate) struct AuditSearchArgs {
+    /// Only this key (not an alias), also as the second key of a request; a final '*' matches any rest
+    #[arg(long, value_name = "NAME", value_parser = parse_key)]
+    pub(crate) key: Option<String>,
+    /// Only this application or policy, 'admin', or identity (8 digits are enough)
+    #[arg(long, value_name = "NAME", value_parser = parse_client)]
+    pub(crate) client: Option<String>,
+    /// Only this operation, such as decrypt, generate or policy/write
+    #[arg(long, value_name = "NAME", value_parser = parse_operation)]
+    pub(crate) operation: Option<String>,
+    /// Only requests that were allowed, denied or failed
+    #[arg(long, value_name = "OUTCOME", value_parser = parse_outcome)]
+    pub(crate) outcome: Option<String>,
+    /// Start of the period: an age such as 1d, a day in UTC, or a time such as 2026-12-31T08:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    pub(crate) since: Option<i64>,
+    /// End of the period, in the same forms
+    #[arg(long, value_name = "TIME", value_parser = parse_until)]
+    pub(crate) until: Option<i64>,
+    /// Print the records, one on each line
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) connection: ConnectionFlags,
+    #[arg(hide = true, num_args = 0..)]
+    pub(crate) paths: Vec<PathBuf>,
 }
 
 /// Verify an audit log and report the first modified, missing, reordered or truncated record
@@ -16,7 +59,7 @@ pub(crate) enum AuditCommand {
 #[command(
     override_usage = "kes audit verify [options] DIRECTORY | FILE...",
     after_help = "Expects the directory of one server's log, or its files: the oldest first, compressed or not.\n\nExamples:\n    \
-                  $ kes audit verify --key 3c5f... /var/log/kes"
+                  $ kes audit verify --key \"$(cat audit.pub)\" kes-cluster/node1"
 )]
 pub(crate) struct AuditVerifyArgs {
     /// Trusted public key; default: the key named in the files
@@ -39,7 +82,7 @@ pub(crate) struct AuditVerifyArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes audit key [options] FILE",
-    after_help = "Examples:\n    $ kes audit key /etc/kes/audit.key"
+    after_help = "Examples:\n    $ kes audit key kes-cluster/node1/audit.jsonl.key | tee audit.pub"
 )]
 pub(crate) struct AuditKeyArgs {
     /// Print JSON

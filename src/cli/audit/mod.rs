@@ -1,6 +1,9 @@
-//! `kes audit`, which verifies an audit log. It reads only files and needs no server.
+//! `kes audit`, which searches and verifies audit logs.
 
 pub(crate) mod args;
+mod filters;
+mod search;
+mod searched_log;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -18,6 +21,7 @@ use super::terminal::output::{Output, print_labeled_error};
 /// Runs a command under `kes audit`.
 pub(crate) fn run(command: &AuditCommand) -> Result<(), Failure> {
     match command {
+        AuditCommand::Search(args) => crate::block_on(search::run(args)),
         AuditCommand::Verify(args) => run_verify(args),
         AuditCommand::Key(args) => show_key(args),
     }

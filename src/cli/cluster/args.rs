@@ -447,8 +447,7 @@ pub(crate) struct SnapshotSaveArgs {
     after_help = "The nodes must have the root key that the snapshot is encrypted with. The cluster must have no\n\
                   keys, policies or identities; those left by an interrupted restore are replaced.\n\
                   The file '-' is standard input.\n\n\
-                  Examples:\n    $ kes cluster snapshot restore kes.snapshot\n    \
-                  $ kes cluster snapshot restore --config /etc/kes/config.yml s3://backups/kes/before-upgrade"
+                  Examples:\n    $ kes cluster snapshot restore kes.snapshot"
 )]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
@@ -618,7 +617,7 @@ pub(crate) struct RootKeyCombineArgs {
     after_help = "Asks for your key share without showing it, or reads one from each line of standard input, and sends it to\n\
                   all servers that are specified. You need no API key. A server starts to serve when it has enough\n\
                   shares.\n\n\
-                  Examples:\n    $ kes cluster unseal --server node1.example.org,node2.example.org,node3.example.org"
+                  Examples:\n    $ kes cluster unseal --server node1:7373,node2:7373,node3:7373"
 )]
 pub(crate) struct UnsealArgs {
     /// Print JSON

@@ -233,7 +233,10 @@ mod tests {
             ),
             ("kes cluster root-key r", &["rotate"]),
             ("kes cluster join --l", &["--learner"]),
-            ("kes key create -", &["--server", "--insecure", "--json"]),
+            (
+                "kes key create -",
+                &["--if-missing", "--server", "--insecure", "--json"],
+            ),
             ("kes status --check ", &["live", "ready"]),
             ("kes key ls --color n", &["never"]),
             ("kes completion f", &["fish"]),

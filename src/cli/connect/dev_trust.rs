@@ -11,6 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use keswick_base::secret::SecretBytes;
+use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::pem;
 use rustls_pki_types::CertificateDer;
 
@@ -50,6 +51,14 @@ pub(crate) fn certificate_for(endpoint: &str) -> Option<CertificateDer<'static>>
 /// Returns the path where a development server stores its API key: `kes-dev-apikey.txt` in the temporary directory.
 pub(crate) fn api_key_path() -> PathBuf {
     std::env::temp_dir().join("kes-dev-apikey.txt")
+}
+
+/// Returns whether this process has acted as the admin of the development server on this machine.
+pub(crate) fn has_used_development_key() -> bool {
+    let key = files::read_text(&api_key_path())
+        .ok()
+        .and_then(|text| ApiKey::parse(text.expose()).ok());
+    key.is_some_and(|key| Some(&key.identity()) == super::used_identity())
 }
 
 fn directory() -> PathBuf {

@@ -142,7 +142,7 @@ pub(crate) struct IdentityCertArgs {
 #[derive(Args)]
 pub(crate) struct IdentityListArgs {
     /// Show the policy of each identity, which names its application
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "quiet")]
     pub(crate) long: bool,
     #[command(flatten)]
     pub(crate) list: ListArgs,

@@ -377,6 +377,9 @@ fn write_node(
         text: config,
     };
     config.set_addresses(node)?;
+    if node.home.is_some() && config.get("audit.file.path").is_some() {
+        config.set("audit.file.path", &node.audit_log())?;
+    }
 
     let mut contents = Vec::new();
     let sources = [

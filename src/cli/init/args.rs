@@ -11,8 +11,8 @@ use crate::args::flags::ConnectionFlags;
 #[command(
     override_usage = "kes init [options] [<directory>]",
     after_help = "The directory is 'kes-cluster' by default, and must be missing or empty. Nothing is started.\n\n\
-                  Examples:\n    $ kes init\n    $ kes init --nodes 3\n    $ kes init --from kept/kes-cluster\n    \
-                  $ kes init --hosts node1.example.org,node2.example.org,node3.example.org"
+                  Examples:\n    $ kes init --audit\n    $ kes init --nodes 3 trial\n    $ kes init --from kes-cluster restored\n    \
+                  $ kes init --hosts node1.example.org,node2.example.org,node3.example.org production"
 )]
 pub(crate) struct InitArgs {
     /// Number of nodes that run on this machine, and accept only local clients; 1 by default
@@ -24,6 +24,9 @@ pub(crate) struct InitArgs {
     /// Port for clients, 7373 by default. The next port is for other nodes; each further local node adds 10
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..=i64::from(super::layout::PORT_MAX)))]
     pub(crate) port: Option<u16>,
+    /// Record every request in an audit log of at most 1 GiB on each node
+    #[arg(long)]
+    pub(crate) audit: bool,
     /// Prepare the restore of a lost cluster: keep the secrets, settings and nodes of this directory of 'kes init'
     #[arg(long, value_name = "DIR")]
     pub(crate) from: Option<PathBuf>,
@@ -41,7 +44,7 @@ pub(crate) struct InitArgs {
     after_help = "Extends a directory of 'kes init'. The new node gets a copy of another node's configuration, and is added\n\
                   to 'cluster.members' of all nodes in the directory, and to admin.env. The command prints\n\
                   how to start the node, and waits for it for an hour. Repeat the command if it was interrupted.\n\n\
-                  Examples:\n    $ kes cluster add node2\n    $ kes cluster add --host node4.example.org node4"
+                  Examples:\n    $ kes cluster add node2\n    $ kes cluster add --directory production --host node4.example.org node4"
 )]
 pub(crate) struct AddArgs {
     /// Directory that 'kes init' has written

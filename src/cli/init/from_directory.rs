@@ -82,6 +82,11 @@ pub(super) fn prepare(
         new.add_root_key(&mut config, node, root_key)?;
         new.add_key_pair(&mut config, &former[model], node)?;
         move_data(&mut config, &former[model], node)?;
+        if args.audit && config.get("audit.file.path").is_none() {
+            config.comment_out("audit", "# ")?;
+            config.text =
+                SecretString::new([config.text.expose(), "\n", &node.audit_section()].concat());
+        }
         new.add_named_files(&mut config, &former[model], node)?;
         if has_moved {
             move_addresses(&mut config, node, &nodes)?;

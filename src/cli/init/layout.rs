@@ -125,8 +125,24 @@ impl PlannedNode {
         }
     }
 
+    /// Returns the path of the node's audit log.
+    pub(super) fn audit_log(&self) -> String {
+        format!(
+            "{}/audit.jsonl",
+            self.home.as_deref().unwrap_or("/var/log/kes")
+        )
+    }
+
+    /// Returns the section `audit`, followed by an empty line.
+    pub(super) fn audit_section(&self) -> String {
+        format!(
+            include_str!("audit.template"),
+            path = quote(&self.audit_log())
+        )
+    }
+
     /// Returns the node's configuration file.
-    pub(super) fn config(&self, members: &[Self], admin: &Identity) -> String {
+    pub(super) fn config(&self, members: &[Self], admin: &Identity, has_audit: bool) -> String {
         let path = |name: &str, of_service: &str| match &self.home {
             Some(home) => quote(&format!("{home}/{name}")),
             None => of_service.to_owned(),
@@ -140,6 +156,11 @@ impl PlannedNode {
         });
         format!(
             include_str!("config.template"),
+            audit = if has_audit {
+                self.audit_section()
+            } else {
+                String::new()
+            },
             name = self.name,
             admin = admin,
             interface = self.home.as_ref().map_or("", |_| &self.host),

@@ -93,9 +93,14 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
         .map_err(IdentityError::from)?;
     files::create_tree(
         &directories(&root, &nodes),
-        &generate(&nodes, directory, &root_key)?,
+        &generate(&nodes, directory, &root_key, args.audit)?,
     )?;
     root_key_report::print(&NodeConfig::read_all(&root)?, None);
+    if !args.audit {
+        crate::terminal::output::print_note(
+            "the audit log is off; use 'kes init --audit', or see 'Turn it on' in operate/audit.md",
+        );
+    }
     Ok(instructions(&nodes, &shown) + note)
 }
 
@@ -118,6 +123,7 @@ fn generate(
     nodes: &[PlannedNode],
     directory: &str,
     root_key: &SecretString,
+    has_audit: bool,
 ) -> Result<Vec<(PathBuf, SecretString)>, Failure> {
     let (admin, authority) = (
         ApiKey::generate().map_err(IdentityError::from)?,
@@ -137,7 +143,7 @@ fn generate(
         );
         add(
             &format!("{name}/{CONFIG_FILE}"),
-            &node.config(nodes, &admin.identity()),
+            &node.config(nodes, &admin.identity(), has_audit),
         );
         add(&format!("{name}/{ROOT_KEY_FILE}"), root_key.expose());
         add(&format!("{name}/{KEY_FILE}"), key.expose());

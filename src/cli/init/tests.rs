@@ -16,6 +16,7 @@ fn init_with(
     root_key: Option<PathBuf>,
 ) -> Result<String, String> {
     let args = InitArgs {
+        audit: false,
         root_key,
         nodes: None,
         from: None,
@@ -108,6 +109,7 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
             hosts,
             port: None,
             from: Some(path("old")),
+            audit: false,
             root_key: None,
             rest,
         };

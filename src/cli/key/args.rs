@@ -14,9 +14,9 @@ pub(crate) enum KeyCommand {
     /// Create keys
     #[command(
         override_usage = "kes key create [options] <name>...",
-        after_help = "Examples:\n    $ kes key create my-key"
+        after_help = "Examples:\n    $ kes key create my-key\n    $ kes key create --if-missing my-key"
     )]
-    Create(KeyUseArgs),
+    Create(KeyCreateArgs),
     /// Import a base64-encoded 32-byte key
     #[command(
         override_usage = "kes key import [options] <name> <key>\n    kes key import [options] --in <file> <name>",
@@ -46,7 +46,8 @@ pub(crate) enum KeyCommand {
     #[command(
         alias = "list",
         override_usage = "kes key ls [options] [<pattern>]",
-        after_help = "Examples:\n    $ kes key ls 'my-*'\n    $ kes key ls --deleted"
+        after_help = "The pattern is the beginning of the names, with or without a final '*'.\n\n\
+                      Examples:\n    $ kes key ls 'my-*'\n    $ kes key ls --deleted"
     )]
     Ls(KeyListArgs),
     /// Remove keys, making all data encrypted with them unreadable
@@ -71,9 +72,9 @@ pub(crate) enum KeyCommand {
         after_help = "The ciphertext, the context and the printed plaintext are in base64. The file has a ciphertext, or the
 \
                       JSON that 'kes key encrypt' or 'kes key dek' has printed.\n\n\
-                      Examples:\n    $ kes key decrypt --in password.json my-key"
+                      Examples:\n    $ kes key decrypt --in password.json my-key\n    $ kes key decrypt --in password.json --out - my-key"
     )]
-    Decrypt(KeyCipherArgs),
+    Decrypt(KeyDecryptArgs),
     /// Generate a data key and print it in plaintext and encrypted form
     #[command(
         override_usage = "kes key dek [options] <name> [<context>]",
@@ -132,7 +133,7 @@ pub(crate) enum KeyCommand {
     /// Restore a removed key
     #[command(
         override_usage = "kes key restore [options] <name>",
-        after_help = "Examples:\n    $ kes key restore my-key\n    $ kes key restore --as my-old-key my-key"
+        after_help = "Examples:\n    $ kes key restore my-key\n    $ kes key restore --as my-old-key other-key"
     )]
     Restore(KeyRestoreArgs),
     /// Permanently delete a removed key
@@ -178,7 +179,27 @@ pub(crate) enum KeyVersionCommand {
     Purge(KeyVersionPurgeArgs),
 }
 
-/// Arguments of `kes key create`, and of all commands that use a key.
+/// Arguments of `kes key create`.
+#[derive(Args)]
+pub(crate) struct KeyCreateArgs {
+    /// Succeed if the key exists already, and fail if it was removed and can be restored
+    #[arg(long)]
+    pub(crate) if_missing: bool,
+    #[command(flatten)]
+    pub(crate) call: KeyUseArgs,
+}
+
+/// Arguments of `kes key decrypt`.
+#[derive(Args)]
+pub(crate) struct KeyDecryptArgs {
+    /// Write the plaintext itself to this new file instead of printing base64; '-' is standard output
+    #[arg(short, long, value_name = "FILE", conflicts_with = "json")]
+    pub(crate) out: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) cipher: KeyCipherArgs,
+}
+
+/// Arguments of all commands that create or use a key.
 #[derive(Args)]
 pub(crate) struct KeyUseArgs {
     #[command(flatten)]
@@ -361,6 +382,13 @@ fn parse_hours(text: &str) -> Result<u32, String> {
     checked_hours(whole.map_or(0, |time| time.as_secs() / 3600))
 }
 
+fn parse_unused(text: &str) -> Result<u32, &'static str> {
+    parse_hours(text)
+        .ok()
+        .filter(|hours| *hours > 0 && text.ends_with(['d', 'h']))
+        .ok_or("use days or whole hours, such as 90d")
+}
+
 fn checked_hours(hours: u64) -> Result<u32, String> {
     const HOURS_MAX: u64 = 10 * 365 * 24;
     let hours = u32::try_from(hours).ok();
@@ -390,11 +418,14 @@ pub(crate) struct KeyListArgs {
     #[command(flatten)]
     pub(crate) list: ListArgs,
     /// List removed keys that can be restored
-    #[arg(long)]
+    #[arg(long, conflicts_with = "quiet")]
     pub(crate) deleted: bool,
     /// Show when each key was last used
-    #[arg(short, long, conflicts_with = "deleted")]
+    #[arg(short, long, conflicts_with_all = ["deleted", "quiet"])]
     pub(crate) long: bool,
+    /// List the keys that were not used for this time, such as 90d; exit with 1 if that is unknown for a key
+    #[arg(long, value_name = "TIME", value_parser = parse_unused, conflicts_with = "deleted")]
+    pub(crate) unused: Option<u32>,
     #[command(flatten)]
     pub(crate) enclave: EnclaveFlag,
 }

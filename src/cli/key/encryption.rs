@@ -6,7 +6,7 @@ use keswick_base::secret::SecretBytes;
 use keswick_base::text::{base64, decoding};
 use keswick_wire::response::parse_ciphertext;
 
-use super::args::{InputFlag, KeyCipherArgs, KeyDekArgs, KeyHmacArgs, KeyUseArgs};
+use super::args::{InputFlag, KeyCipherArgs, KeyDecryptArgs, KeyDekArgs, KeyHmacArgs, KeyUseArgs};
 use crate::args::positional::Arguments;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{Output, json_object, print_labeled_error, quote};
@@ -33,15 +33,21 @@ pub(super) async fn hmac(args: &KeyHmacArgs) -> Result<(), Failure> {
     print_values(&args.call, &[("hmac", &base64::encode(&hmac))])
 }
 
-pub(super) async fn decrypt(args: &KeyCipherArgs) -> Result<(), Failure> {
+pub(super) async fn decrypt(
+    KeyDecryptArgs { out, cipher: args }: &KeyDecryptArgs,
+) -> Result<(), Failure> {
     let (name, ciphertext, context) = ciphertext_arguments("kes key decrypt", args)?;
     let client = connect::connect(&args.call.keys.connection)?.client;
     let plaintext = client.decrypt(name, &ciphertext, &context).await;
     let plaintext = plaintext.or_failure(&use_context("decrypt ciphertext", name))?;
-    print_values(
-        &args.call,
-        &[("plaintext", &base64::encode(plaintext.expose()))],
-    )
+    match out {
+        Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(plaintext.expose()),
+        Some(path) => Ok(files::write_private(path, plaintext.expose(), false)?),
+        None => print_values(
+            &args.call,
+            &[("plaintext", &base64::encode(plaintext.expose()))],
+        ),
+    }
 }
 
 pub(super) async fn rewrap(args: &KeyCipherArgs) -> Result<(), Failure> {

@@ -495,41 +495,6 @@ fn added_key_text(key: &DeletedKeyDescription) -> String {
     format!("is part of the current key{}", String::from_iter(versions))
 }
 
-pub(crate) async fn list_uses(
-    client: &Client,
-    mut names: Vec<String>,
-    args: &ListArgs,
-) -> Result<(), Failure> {
-    names.sort_unstable();
-    let mut keys = Vec::with_capacity(names.len());
-    for name in &names {
-        match client.describe_key_with_versions(name).await {
-            Ok(key) => keys.push(key),
-            // The key was removed after it was listed.
-            Err(error) if error.is_api(404, KEY_NOT_FOUND) => {}
-            Err(error) => return Err(error).or_failure("failed to describe keys: "),
-        }
-    }
-    let output = Output::detect();
-    if args.json {
-        return output.print_json(&keys, false);
-    }
-    let width = names.iter().map(String::len).max().unwrap_or(0).max(3);
-    let mut text = format!("{:<width$}  Last use\n", "Key");
-    for key in &keys {
-        let last = last_use_text(key.last_use.as_ref());
-        let state = match key.state.as_str() {
-            "" => String::new(),
-            state => format!("  {}", escape_for_display(state)),
-        };
-        text.push_str(&format!(
-            "{:<width$}  {last}{state}\n",
-            escape_for_display(&key.name)
-        ));
-    }
-    output.print(&text)
-}
-
 /// Formats the state, rotation schedule and last use of a key, one line each. Omits values that are not set.
 pub(crate) fn status_text(key: &KeyDescription) -> String {
     let mut text = String::new();

@@ -6,17 +6,18 @@ mod encryption;
 mod import;
 mod import_vault;
 pub(crate) mod lifecycle;
+mod uses;
 
 use std::io::{self, IsTerminal as _};
 
 use keswick_base::text::printable::escape_for_display;
-use keswick_wire::error::KEY_NOT_FOUND;
+use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::KeyVersionDescription;
 
 use self::attributes::attributes_text;
 use self::lifecycle::{last_use_text, status_text};
 use super::args::positional::Arguments;
-use super::args::{DescribeArgs, KeyCommand, KeyListArgs, KeyUseArgs};
+use super::args::{DescribeArgs, KeyCommand, KeyListArgs};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::ls;
@@ -47,12 +48,32 @@ pub(crate) async fn run(command: &KeyCommand) -> Result<(), Failure> {
     }
 }
 
-async fn create(args: &KeyUseArgs) -> Result<(), Failure> {
+async fn create(
+    args::KeyCreateArgs {
+        if_missing,
+        call: args,
+    }: &args::KeyCreateArgs,
+) -> Result<(), Failure> {
     Arguments::new("kes key create", &args.keys.rest).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
     for name in &args.keys.rest {
         let context = format!("failed to create key {}: ", quote(name));
-        client.create_key(name).await.or_failure(&context)?;
+        // A new key would hide an accidental removal until it is too late to undo it.
+        if *if_missing
+            && client
+                .describe_key_with_versions(name)
+                .await
+                .is_err_and(|error| error.is_api(404, KEY_NOT_FOUND))
+            && let Some(removal) = lifecycle::removal_text(&client, name).await
+        {
+            return Err(Failure::Refused(format!(
+                "{context}for another key of this name, leave out '--if-missing'\n{removal}"
+            )));
+        }
+        match client.create_key(name).await {
+            Err(error) if *if_missing && error.is_api(400, KEY_EXISTS) => {}
+            created => created.or_failure(&context)?,
+        }
         if args.json {
             Output::detect().print_fields(&[("name", name)])?;
         }
@@ -126,8 +147,8 @@ async fn list(args: &KeyListArgs) -> Result<(), Failure> {
         return lifecycle::list_deleted(&client, pattern, &args.list).await;
     }
     let names = ls::fetch("failed to list keys: ", client.list_keys(pattern)).await?;
-    if args.long {
-        return lifecycle::list_uses(&client, names, &args.list).await;
+    if args.long || args.unused.is_some() {
+        return uses::list(&client, names, args).await;
     }
     ls::print("Key", names, &args.list)
 }

@@ -44,7 +44,7 @@ pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
     }
     let connection = connect::connect(&args.connection)?;
     if args.audit == Some(false) && !args.error {
-        return Err(Failure::Help("kes log".to_owned()));
+        return Err(Failure::Incomplete("kes log".to_owned()));
     }
     if io::stderr().is_terminal() && !args.json {
         print_stderr(&format!(

@@ -4,6 +4,7 @@ pub(crate) mod args;
 
 use std::future::Future;
 
+use keswick_base::text::printable::escape_for_display;
 use keswick_client::ClientError;
 
 use super::args::{ListArgs, LsArgs};
@@ -50,7 +51,15 @@ pub(crate) async fn fetch(
 }
 
 /// Prints the names that `kes key ls`, `kes policy ls` or `kes identity ls` found.
-pub(crate) fn print(header: &str, names: Vec<String>, args: &ListArgs) -> Result<(), Failure> {
+pub(crate) fn print(header: &str, mut names: Vec<String>, args: &ListArgs) -> Result<(), Failure> {
+    if args.quiet {
+        names.sort_unstable();
+        return Output::detect().print(&String::from_iter(
+            names
+                .iter()
+                .map(|name| format!("{}\n", escape_for_display(name))),
+        ));
+    }
     show(
         header,
         names,

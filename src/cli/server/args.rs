@@ -8,8 +8,8 @@ use clap::Args;
 #[derive(Args)]
 #[command(
     override_usage = "kes server [options]",
-    after_help = "Examples:\n    $ kes server --config /etc/kes/config.yml\n    \
-                  $ kes server --config /etc/kes/config.yml --check\n    $ kes server --dev"
+    after_help = "Examples:\n    $ kes server --config /etc/kes/config.yml --check\n    \
+                  $ kes server --config /etc/kes/config.yml\n    $ kes server --dev --addr 127.0.0.1:7400"
 )]
 pub(crate) struct ServerArgs {
     /// Address to listen on, e.g. 127.0.0.1:7373 or :7373; overrides the configuration

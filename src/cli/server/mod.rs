@@ -267,6 +267,7 @@ async fn start_development(
     banner.fill(&prepared);
     banner.api_key = Some(api_key.clone());
     banner.hardening = None;
+    banner.has_audit_log = None;
     banner.is_exposed_development_server = address.ip().is_unspecified();
     let node = Node::start(prepared, address, telemetry, reloader).await?;
     let port = node.address().port();
@@ -383,6 +384,8 @@ struct Banner {
     api_key: Option<ApiKey>,
     error_severity: Option<Severity>,
     audit_severity: Option<Severity>,
+    has_audit_log: Option<bool>,
+    has_snapshots: Option<bool>,
     hardening: Option<EnabledProtections>,
     /// Whether this is a development server that listens on all network interfaces.
     is_exposed_development_server: bool,
@@ -394,6 +397,8 @@ impl Banner {
         self.admin.clone_from(&prepared.admin);
         self.error_severity = Some(prepared.error_levels.default);
         self.audit_severity = Some(prepared.audit_severity);
+        self.has_audit_log = Some(prepared.has_audit_log());
+        self.has_snapshots = prepared.has_snapshots;
     }
 
     fn print(&self, consoles: &OutputStreams) {
@@ -444,6 +449,14 @@ impl Banner {
             .filter(|severity| *severity <= Severity::INFO)
         {
             line("", format!("audit=stdout level={severity}"));
+        }
+        for (label, is_on) in [
+            ("Audit log", self.has_audit_log),
+            ("Snapshots", self.has_snapshots),
+        ] {
+            if let Some(is_on) = is_on {
+                line(label, if is_on { "on" } else { "off" }.to_owned());
+            }
         }
         if self
             .hardening

@@ -237,9 +237,14 @@ impl Output {
     ///
     /// [`Failure::Output`] if the write fails, for example on a closed pipe or a full disk.
     pub(crate) fn print(&self, text: &str) -> Result<(), Failure> {
+        self.print_bytes(text.as_bytes())
+    }
+
+    /// Writes `bytes` unchanged, like [`Self::print`].
+    pub(crate) fn print_bytes(&self, bytes: &[u8]) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         stdout
-            .write_all(text.as_bytes())
+            .write_all(bytes)
             .and_then(|()| stdout.flush())
             .map_err(Failure::Output)
     }
@@ -359,6 +364,44 @@ pub(crate) fn quote(text: &str) -> String {
     }
     quoted.push('"');
     quoted
+}
+
+/// Formats `rows` in aligned columns below `header`. An empty cell is shown as `-`.
+pub(crate) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
+    let shown = |cell: String| {
+        if cell.is_empty() {
+            "-".to_owned()
+        } else {
+            escape_for_display(&cell).into_owned()
+        }
+    };
+    let rows = Vec::from_iter(
+        [header.map(str::to_owned)]
+            .into_iter()
+            .chain(rows.map(|row| row.map(shown))),
+    );
+    // One long cell must not widen all rows.
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .filter(|width| *width <= 80)
+            .max()
+            .unwrap_or(0)
+    };
+    let widths: [usize; N] = std::array::from_fn(width);
+    let line = |row: &[String; N]| {
+        String::from_iter(
+            row.iter()
+                .zip(widths)
+                .map(|(cell, width)| format!("{cell:<width$}  ")),
+        )
+    };
+    rows.iter()
+        .map(|row| format!("{}\n", line(row).trim_end()))
+        .collect()
 }
 
 /// Formats a header followed by one name per line. Returns an empty string if there are no names.

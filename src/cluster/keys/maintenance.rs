@@ -13,13 +13,14 @@ use std::time::Duration;
 use crate::limits::RESEAL_BATCH;
 use futures_util::future::join_all;
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
+use keswick_base::clock::Timestamp;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::StoreError;
 use keswick_keystore::recent_uses::UnreportedKeyUses;
 use keswick_raft::MembersTime;
 use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
-    KeyLocation, KeyUse, Op, RemovedStage, RequestId, State, VersionStage,
+    KeyLocation, KeyUse, LastUse, Op, RECORDING_START, RemovedStage, RequestId, State, VersionStage,
 };
 use tokio::time::Instant;
 
@@ -134,7 +135,15 @@ pub async fn run_key_maintenance<R: Replica>(
             store.record_key_uses(&uses).await;
         }
     };
+    let start_recording = async {
+        tokio::time::sleep(hour.0 / 6).await;
+        loop {
+            store.start_use_recording().await;
+            tokio::time::sleep(hour.0).await;
+        }
+    };
     tokio::join!(
+        start_recording,
         store.record_first_uses(&uses),
         record_uses,
         run_clock(&store, hour.0, &recorder, &forget)
@@ -209,6 +218,35 @@ impl<R: Replica> RaftKeyStore<R> {
             recent.put_back(others);
             self.commit_uses(first, recent).await;
             tokio::time::sleep(FIRST_USES_PAUSE).await;
+        }
+    }
+
+    /// On the leader, notes the current hour for each key for which it is unknown since when its uses are recorded.
+    async fn start_use_recording(&self) {
+        let mut next = Some(String::new());
+        while let Some(from) = next.take().filter(|_| self.raft.is_leader()) {
+            let last = LastUse {
+                hour: u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default(),
+                operations: 0,
+            };
+            let starts = self.raft.with_state(|state| {
+                let names = || state.keys_from(&from).map(|(name, _)| name);
+                next = names().nth(USES_BATCH).map(str::to_owned);
+                let lacking = names()
+                    .take(USES_BATCH)
+                    .filter(|name| state.needs_recording_start(name));
+                lacking
+                    .map(|name| KeyUse {
+                        name: name.to_owned(),
+                        number: RECORDING_START,
+                        last,
+                    })
+                    .collect()
+            });
+            // Drop what can't be committed: the next call uses a later hour.
+            self.commit_uses(starts, &UnreportedKeyUses::default())
+                .await;
+            tokio::task::yield_now().await;
         }
     }
 

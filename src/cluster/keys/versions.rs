@@ -22,8 +22,8 @@ use keswick_keystore::{StoreError, versions as stored};
 use keswick_raft::{ProposeError, request_id};
 use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
-    KeyRecord, KeySettings, LastUse, Level, MinimumRelease, Op, Outcome, Rejection, RequestId,
-    Sealed, State, VersionRecord, VersionStage, WholeKey, version_id,
+    KeyRecord, KeySettings, LastUse, Level, MinimumRelease, Op, Outcome, RECORDING_START,
+    Rejection, RequestId, Sealed, State, VersionRecord, VersionStage, WholeKey, version_id,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -126,7 +126,10 @@ impl<R: Replica> RaftKeyStore<R> {
             let opened = self.open_key(state, name, removed.key)?;
             added.push((opened, deleted.provides_hmac_key()));
         }
-        let opened = self.open_key(state, name, key)?;
+        let mut opened = self.open_key(state, name, key)?;
+        opened.uses_recorded_since = state
+            .last_use(name, RECORDING_START)
+            .map(|start| Timestamp::from_seconds((i64::from(start.hour) + 1) * 3600));
         Ok(Some(StoredKey { added, ..opened }))
     }
 

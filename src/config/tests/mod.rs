@@ -466,8 +466,8 @@ fn yaml_in_all_its_forms_is_accepted() {
     parsed(&valid_file_with("---\n\t]broken: [\n"));
 
     let config = parsed(&valid_file_with(
-        "x-rules: &rules\n  allow: &list [/v1/ready]\n  deny: [/v1/a]\npolicy:\n  p:\n    \
-         <<: *rules\n    deny: [/v1/b]\n  q:\n    allow: *list\n    identities: [&id _]\n  r:\n    \
+        "x-name: &id amy\nx-rules: &rules\n  allow: &list [/v1/ready]\n  deny: [/v1/a]\npolicy:\n  p:\n    \
+         <<: *rules\n    deny: [/v1/b]\n  q:\n    allow: *list\n  r:\n    \
          <<: [{deny: [/v1/c]}, *rules]\nkeys:\n  - name: *id\n",
     ));
     assert_eq!(config.policies[0].allow, ["/v1/ready"]);
@@ -475,7 +475,7 @@ fn yaml_in_all_its_forms_is_accepted() {
     assert_eq!(config.policies[1].allow, ["/v1/ready"]);
     assert_eq!(config.policies[2].deny, ["/v1/c"]);
     assert_eq!(config.policies[2].allow, ["/v1/ready"]);
-    assert_eq!(config.keys, ["_"]);
+    assert_eq!(config.keys, ["amy"]);
     assert_eq!(config.warnings, Vec::<String>::new());
 }
 

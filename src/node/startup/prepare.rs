@@ -45,6 +45,8 @@ pub struct PreparedConfig {
     pub error_levels: Levels,
     /// Minimum severity of audit events on the console.
     pub audit_severity: Severity,
+    /// Whether scheduled snapshots are on, or `None` for a server without a cluster.
+    pub has_snapshots: Option<bool>,
     /// Format of console output.
     pub format: Format,
     /// Warnings about the configuration.
@@ -212,6 +214,10 @@ impl PreparedConfig {
         let creator = key_creator(&config);
         let prints = StoreFingerprints::of(&config);
         let audit = audit_log::settings(&config);
+        let has_snapshots = config
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.snapshots.is_some());
         let node_name = config.cluster.as_ref().map(|cluster| &*cluster.name);
         let metric_keys = config.telemetry.metric_keys;
         let allow_missing_keys = config.allow_missing_keys;
@@ -247,6 +253,7 @@ impl PreparedConfig {
             admin: config.admin.to_string(),
             error_levels,
             audit_severity: Severity(config.log.audit.0),
+            has_snapshots,
             format,
             keystore,
             audit,
@@ -272,6 +279,11 @@ impl PreparedConfig {
         })
     }
 
+    /// Returns whether the audit log is on.
+    pub fn has_audit_log(&self) -> bool {
+        self.audit.is_some()
+    }
+
     /// Prepares a development server, which keeps keys in memory and admits only the admin.
     ///
     /// # Errors
@@ -288,6 +300,7 @@ impl PreparedConfig {
             admin: admin.to_string(),
             error_levels: Levels::uniform(Severity::INFO),
             audit_severity: Severity::INFO,
+            has_snapshots: None,
             format: Format::Text,
             warnings: telemetry.warnings.clone(),
             keystore: PreparedKeystore {

@@ -7,8 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::Batch;
 use crate::keys::versions::{parse_version_id, version_id};
+use crate::level::USE_RECORDING_LEVEL;
 use crate::outcome::{Outcome, Rejection};
 use crate::state::State;
+use crate::{KeyLocation, Op};
+
+/// Version number of a [`KeyUse`] that is no use. It says that all uses of the key after its hour are recorded. No version has
+/// this number.
+pub const RECORDING_START: u32 = u32::MAX;
 
 /// The last use of a key version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -50,10 +56,20 @@ impl State {
         self.uses.get(&version_id(name, number)).copied()
     }
 
+    /// Returns whether the key `name` has no [`RECORDING_START`], and can get one.
+    pub fn needs_recording_start(&self, name: &str) -> bool {
+        // During a migration and after a takeover, clients may use the key in another place.
+        let sees_all_uses = self.key_location() == KeyLocation::InCluster && !self.awaits_merge();
+        self.level() >= USE_RECORDING_LEVEL
+            && sees_all_uses
+            && self.key(name).is_some()
+            && self.last_use(name, RECORDING_START).is_none()
+    }
+
     /// Iterates over the last use of each version of a key, in ascending version order.
     pub(crate) fn uses_of(&self, name: &str) -> impl Iterator<Item = (u32, LastUse)> + use<'_> {
         let first = Bound::Included(version_id(name, FIRST_VERSION));
-        let last = Bound::Included(version_id(name, u32::MAX));
+        let last = Bound::Excluded(version_id(name, RECORDING_START));
         let found = self.uses.range::<String, _>((first, last));
         found.filter_map(|(id, last)| Some((parse_version_id(id)?.1, *last)))
     }
@@ -64,6 +80,7 @@ impl Batch<'_> {
         for used in uses {
             let is_known = match used.number {
                 FIRST_VERSION => self.state.key(&used.name).is_some(),
+                RECORDING_START => self.state.needs_recording_start(&used.name),
                 number => self.state.version(&used.name, number).is_some(),
             };
             let known = self.state.last_use(&used.name, used.number);
@@ -85,6 +102,27 @@ impl Batch<'_> {
         for id in ids.collect::<Vec<_>>() {
             self.remove::<LastUse>(&id)?;
         }
+        self.remove_recording_start(name);
         Ok(())
+    }
+
+    /// Removes the [`RECORDING_START`] of the keys that may have had unrecorded uses, as the successful `op` shows.
+    pub(crate) fn restart_use_recording(&mut self, op: &Op) {
+        match op {
+            Op::Exclude { .. } => {
+                for name in self.state.keys.clone().keys() {
+                    self.remove_recording_start(name);
+                }
+            }
+            Op::MergeKeys { name, .. }
+            | Op::MergeVersion { name, .. }
+            | Op::AddRemovedKey { name, .. } => self.remove_recording_start(name),
+            _ => {}
+        }
+    }
+
+    fn remove_recording_start(&mut self, name: &str) {
+        // Ignore the error: the key may have no such record.
+        let _ = self.remove::<LastUse>(&version_id(name, RECORDING_START));
     }
 }

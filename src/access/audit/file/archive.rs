@@ -128,6 +128,13 @@ pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(rotated.chain([current]).collect())
 }
 
+/// Lists the rotated files of the audit log at `path`, oldest first.
+pub(in crate::audit) fn rotated_paths(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::from_iter(rotated_entries(path)?.iter().map(|(entry, _)| entry.path()));
+    paths.sort();
+    Ok(paths)
+}
+
 /// Returns the highest number in the names of the rotated files of the audit log at `path`, or `None` if there are no
 /// such files.
 pub(in crate::audit) fn highest_rotated_number(path: &Path) -> io::Result<Option<u64>> {

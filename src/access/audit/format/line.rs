@@ -92,6 +92,9 @@ pub(in crate::audit) fn request(
     out.extend_from_slice(node);
     out.extend_from_slice(b",\"identity\":");
     string(out, &record.identity);
+    if let Some(policy) = &record.policy {
+        text_field(out, "policy", policy);
+    }
     out.extend_from_slice(b",\"method\":");
     string(out, &record.method);
     out.extend_from_slice(b",\"path\":");
@@ -316,6 +319,7 @@ mod tests {
                 nanos: 12_345_678,
             },
             identity: Cow::Borrowed("ab12"),
+            policy: None,
             method: Cow::Borrowed("PUT"),
             path: path.into(),
             key_at: Some("/v1/key/create/".len()),

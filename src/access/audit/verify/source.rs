@@ -14,7 +14,7 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Magic number at the start of a zstd file (RFC 8878).
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
-pub(super) struct Source {
+pub(in crate::audit) struct Source {
     reader: Box<dyn BufRead>,
     buffer: Vec<u8>,
     at: Position,
@@ -22,16 +22,16 @@ pub(super) struct Source {
 
 /// An audit log line and its location in the file.
 #[derive(Clone, Copy)]
-pub(super) struct Line<'a> {
-    pub(super) at: &'a Position,
+pub(in crate::audit) struct Line<'a> {
+    pub(in crate::audit) at: &'a Position,
     /// The line without its newline.
-    pub(super) text: &'a [u8],
+    pub(in crate::audit) text: &'a [u8],
     /// Whether the line ended with a newline.
-    pub(super) is_ended: bool,
+    pub(in crate::audit) is_ended: bool,
 }
 
 impl Source {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(in crate::audit) fn open(path: &Path) -> io::Result<Self> {
         let mut file = File::open(path)?;
         let mut magic = Vec::new();
         (&mut file).take(4).read_to_end(&mut magic)?;
@@ -52,12 +52,12 @@ impl Source {
     }
 
     /// Returns the number of lines read so far.
-    pub(super) fn lines(&self) -> u64 {
+    pub(in crate::audit) fn lines(&self) -> u64 {
         self.at.line
     }
 
     /// Reads the next line. Returns `None` at the end of the file.
-    pub(super) fn next(&mut self) -> io::Result<Option<Line<'_>>> {
+    pub(in crate::audit) fn next(&mut self) -> io::Result<Option<Line<'_>>> {
         self.buffer.clear();
         let read = (&mut self.reader)
             .take(LINE_BYTES_MAX)

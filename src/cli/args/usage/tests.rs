@@ -49,7 +49,7 @@ fn error_messages_match_pflag() {
         ),
         (
             "kes policy add",
-            "\"add\" is not a policy command. See 'kes policy --help'",
+            "\"add\" is not a policy command (did you mean 'kes policy create'?). See 'kes policy --help'",
         ),
         (
             "kes key ls --foo",
@@ -146,7 +146,7 @@ fn help_is_found_for_every_command() {
         ("kes update --help", "kes update"),
     ] {
         assert!(
-            matches!(read(line), Err(Failure::Help(found)) if found == path),
+            matches!(read(line), Err(Failure::Help(found) | Failure::Incomplete(found)) if found == path),
             "{line}"
         );
         assert!(

@@ -1,0 +1,101 @@
+//! Chooses and locks the file of a server's audit log, so that two servers never write to the same one.
+
+use std::fs::{File, TryLockError};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use keswick_base::os::atomic_file::{parent_of, with_suffix};
+
+use crate::audit::settings::AuditLogSettings;
+
+/// Separates the configured name of a log from the name of the node that can't use it.
+const NODE_SEPARATOR: &str = "@";
+
+/// The audit log that this process writes.
+pub struct LogLocation {
+    /// Random ID of this value.
+    pub id: u64,
+    /// Path of the current file.
+    pub path: PathBuf,
+    configured: PathBuf,
+    _lock: Option<File>,
+}
+
+impl LogLocation {
+    /// Locks the log of `settings`. If another server has it, changes `settings` to a file with the node's name. A node
+    /// that has such a file keeps it, so that the order in which servers start doesn't matter.
+    pub fn lock(settings: &mut AuditLogSettings) -> Self {
+        let configured = settings.file.path.clone();
+        let own = with_suffix(&configured, &format!("{NODE_SEPARATOR}{}", settings.node));
+        // Single servers on one host have the same name.
+        let numbered = (2..=u16::MAX).map(|number| with_suffix(&own, &format!("-{number}")));
+        let former = Some(own.clone()).filter(|own| own.exists());
+        let mut candidates = former
+            .into_iter()
+            .chain([configured.clone(), own.clone()])
+            .chain(numbered);
+        let chosen = candidates.find_map(|path| match try_lock(&path) {
+            Err(TryLockError::WouldBlock) => None,
+            // A read-only disk, or one without locks, must not prevent the start.
+            locked => Some((path, locked.ok())),
+        });
+        let (path, lock) = chosen.unwrap_or((configured.clone(), None));
+        if settings.key == with_suffix(&configured, ".key") {
+            settings.key = with_suffix(&path, ".key");
+        }
+        settings.file.path.clone_from(&path);
+        Self {
+            id: fastrand::u64(..),
+            path,
+            configured,
+            _lock: lock,
+        }
+    }
+
+    /// Returns a warning if the log is not at its configured path.
+    pub fn conflict(&self) -> Option<String> {
+        let (path, configured) = (self.path.display(), self.configured.display());
+        (self.path != self.configured).then(|| {
+            format!("writes its audit log to {path}, because another server has used {configured}")
+        })
+    }
+
+    /// Returns the other logs of servers with the same configured path that were written at or after the Unix time `since`. Blocks.
+    pub fn other_logs(&self, since: Option<i64>) -> Vec<PathBuf> {
+        let configured = self
+            .configured
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy();
+        let entries = std::fs::read_dir(parent_of(&self.path))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let logs = entries.filter_map(|entry| {
+            let name = entry.file_name();
+            let suffix = name
+                .to_str()?
+                .strip_prefix(&*configured)?
+                .strip_suffix(".head")?;
+            let is_related = suffix.is_empty() || suffix.starts_with(NODE_SEPARATOR);
+            (is_related && Some(entry.metadata().ok()?.mtime()) >= since)
+                .then(|| with_suffix(&self.configured, suffix))
+        });
+        logs.filter(|log| *log != self.path).collect()
+    }
+}
+
+fn try_lock(log: &Path) -> Result<File, TryLockError> {
+    // The name begins with a dot, so that a pattern for the files of the log doesn't match it.
+    let path = log.with_file_name(format!(
+        ".{}.lock",
+        log.file_name().unwrap_or_default().display()
+    ));
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .open(&path)
+        .or_else(|_| File::open(&path));
+    let file = file.map_err(TryLockError::Error)?;
+    file.try_lock().map(|()| file)
+}

@@ -1,0 +1,207 @@
+//! Finds the gaps of a log that overlap the period of a search.
+
+use std::sync::LazyLock;
+
+use keswick_base::clock::Timestamp;
+use keswick_wire::audit_search::{AuditQuery, RecordPeriod, SearchPart};
+use memchr::memmem::Finder;
+use serde_json::Value;
+
+use super::{LineStart, time_text};
+
+/// Maximum number of gaps, and of notes, that are reported for one log.
+const REMARKS_MAX: usize = 100;
+
+/// Seconds between a stop and a start from which they get a note. The server may have run without its log.
+const LONG_STOP_SECONDS: i64 = 10 * 60;
+
+/// Finds the record of `kes cluster remove`.
+static MEMBER_REMOVAL: LazyLock<Finder<'_>> =
+    LazyLock::new(|| Finder::new(r#""path":"/v1/cluster/remove/"#));
+
+/// What the lines of a log have shown so far.
+#[derive(Default)]
+pub(super) struct Continuity {
+    /// Start of the period, or empty.
+    since: String,
+    until: String,
+    pub(super) covered: RecordPeriod,
+    next_seq: u64,
+    /// Time of the latest line, apart from a header that follows another line.
+    previous: String,
+    is_closed: bool,
+    /// Why something after the latest line can't be read.
+    unreadable: Option<String>,
+    rate_limited: u64,
+    chain: String,
+    removed_members: Vec<String>,
+    gaps: Vec<String>,
+    notes: Vec<String>,
+}
+
+impl Continuity {
+    pub(super) fn new(query: &AuditQuery) -> Self {
+        Self {
+            since: query.since.map(time_text).unwrap_or_default(),
+            until: time_text(query.until.unwrap_or(i64::MAX)),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the time between `from` and `to` overlaps the period of the search.
+    pub(super) fn overlaps(&self, from: &str, to: &str) -> bool {
+        from.min(to) <= &*self.until && from.max(to) >= &*self.since
+    }
+
+    pub(super) fn is_before_period(&self, time: impl FnOnce() -> Option<String>) -> bool {
+        !self.since.is_empty() && time().is_some_and(|time| time < self.since)
+    }
+
+    pub(super) fn unreadable(&mut self, problem: String) {
+        self.unreadable.get_or_insert(problem);
+    }
+
+    pub(super) fn add(&mut self, start: &LineStart<'_>, line: &[u8]) {
+        let LineStart {
+            seq, kind, time, ..
+        } = *start;
+        if let Some(problem) = self.unreadable.take() {
+            self.gap_until(time, &problem);
+        } else if seq != self.next_seq {
+            self.gap_until(
+                time,
+                match (seq, &*self.previous) {
+                    (0, _) => "a new log was begun, and the end of the former one may be missing",
+                    (_, "") => "older files were deleted or moved; '--since' limits the period",
+                    _ => "records are missing, because a file was deleted, moved or changed",
+                },
+            );
+        } else if seq == 0 && !self.since.is_empty() && *self.since < *time {
+            push(&mut self.notes, format!("the log began only at {time}Z"));
+        }
+        let record = || serde_json::from_slice::<Value>(line).unwrap_or_default();
+        if kind == b"header" {
+            record()["chain"]
+                .as_str()
+                .unwrap_or_default()
+                .clone_into(&mut self.chain);
+        }
+        match kind {
+            b"request" if MEMBER_REMOVAL.find(start.rest).is_some() && *self.since <= *time => {
+                let record = record();
+                let name = record["path"]
+                    .as_str()
+                    .and_then(|path| path.rsplit('/').next());
+                if let Some(name) = name.filter(|_| record["outcome"] == "allowed") {
+                    push(&mut self.removed_members, name.to_owned());
+                }
+            }
+            b"recovered" => self.gap_until(
+                time,
+                "the server ended without a shutdown, so its last records may be missing",
+            ),
+            b"lost" => self.add_lost(time, &record()),
+            b"header"
+                if self.is_closed
+                    && seconds(time) - seconds(&self.previous) > LONG_STOP_SECONDS
+                    && self.overlaps(&self.previous, time) =>
+            {
+                push(
+                    &mut self.notes,
+                    format!(
+                        "{}Z to {time}Z: the server was stopped, or ran without this log",
+                        self.previous
+                    ),
+                );
+            }
+            _ => {}
+        }
+        (self.next_seq, self.is_closed) = (seq.saturating_add(1), kind == b"close");
+        if self.previous != time {
+            self.covered.include(time);
+            if kind != b"header" || self.previous.is_empty() {
+                time.clone_into(&mut self.previous);
+            }
+        }
+    }
+
+    fn add_lost(&mut self, time: &str, record: &Value) {
+        let [lost, refused, denied, within] = ["lost", "refused", "denied", "within_s"]
+            .map(|name| record[name].as_u64().unwrap_or(0));
+        let from = time_text((seconds(time) - 1).saturating_sub_unsigned(within));
+        if self.overlaps(&from, time) {
+            self.rate_limited = self.rate_limited.saturating_add(denied);
+            if lost > 0 || refused > 0 || denied == 0 {
+                let text = format!(
+                    "{from}Z to {time}Z: the records of {lost} requests were lost, and {refused} were rejected without a record"
+                );
+                push(&mut self.gaps, text);
+            }
+        }
+    }
+
+    fn gap_until(&mut self, time: &str, problem: &str) {
+        if self.overlaps(&self.previous, time) {
+            push(
+                &mut self.gaps,
+                match &*self.previous {
+                    "" => format!("before {time}Z: {problem}"),
+                    from => format!("{from}Z to {time}Z: {problem}"),
+                },
+            );
+        }
+    }
+
+    /// Returns the last part of the result. `head` is the number of a record that the log must reach.
+    pub(super) fn finish(&mut self, head: Option<u64>) -> SearchPart {
+        let Self {
+            until,
+            covered,
+            next_seq,
+            previous,
+            is_closed,
+            unreadable,
+            rate_limited,
+            chain,
+            removed_members,
+            mut gaps,
+            mut notes,
+            since,
+        } = std::mem::take(self);
+        let is_cut_off = head >= Some(next_seq) || next_seq == 0;
+        match unreadable.or(is_cut_off.then(|| "the end of the log is missing".to_owned())) {
+            Some(problem) if previous.is_empty() => gaps.push(problem),
+            Some(problem) if previous <= until => {
+                gaps.push(format!("after {previous}Z: {problem}"));
+            }
+            _ if head.is_none() && !is_closed => notes.push(
+                "without its head file, it is unknown whether the log has its end".to_owned(),
+            ),
+            _ if covered.last < since => notes.push("the log ends before the period".to_owned()),
+            _ => {}
+        }
+        if rate_limited > 0 {
+            notes.push(format!("{rate_limited} requests of clients without a policy have no record, because of the rate limit"));
+        }
+        SearchPart {
+            gaps,
+            notes,
+            chain,
+            removed_members,
+            covered: Some(covered),
+            ..SearchPart::default()
+        }
+    }
+}
+
+fn seconds(time: &str) -> i64 {
+    Timestamp::parse_rfc3339(&format!("{time}Z")).map_or(0, |time| time.seconds)
+}
+
+fn push(remarks: &mut Vec<String>, text: String) {
+    match remarks.len() {
+        ..REMARKS_MAX => remarks.push(text),
+        REMARKS_MAX => remarks.push("there are more; search a shorter period".to_owned()),
+        _ => {}
+    }
+}

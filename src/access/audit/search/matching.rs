@@ -1,0 +1,205 @@
+//! Selects and counts the records that match a query.
+
+use std::collections::HashMap;
+
+use keswick_wire::audit_search::{
+    ADMIN_POLICY, Activity, ActivityCount, AuditQuery, RecordPeriod, SearchPart,
+};
+use memchr::memmem::Finder;
+use serde_json::Value;
+
+use super::LineStart;
+
+/// Size in bytes from which the collected matches are sent.
+const PART_BYTES: usize = 128 << 10;
+
+/// Fewest characters by which a query can name an identity.
+const IDENTITY_PREFIX_MIN: usize = 8;
+
+/// Returns the name of the operation with the request path `path`.
+pub fn operation_of(path: &str) -> &str {
+    match path.strip_prefix("/v1/key/") {
+        Some(rest) => rest.split('/').next().unwrap_or(rest),
+        None => path
+            .strip_prefix("/v1/")
+            .unwrap_or(path)
+            .trim_end_matches('/'),
+    }
+}
+
+/// Returns whether `wanted` is `operation`, or its leading segments.
+pub fn has_operation(operation: &str, wanted: &str) -> bool {
+    operation
+        .strip_prefix(wanted)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// The matches that have not been sent yet.
+pub(super) struct Matcher<'a> {
+    query: &'a AuditQuery,
+    /// Finds text that each record about the wanted key has.
+    key: Option<Finder<'static>>,
+    /// Find the start and the end of the members that describe an activity.
+    bounds: [Finder<'static>; 2],
+    /// The count for each text of these members, or `None` if it doesn't match. Most records repeat such a text, which is
+    /// then not parsed again.
+    known: HashMap<Vec<u8>, Option<ActivityCount>>,
+    records: Vec<String>,
+    bytes: usize,
+    /// Whether a record of an older release, which names no policy, might be one of the wanted client.
+    has_unnamed_clients: bool,
+}
+
+impl<'a> Matcher<'a> {
+    pub(super) fn new(query: &'a AuditQuery) -> Self {
+        let key = query.key.as_ref().map(|key| match key.strip_suffix('*') {
+            Some(start) => format!(r#"key":"{start}"#),
+            None => format!(r#"key":"{key}""#),
+        });
+        Self {
+            query,
+            key: key.map(|text| Finder::new(&text).into_owned()),
+            bounds: [r#""identity":"#, r#","status":"#].map(Finder::new),
+            known: HashMap::new(),
+            records: Vec::new(),
+            bytes: 0,
+            has_unnamed_clients: false,
+        }
+    }
+
+    /// Collects the record of a request if it matches. Returns `None` if it is damaged.
+    pub(super) fn add(&mut self, start: &LineStart<'_>, line: &[u8]) -> Option<()> {
+        if self
+            .key
+            .as_ref()
+            .is_some_and(|key| key.find(start.rest).is_none())
+        {
+            return Some(());
+        }
+        let members = start
+            .rest
+            .get(self.bounds[0].find(start.rest)?..self.bounds[1].find(start.rest)?)?;
+        let known = match self.known.get_mut(members) {
+            Some(known) => known,
+            None => {
+                let activity = Some(activity(&serde_json::from_slice(line).ok()?))
+                    .filter(|activity| self.matches(activity));
+                let count = activity.map(|activity| ActivityCount {
+                    activity,
+                    count: 0,
+                    period: RecordPeriod::default(),
+                });
+                self.bytes += members.len();
+                self.known.entry(members.to_owned()).or_insert(count)
+            }
+        };
+        match known {
+            None => {}
+            Some(_) if self.query.records => {
+                self.bytes += line.len();
+                self.records.push(str::from_utf8(line).ok()?.to_owned());
+            }
+            Some(known) => {
+                known.count += 1;
+                known.period.include(start.time);
+            }
+        }
+        Some(())
+    }
+
+    fn matches(&mut self, activity: &Activity) -> bool {
+        let AuditQuery {
+            key,
+            client,
+            operation,
+            outcome,
+            ..
+        } = self.query;
+        let has_key = |wanted: &str| {
+            let mut names = [&activity.key, &activity.other_key].into_iter();
+            names.any(|name| {
+                wanted
+                    .strip_suffix('*')
+                    .map_or(name == wanted, |start| name.starts_with(start))
+            })
+        };
+        key.as_deref().is_none_or(has_key)
+            && operation
+                .as_ref()
+                .is_none_or(|wanted| performs(activity, wanted))
+            && outcome
+                .as_ref()
+                .is_none_or(|wanted| activity.outcome == *wanted)
+            && client
+                .as_ref()
+                .is_none_or(|wanted| self.has_client(activity, wanted))
+    }
+
+    fn has_client(&mut self, activity: &Activity, wanted: &str) -> bool {
+        let is_long = wanted.len() >= IDENTITY_PREFIX_MIN;
+        let is_identity = is_long
+            && (wanted.contains(':') || wanted.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        self.has_unnamed_clients |= !is_identity
+            && activity.policy.is_empty()
+            && !activity.key.is_empty()
+            && activity.outcome == "allowed";
+        activity.policy == wanted
+            || (&*activity.policy, wanted) == (ADMIN_POLICY, "admin")
+            || is_long && activity.identity.starts_with(wanted)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= PART_BYTES
+    }
+
+    pub(super) fn take(&mut self) -> SearchPart {
+        self.bytes = 0;
+        let counts = self
+            .known
+            .drain()
+            .filter_map(|(_, known)| known)
+            .filter(|known| known.count > 0);
+        SearchPart {
+            counts: counts.collect(),
+            records: std::mem::take(&mut self.records),
+            ..SearchPart::default()
+        }
+    }
+
+    /// Returns why matching records may have been left out.
+    pub(super) fn gap(&self) -> Option<String> {
+        self.has_unnamed_clients.then(|| {
+            "records of an older release name no policy; give '--client' the identity".to_owned()
+        })
+    }
+}
+
+/// Returns whether `activity` is the operation `wanted`, or includes it.
+fn performs(activity: &Activity, wanted: &str) -> bool {
+    match (wanted, &*activity.operation) {
+        ("remove", "delete") => true,
+        // This is the record of `ReEncrypt` in the AWS KMS API.
+        ("encrypt" | "rewrap", "decrypt") => !activity.other_key.is_empty(),
+        (_, operation) => has_operation(operation, wanted),
+    }
+}
+
+fn activity(record: &Value) -> Activity {
+    let text = |name: &str| record[name].as_str().unwrap_or_default();
+    Activity {
+        policy: if text("method") == "SERVER" {
+            "(server)"
+        } else {
+            text("policy")
+        }
+        .to_owned(),
+        identity: text("identity").to_owned(),
+        key: text("key").to_owned(),
+        other_key: text("other_key").to_owned(),
+        operation: match (operation_of(text("path")), text("version")) {
+            (name, "") => name.to_owned(),
+            (name, number) => format!("{name}/v{number}"),
+        },
+        outcome: text("outcome").to_owned(),
+    }
+}

@@ -1,0 +1,153 @@
+//! Tests of filters and gaps. Record N of each log has the time N hours after 1970.
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::*;
+
+fn line(seq: i64, kind: &str, members: &str) -> String {
+    let (previous, time) = ("0".repeat(64), time_text(seq * 3600));
+    format!(
+        r#"{{"seq":{seq},"prev":"{previous}","type":"{kind}","time":"{time}.000000000Z"{members}}}"#
+    ) + "\n"
+}
+
+/// Returns a file of three records, of which the second has `kind` and `members`.
+fn file(first: i64, kind: &str, members: &str) -> String {
+    line(first, "header", "") + &line(first + 1, kind, members) + &line(first + 2, "seal", "")
+}
+
+fn request(first: i64, members: &str) -> String {
+    file(
+        first,
+        "request",
+        &format!(r#","identity":"0123456789",{members},"outcome":"allowed","status":200"#),
+    )
+}
+
+const OLDEST: &str = "a.0000000000000000.zst";
+const MIDDLE: &str = "a.0000000000000003";
+
+struct Log(TempDir);
+
+impl Log {
+    fn new() -> Self {
+        let log = Self(TempDir::new().expect("a directory"));
+        let oldest = request(0, r#""path":"/v1/key/decrypt/k","key":"k""#);
+        log.write(
+            OLDEST,
+            zstd::encode_all(oldest.as_bytes(), 1).expect("compressed"),
+        );
+        log.write(
+            MIDDLE,
+            request(
+                3,
+                r#""policy":"app","path":"/v1/key/rewrap/k2","key":"k2","other_key":"k""#,
+            ),
+        );
+        log.write(
+            "a",
+            request(6, r#""policy":"(admin)","path":"/v1/policy/write/app""#),
+        );
+        log.write("a.head", r#"{"seq":8}"#);
+        log
+    }
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        std::fs::write(self.0.path().join(name), content).expect("written");
+    }
+
+    /// Returns the number of matches, the gaps and the notes.
+    fn search(&self, query: Value) -> (u64, String, String) {
+        let (query, mut found) = (
+            serde_json::from_value(query).expect("a query"),
+            (0, String::new(), String::new()),
+        );
+        for log in logs_at(self.0.path()).expect("the logs") {
+            search(&log, &query, |part| {
+                found.0 += part.counts.iter().map(|known| known.count).sum::<u64>();
+                found.1 += &part.gaps.concat();
+                found.2 += &part.notes.concat();
+                true
+            });
+        }
+        found
+    }
+}
+
+#[test]
+fn each_filter_selects_its_records() {
+    let log = Log::new();
+    for (query, expected) in [
+        (json!({}), 3),
+        (json!({"key": "k"}), 2),
+        (json!({"key": "k2"}), 1),
+        (json!({"key": "k*", "operation": "decrypt"}), 1),
+        (json!({"operation": "policy"}), 1),
+        (json!({"outcome": "denied"}), 0),
+        (json!({"client": "01234567"}), 3),
+        (json!({"client": "app", "since": 2 * 3600}), 1),
+        (json!({"client": "admin", "since": 2 * 3600}), 1),
+        (json!({"since": 4 * 3600, "until": 4 * 3600}), 1),
+    ] {
+        assert_eq!(
+            log.search(query.clone()),
+            (expected, String::new(), String::new()),
+            "{query}"
+        );
+    }
+    assert!(
+        log.search(json!({"client": "app"}))
+            .1
+            .contains("older release")
+    );
+}
+
+#[test]
+fn a_gap_is_reported_only_for_its_period() {
+    let (early, late) = (json!({"until": 3600}), json!({"since": 7 * 3600}));
+    for (name, content, expected, unaffected) in [
+        (OLDEST, None, "older files", &late),
+        (MIDDLE, None, "records are missing", &late),
+        ("a", None, "end of the log", &early),
+        ("a", Some(line(6, "header", "")), "end of the log", &early),
+        (MIDDLE, Some("text\n".to_owned()), "damaged", &early),
+        (
+            MIDDLE,
+            Some(file(3, "recovered", "")),
+            "without a shutdown",
+            &late,
+        ),
+        (
+            MIDDLE,
+            Some(file(3, "lost", r#","lost":2"#)),
+            "2 requests",
+            &early,
+        ),
+    ] {
+        let log = Log::new();
+        match content {
+            Some(content) => log.write(name, content),
+            None => std::fs::remove_file(log.0.path().join(name)).expect("removed"),
+        }
+        assert!(log.search(json!({})).1.contains(expected), "{expected}");
+        assert_eq!(log.search(unaffected.clone()).1, "", "{expected}");
+    }
+}
+
+#[test]
+fn a_rate_limit_a_file_with_two_names_and_an_unfinished_line_are_no_gaps() {
+    let log = Log::new();
+    std::fs::copy(
+        log.0.path().join(OLDEST),
+        log.0.path().join(OLDEST.trim_end_matches(".zst")),
+    )
+    .expect("a copy");
+    log.write(
+        "a",
+        file(6, "lost", r#","lost":0,"denied":5"#) + r#"{"seq":9"#,
+    );
+    let (count, gaps, notes) = log.search(json!({}));
+    assert_eq!((count, &*gaps), (2, ""));
+    assert!(notes.starts_with("5 requests"), "{notes}");
+}

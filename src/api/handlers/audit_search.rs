@@ -1,0 +1,108 @@
+//! Handler of `/v1/log/search`. The search runs in a thread of low priority, and shares no lock with the log's writer.
+
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt as _, stream};
+use keswick_access::audit::AuditLog;
+use keswick_access::audit::search::search;
+use keswick_base::clock::Timestamp;
+use keswick_base::tasks::background;
+use keswick_wire::audit_search::{AuditQuery, RecordPeriod, SearchPart, SearchedServer};
+use keswick_wire::go_json::to_go_json;
+use tokio::sync::{Semaphore, mpsc};
+
+use super::log::STREAM_TYPE;
+use super::reload::node_and_members;
+use crate::context::Api;
+use crate::message::error::ApiError;
+use crate::message::incoming::Body;
+use crate::message::reply::{Reply, ReplyBody, StreamBody};
+use crate::request::routed_request::RoutedRequest;
+
+/// Limits the number of searches that run at the same time.
+static SEARCHES: Semaphore = Semaphore::const_new(2);
+
+/// Time after which a search ends without its last part.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+pub(crate) async fn search_log(
+    api: &Api,
+    request: &RoutedRequest<'_>,
+    body: Body,
+) -> Result<Reply, ApiError> {
+    let query: AuditQuery =
+        serde_json::from_slice(&body.complete()?).map_err(|_| ApiError::InvalidBody)?;
+    let permit = SEARCHES.acquire().await.map_err(|_| ApiError::Overloaded)?;
+    let (log, mut gaps) = (api.audit.audit_log().cloned(), Vec::new());
+    if log.as_ref().is_some_and(|log| log.facts().error.is_some())
+        || request.common.succeeded_and_written().await.is_err()
+    {
+        gaps.push("the log is not writable, so the latest records may be missing".to_owned());
+    }
+    if query.since > Some(Timestamp::now().seconds) {
+        gaps.push("by its clock, the period has not begun; check both clocks".to_owned());
+    }
+    let mut server = SearchedServer {
+        node: api.config.load().node.clone(),
+        ..SearchedServer::default()
+    };
+    if let Some(cluster) = &api.cluster {
+        (server.node_id, server.members) = node_and_members(&cluster.own_view().1);
+    }
+    let (sender, mut parts) = mpsc::channel(2);
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
+    let send = move |part: SearchPart| {
+        // A blocking send would have no time limit.
+        while sender.capacity() == 0 && !sender.is_closed() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        let line = [to_go_json(&part).trim_ascii_end(), b"\n"].concat();
+        Instant::now() < deadline && sender.try_send(Ok(line.into())).is_ok()
+    };
+    let work = move || {
+        let _permit = permit;
+        run(log.as_ref(), &query, server, gaps, send);
+    };
+    background::spawn("audit-search", work).map_err(|_| ApiError::Overloaded)?;
+    let lines = stream::poll_fn(move |context| parts.poll_recv(context))
+        .take_until(api.draining.clone().wait_until_begun());
+    Ok(Reply {
+        content_type: Some(STREAM_TYPE),
+        body: ReplyBody::Stream(StreamBody::new(lines)),
+        ..Reply::empty()
+    })
+}
+
+/// Sends a part with `server` and `gaps`, followed by the result of the search. Blocks.
+fn run(
+    log: Option<&AuditLog>,
+    query: &AuditQuery,
+    mut server: SearchedServer,
+    mut gaps: Vec<String>,
+    send: impl Fn(SearchPart) -> bool,
+) {
+    let Some(location) = log.and_then(AuditLog::location) else {
+        gaps.push("has no audit log; see 'Turn it on' in operate/audit.md".to_owned());
+        send(SearchPart {
+            server: Some(server),
+            gaps,
+            covered: Some(RecordPeriod::default()),
+            ..SearchPart::default()
+        });
+        return;
+    };
+    server.log_id = format!("{:016x}", location.id);
+    server.file = location.path.display().to_string();
+    server.other_files = location
+        .other_logs(query.since)
+        .iter()
+        .map(|log| log.display().to_string())
+        .collect();
+    if send(SearchPart {
+        server: Some(server),
+        gaps,
+        ..SearchPart::default()
+    }) {
+        search(&location.path, query, send);
+    }
+}

@@ -1,0 +1,89 @@
+//! Finds the command that a user means by a word from another program, or from another level of this one.
+
+use std::collections::VecDeque;
+
+use clap::{Command, CommandFactory as _};
+
+use super::Cli;
+
+/// Words that users try, and the commands that they may stand for. The first that exists is meant.
+const SYNONYMS: [(&str, &[&str]); 14] = [
+    ("backup", &["save"]),
+    ("whoami", &["identity info"]),
+    (
+        "describe get show inspect read",
+        &["info", "show", "status", "ls"],
+    ),
+    ("generate datakey", &["dek", "new"]),
+    ("members member nodes peers", &["cluster status"]),
+    ("health info", &["status"]),
+    ("list", &["ls", "status"]),
+    ("ls", &["status", "search"]),
+    ("delete remove rm", &["rm", "remove", "revoke"]),
+    ("add new create", &["create", "grant", "new", "save"]),
+    ("query find grep", &["search"]),
+    ("start run serve", &["server"]),
+    ("undelete", &["restore"]),
+    ("doctor", &["diagnose"]),
+];
+
+/// Returns what `typed`, which is no subcommand of `parent`, probably stands for. Names two commands if both fit.
+pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
+    let (root, mut paths) = (Cli::command(), Vec::new());
+    let mut pending = VecDeque::<(_, &Command)>::from([("kes".to_owned(), &root)]);
+    while let Some((path, command)) = pending.pop_front() {
+        pending.extend(
+            command
+                .get_subcommands()
+                .map(|below| (format!("{path} {}", below.get_name()), below)),
+        );
+        paths.push(path);
+    }
+    let synonyms = SYNONYMS
+        .iter()
+        .filter(|(words, _)| words.split(' ').any(|word| word == typed))
+        .flat_map(|(_, meant)| meant.iter().copied());
+    let direct = synonyms
+        .clone()
+        .map(|name| format!("{parent} {name}"))
+        .find(|path| paths.contains(path));
+    // These words would fit several unrelated commands at a lower level.
+    let synonyms = synonyms.filter(|_| !["add", "new", "create"].contains(&typed));
+    direct.or_else(|| {
+        [typed].into_iter().chain(synonyms).find_map(|name| {
+            let found = paths.iter().filter(|path| {
+                path.starts_with(&format!("{parent} ")) && path.ends_with(&format!(" {name}"))
+            });
+            // Keep one command of each top-level group, which is the shortest.
+            let mut found = Vec::from_iter(found.map(String::as_str));
+            found.dedup_by_key(|path| path.split(' ').nth(1));
+            found.truncate(2);
+            (!found.is_empty()).then(|| found.join("' or '"))
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_guess_leads_to_the_command() {
+        for (line, meant) in [
+            ("kes backup", "kes cluster snapshot save"),
+            ("kes snapshot", "kes cluster snapshot"),
+            (
+                "kes restore",
+                "kes key restore' or 'kes cluster snapshot restore",
+            ),
+            ("kes whoami", "kes identity info"),
+            ("kes key describe", "kes key info"),
+            ("kes key generate", "kes key dek"),
+            ("kes cluster members", "kes cluster status"),
+            ("kes access rm", "kes access revoke"),
+        ] {
+            let (parent, typed) = line.rsplit_once(' ').expect("two words");
+            assert_eq!(meant_command(parent, typed).as_deref(), Some(meant));
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Puts the long lists of commands in the help texts under headings.
+
+/// A command, a heading, and the subcommands below that heading.
+const GROUPS: [(&str, &str, &str); 12] = [
+    (
+        "kes",
+        "Server",
+        "init server reload cert cluster migrate kubernetes-kms",
+    ),
+    ("kes", "Key", "key file ls"),
+    ("kes", "Access", "access policy identity audit"),
+    ("kes", "Monitoring", "status diagnose log metric"),
+    (
+        "kes key",
+        "Basic",
+        "create ls info edit import import-vault",
+    ),
+    ("kes key", "Encryption", "encrypt decrypt dek rewrap hmac"),
+    (
+        "kes key",
+        "Lifecycle",
+        "rotate version disable enable rm restore purge",
+    ),
+    ("kes cluster", "Health", "status diagnose"),
+    (
+        "kes cluster",
+        "Member",
+        "add join remove leave promote demote transfer-leadership reset",
+    ),
+    (
+        "kes cluster",
+        "Backup and recovery",
+        "snapshot recover bootstrap site essential-key",
+    ),
+    ("kes cluster", "Secret", "root-key unseal join-secret"),
+    ("kes cluster", "Setup", "save-id upgrade migrate"),
+];
+
+/// Splits the list `Commands` in the `help` text of `command` into its groups. Subcommands without a group come last.
+pub(super) fn group_commands(command: &str, help: &str) -> String {
+    let groups = Vec::from_iter(GROUPS.iter().filter(|(parent, ..)| *parent == command));
+    let Some(list) = help
+        .split("\n\n")
+        .find(|text| text.starts_with("Commands:") && !groups.is_empty())
+    else {
+        return help.to_owned();
+    };
+    let mut lines = Vec::from_iter(list.lines().skip(1));
+    let mut lists = Vec::new();
+    for (_, heading, names) in groups {
+        let mut listed = Vec::new();
+        for name in names.split(' ') {
+            listed
+                .extend(lines.extract_if(.., |line| line.split_whitespace().next() == Some(name)));
+        }
+        lists.push(format!("{heading} commands:\n{}", listed.join("\n")));
+    }
+    lists.extend((!lines.is_empty()).then(|| format!("Other commands:\n{}", lines.join("\n"))));
+    help.replacen(list, &lists.join("\n\n"), 1)
+}

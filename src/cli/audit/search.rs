@@ -1,0 +1,159 @@
+//! `kes audit search`: combines the results of several logs.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, stream};
+use keswick_access::audit::search::time_order;
+use keswick_base::identity::Identity;
+use keswick_base::text::printable::escape_for_display;
+use keswick_wire::audit_search::{Activity, AuditQuery, RecordPeriod};
+
+use super::args::AuditSearchArgs;
+use super::searched_log::{SearchedLog, at_servers, compare, in_files};
+use crate::connect;
+use crate::failure::Failure;
+use crate::terminal::output::{Output, print_stderr, table};
+
+/// Maximum number of rows in the summary.
+const ROWS_MAX: usize = 20_000;
+
+pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
+    let usage = |message| Err(Failure::usage("kes audit search", message));
+    if args.until.is_some() && args.until < args.since {
+        return usage("'--until' is before '--since'");
+    }
+    let query = AuditQuery {
+        key: args.key.clone(),
+        client: args.client.clone(),
+        operation: args.operation.clone(),
+        outcome: args.outcome.clone(),
+        since: args.since,
+        until: args.until,
+        records: args.json,
+    };
+    let mut logs = match (&args.paths[..], &args.connection.server) {
+        ([], _) => {
+            let connection = connect::connect(&args.connection)?;
+            at_servers(&connection.client, &connection.endpoints, &query).await
+        }
+        (paths, None) => in_files(paths, &query),
+        (_, Some(_)) => return usage("give either directories or '--server'"),
+    };
+    match args.json {
+        true => print_records(&mut logs).await?,
+        false => print_summary(&mut logs).await?,
+    }
+    compare(&mut logs);
+    for SearchedLog {
+        name,
+        covered: RecordPeriod { first, last },
+        notes,
+        gaps,
+        ..
+    } in &logs
+    {
+        let period =
+            (!first.is_empty()).then(|| format!("Log:  {name}: covers {first}Z to {last}Z"));
+        let notes = notes.iter().map(|note| format!("Note: {name}: {note}"));
+        for line in period
+            .into_iter()
+            .chain(notes)
+            .chain(gaps.iter().map(|gap| format!("Gap:  {name}: {gap}")))
+        {
+            print_stderr(&format!("{}\n", escape_for_display(&line)));
+        }
+    }
+    match logs.iter().all(|log| log.gaps.is_empty()) {
+        true => Ok(()),
+        false => Err(Failure::Refused(
+            "the result is not reliable, because of the gaps above".to_owned(),
+        )),
+    }
+}
+
+/// Prints the records of all `logs`, merged by time.
+async fn print_records(logs: &mut [SearchedLog]) -> Result<(), Failure> {
+    let (output, mut text) = (Output::detect(), String::new());
+    loop {
+        for log in &mut *logs {
+            while log.records.is_empty() && log.receive().await.is_some() {
+                output.print(&std::mem::take(&mut text))?;
+            }
+        }
+        let pending = logs
+            .iter_mut()
+            .map(|log| &mut log.records)
+            .filter(|records| !records.is_empty());
+        let earliest = pending.min_by(|one, other| time_order(&one[0]).cmp(&time_order(&other[0])));
+        let Some(record) = earliest.and_then(|records| records.pop_front()) else {
+            return output.print(&text);
+        };
+        text.push_str(&escape_for_display(&record));
+        text.push('\n');
+    }
+}
+
+async fn print_summary(logs: &mut [SearchedLog]) -> Result<(), Failure> {
+    let mut totals = BTreeMap::<Activity, (u64, RecordPeriod)>::new();
+    let parts = logs.iter_mut().map(|log| {
+        Box::pin(stream::unfold(log, async |log| {
+            Some((log.receive().await?, log))
+        }))
+    });
+    let mut parts = stream::select_all(parts);
+    while let Some(counts) = parts.next().await {
+        for found in counts {
+            let (count, period) = totals.entry(found.activity).or_default();
+            *count += found.count;
+            period.include(&found.period.first);
+            period.include(&found.period.last);
+        }
+        if totals.len() > ROWS_MAX {
+            return Err(Failure::Refused(format!(
+                "the summary has more than {ROWS_MAX} rows; add a filter, or use '--json'"
+            )));
+        }
+    }
+    if totals.is_empty() {
+        return Output::detect().print("No matching record was found\n");
+    }
+    let rows = totals.into_iter().map(|(activity, (count, period))| {
+        let Activity {
+            policy,
+            mut identity,
+            mut key,
+            other_key,
+            operation,
+            outcome,
+        } = activity;
+        if Identity::from(&*identity).is_key_hash() {
+            identity.truncate(12);
+        }
+        if !other_key.is_empty() && other_key != key {
+            key = format!("{key},{other_key}");
+        }
+        [
+            policy,
+            identity,
+            operation,
+            key,
+            outcome,
+            count.to_string(),
+            period.first + "Z",
+            period.last + "Z",
+        ]
+    });
+    Output::detect().print(&table(
+        [
+            "Client",
+            "Identity",
+            "Operation",
+            "Key",
+            "Outcome",
+            "Count",
+            "First",
+            "Last",
+        ],
+        rows,
+    ))
+}

@@ -1,0 +1,209 @@
+//! Starts the searches of local logs and of servers, and receives their results.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
+use keswick_access::audit::search::{logs_at, search};
+use keswick_base::os::os_error;
+use keswick_client::{Client, ClientError};
+use keswick_wire::audit_search::{
+    ActivityCount, AuditQuery, RecordPeriod, SearchPart, SearchedServer,
+};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+/// Time for which a server may send nothing. A running search sends a part every second.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// One log, and what is known of its result.
+#[derive(Default)]
+pub(super) struct SearchedLog {
+    pub(super) name: String,
+    /// The remaining parts, or `None` after the last one.
+    parts: Option<LocalBoxStream<'static, Result<SearchPart, String>>>,
+    server: SearchedServer,
+    chain: String,
+    removed_members: Vec<String>,
+    pub(super) records: VecDeque<String>,
+    pub(super) gaps: Vec<String>,
+    pub(super) notes: Vec<String>,
+    pub(super) covered: RecordPeriod,
+}
+
+impl SearchedLog {
+    fn missing(name: &str, gap: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            gaps: vec![gap.to_owned()],
+            ..Self::default()
+        }
+    }
+
+    /// Receives a part, and returns its counts. Returns `None` after the end.
+    pub(super) async fn receive(&mut self) -> Option<Vec<ActivityCount>> {
+        let mut parts = self.parts.take()?;
+        let ended =
+            || Err("the search has reached its time limit, or the server has stopped".to_owned());
+        let part = parts
+            .next()
+            .await
+            .unwrap_or_else(ended)
+            .map_err(|gap| self.gaps.push(gap))
+            .ok()?;
+        if let Some(server) = part.server {
+            self.server = server;
+        }
+        self.records.extend(part.records);
+        self.gaps.extend(part.gaps);
+        self.chain = part.chain;
+        self.removed_members.extend(part.removed_members);
+        self.notes.extend(part.notes);
+        match part.covered {
+            Some(covered) => self.covered = covered,
+            None => self.parts = Some(parts),
+        }
+        Some(part.counts)
+    }
+}
+
+/// Adds the gaps that show only when all `logs` have been searched.
+pub(super) fn compare(logs: &mut Vec<SearchedLog>) {
+    let mut names = BTreeMap::new();
+    for log in logs.iter_mut().filter(|log| !log.chain.is_empty()) {
+        if let Some(other) = names.insert(log.chain.clone(), log.name.clone()) {
+            log.gaps.push(format!("is the same log as {other}, so requests are counted twice; search only the newer copy"));
+        }
+    }
+    let of_nodes = logs.iter().filter(|log| !log.server.node.is_empty());
+    for name in BTreeSet::from_iter(of_nodes.flat_map(|log| log.removed_members.clone())) {
+        if logs.iter().all(|log| log.server.node != name) {
+            logs.push(SearchedLog::missing(
+                &name,
+                "was removed from the cluster after the period began; search its directory",
+            ));
+        }
+    }
+}
+
+/// Starts a thread for each log at `paths`.
+pub(super) fn in_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog> {
+    let (mut logs, mut files) = (Vec::new(), BTreeSet::new());
+    for path in paths {
+        let name = path.to_string_lossy();
+        match path.canonicalize().and_then(|path| logs_at(&path)) {
+            Ok(found) if found.is_empty() => logs.push(SearchedLog::missing(
+                &name,
+                "has no audit log; subdirectories are not searched",
+            )),
+            Ok(found) => files.extend(found),
+            Err(error) => logs.push(SearchedLog::missing(&name, &os_error::reason(&error))),
+        }
+    }
+    for file in files {
+        let (name, query, (sender, mut parts)) =
+            (file.display().to_string(), query.clone(), mpsc::channel(2));
+        std::thread::spawn(move || {
+            search(&file, &query, |part| sender.blocking_send(Ok(part)).is_ok());
+        });
+        let parts = Some(stream::poll_fn(move |context| parts.poll_recv(context)).boxed_local());
+        logs.push(SearchedLog {
+            name,
+            parts,
+            ..SearchedLog::default()
+        });
+    }
+    logs
+}
+
+/// Starts a search at each of the client's `endpoints`. Adds an entry for each log that they know of, but that none searches.
+pub(super) async fn at_servers(
+    client: &Client,
+    endpoints: &[String],
+    query: &AuditQuery,
+) -> Vec<SearchedLog> {
+    let mut logs = join_all(
+        endpoints
+            .iter()
+            .enumerate()
+            .map(|(index, endpoint)| at_server(client, index, endpoint, query)),
+    )
+    .await;
+    let mut ids = BTreeSet::new();
+    logs.retain(|log| log.server.log_id.is_empty() || ids.insert(log.server.log_id.clone()));
+    let servers = Vec::from_iter(logs.iter().map(|log| log.server.clone()));
+    let mut members = BTreeMap::from_iter(servers.iter().flat_map(|server| &server.members));
+    if members.is_empty()
+        && let Some(log) = logs.iter_mut().find(|log| !log.server.node.is_empty())
+    {
+        log.gaps.push(
+            "does not know the members of its cluster yet, so their logs may be missing".to_owned(),
+        );
+    }
+    members.retain(|id, name| {
+        !servers.iter().any(|server| {
+            server.node_id == **id || server.node_id.is_empty() && server.node == **name
+        })
+    });
+    for name in BTreeSet::from_iter(members.into_values()) {
+        logs.push(SearchedLog::missing(
+            name,
+            "no result came from this member; if it runs, include its own address in --server",
+        ));
+    }
+    for file in BTreeSet::from_iter(servers.iter().flat_map(|server| &server.other_files)) {
+        if servers.iter().all(|server| server.file != *file) {
+            logs.push(SearchedLog::missing(
+                file,
+                "none of these servers writes this log; search its directory",
+            ));
+        }
+    }
+    logs
+}
+
+async fn at_server(
+    client: &Client,
+    index: usize,
+    endpoint: &str,
+    query: &AuditQuery,
+) -> SearchedLog {
+    let parts = match respond(client.search_audit_log(index, query)).await {
+        Ok(parts) => parts,
+        Err(gap) => return SearchedLog::missing(endpoint, &gap),
+    };
+    let parts = stream::unfold(parts, async |mut parts| {
+        let part = respond(async { parts.next().await.transpose() }).await;
+        Some((part.transpose()?, parts))
+    });
+    let mut log = SearchedLog {
+        name: endpoint.to_owned(),
+        parts: Some(parts.boxed_local()),
+        ..SearchedLog::default()
+    };
+    // The first part has no counts.
+    log.receive().await;
+    if !log.server.node.is_empty() {
+        log.name.clone_from(&log.server.node);
+    }
+    log
+}
+
+/// Waits for a server, and describes its failure as a gap.
+async fn respond<T>(response: impl Future<Output = Result<T, ClientError>>) -> Result<T, String> {
+    let response = timeout(SILENCE_MAX, response)
+        .await
+        .map_err(|_| format!("no response within {SILENCE_MAX:?}"))?;
+    response.map_err(|error| match error {
+        ClientError::Api { status: 404, .. } => {
+            "runs a release without a search; search its directory".to_owned()
+        }
+        ClientError::Api { status: 403, .. } => {
+            "only the admin may search; load 'admin.env'".to_owned()
+        }
+        ClientError::Connection { cause, .. } => format!("is unreachable: {cause}"),
+        error => error.to_string(),
+    })
+}

@@ -1,0 +1,127 @@
+//! Request and response of `/v1/log/search`, a route that MinIO KES doesn't have.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// Path of the route that searches the audit log of one server.
+pub const AUDIT_SEARCH_PATH: &str = "/v1/log/search";
+
+/// Value of `policy` in the records of the admin. No policy can have this name.
+pub const ADMIN_POLICY: &str = "(admin)";
+
+/// Conditions that a record must meet. An omitted field matches every record.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct AuditQuery {
+    /// Name of the key or of the other key. A final `*` matches any rest.
+    pub key: Option<String>,
+    /// Name of the client's policy, or at least eight leading characters of its identity.
+    pub client: Option<String>,
+    /// Operation on a key, such as `decrypt`, or the leading segments of another path below `/v1/`.
+    pub operation: Option<String>,
+    /// `allowed`, `denied` or `failed`.
+    pub outcome: Option<String>,
+    /// First second of the period, in Unix time.
+    pub since: Option<i64>,
+    /// Last second of the period, in Unix time.
+    pub until: Option<i64>,
+    /// Whether to return the records instead of their numbers.
+    pub records: bool,
+}
+
+/// A part of the result of a search. The result is incomplete unless its last part has `covered`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct SearchPart {
+    /// The server. Only the first part has it.
+    pub server: Option<SearchedServer>,
+    /// Matching lines of the log.
+    pub records: Vec<String>,
+    /// Numbers of matching records. The same activity can occur several times.
+    pub counts: Vec<ActivityCount>,
+    /// Reasons why matching requests may be missing from the result.
+    pub gaps: Vec<String>,
+    /// Other facts about the period.
+    pub notes: Vec<String>,
+    /// Names of the members that were removed through this server after the period began.
+    pub removed_members: Vec<String>,
+    /// ID of the log's chain, which a copy of the log has too. Only the last part has it.
+    pub chain: String,
+    /// The period of the whole log. Only the last part has it.
+    pub covered: Option<RecordPeriod>,
+}
+
+/// The server that has searched its log.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct SearchedServer {
+    /// Value of `cluster.name`. Empty for a single server.
+    pub node: String,
+    /// ID of the node. Empty for a single server, and while the node starts.
+    pub node_id: String,
+    /// Names of the members by their IDs.
+    pub members: BTreeMap<String, String>,
+    /// Random ID of the open log, which shows whether two addresses lead to one server. Empty without a log.
+    pub log_id: String,
+    /// Path of the log. Empty without a log.
+    pub file: String,
+    /// Other logs of the period that servers with the same `audit.file.path` have written.
+    pub other_files: Vec<String>,
+}
+
+/// What a client has requested, and with which outcome.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Activity {
+    /// Name of the client's policy, `(admin)`, `(server)`, or empty.
+    pub policy: String,
+    /// Identity of the client, or empty.
+    pub identity: String,
+    /// Name of the key, or empty.
+    pub key: String,
+    /// Name of a second key or alias, or empty.
+    pub other_key: String,
+    /// Operation on the key, with `/vN` for a single version, or the path below `/v1/`.
+    pub operation: String,
+    /// `allowed`, `denied` or `failed`.
+    pub outcome: String,
+}
+
+/// How often an activity has occurred.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct ActivityCount {
+    /// What has occurred.
+    pub activity: Activity,
+    /// Number of records.
+    pub count: u64,
+    /// Period of these records.
+    pub period: RecordPeriod,
+}
+
+/// Times of the earliest and the latest of some records. Both are empty without records.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct RecordPeriod {
+    /// Earliest time, as `YYYY-MM-DDTHH:MM:SS` in UTC.
+    pub first: String,
+    /// Latest time, in the same format.
+    pub last: String,
+}
+
+impl RecordPeriod {
+    /// Extends the period to `time`.
+    pub fn include(&mut self, time: &str) {
+        if self.first.is_empty() || time < &*self.first {
+            time.clone_into(&mut self.first);
+        }
+        if time > &*self.last {
+            time.clone_into(&mut self.last);
+        }
+    }
+}
