@@ -617,7 +617,7 @@ pub(crate) struct RootKeyCombineArgs {
     after_help = "Asks for your key share without showing it, or reads one from each line of standard input, and sends it to\n\
                   all servers that are specified. You need no API key. A server starts to serve when it has enough\n\
                   shares.\n\n\
-                  Examples:\n    $ kes cluster unseal --server node1:7373,node2:7373,node3:7373"
+                  Examples:\n    $ kes cluster unseal --server node1.example.org:7373,node2.example.org:7373,node3.example.org:7373"
 )]
 pub(crate) struct UnsealArgs {
     /// Print JSON
