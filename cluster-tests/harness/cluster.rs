@@ -77,8 +77,12 @@ impl Node {
     }
 
     fn write_config(&self, config: &str) {
-        self.run
-            .write("server.yml", self.run.fill_placeholders(config, self.port));
+        let text = self.run.fill_placeholders(config, self.port);
+        // A command such as `kes cluster site rejoin` reads the file while the node starts. Writing the same text
+        // again would let that command see an empty file.
+        if !std::fs::read_to_string(self.run.path("server.yml")).is_ok_and(|old| old == text) {
+            self.run.write("server.yml", text);
+        }
     }
 
     /// Runs `kes cluster root-key COMMAND` for the unseal service `service` of this node's configuration, and returns

@@ -61,6 +61,11 @@ pub(crate) const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
         "a failed listing counts as failure only",
     ),
     (
+        "cli/usage/*-help",
+        "requested help goes to standard output, with exit code 0",
+    ),
+    ("cli/usage/004-help-tty", "requested help has exit code 0"),
+    (
         "cli/usage/040-ls-help",
         "help ends with exit code 2 for every command",
     ),
