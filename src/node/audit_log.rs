@@ -10,13 +10,14 @@ use keswick_access::audit::{
     self, AuditLogError, AuditLogSettings, AuditSink, LogLocation, writer,
 };
 use keswick_base::limits::SHUTDOWN_GRACE;
+use keswick_base::os::atomic_file::parent_of;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_config::Config;
 use keswick_telemetry::console::Console;
 use keswick_telemetry::metrics::Metrics;
 
 use super::error::NodeError;
-use super::startup::writable::{check_directory, parent_of};
+use super::startup::writable::check_directory;
 
 /// How long shutdown waits for key changes from disconnected clients to finish, so that they reach the audit log. This
 /// is half of the 10 s that Docker allows for the whole shutdown.

@@ -6,7 +6,8 @@
 # Without JAEGER, cluster-tests/rigs/jaeger/build.sh builds the binary. With SVG, a trace is drawn into that file.
 set -euo pipefail
 [ -n "${KES_ISOLATED:-}" ] ||
-    exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --caches --write "$(cd "$(dirname "$0")/../../.." && dirname "$(realpath -m "${3:-/tmp/none}")")" bash "$0" "$@"
+    exec "$(dirname "$0")/../../../scripts/testing/isolate.sh" --caches \
+        --write "$(cd "$(dirname "$0")/../../.." && dirname "$(realpath -m "${3:-/tmp/none}")")" bash "$0" "$@"
 cd "$(dirname "$0")/../../.."
 top=$PWD
 kes=$(realpath "${1:-${CARGO_TARGET_DIR:-target}/debug/kes}")

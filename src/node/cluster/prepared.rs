@@ -159,9 +159,12 @@ impl PreparedCluster {
         // Only warn, because the record lags behind a rotation by some seconds.
         let missing =
             last_active_root_key(&self.path).filter(|id| !self.root_keys.ids().contains(id));
-        warnings.extend(missing.map(|id| format!(
-"this node has last used root key {id}, which `cluster.root_key` lacks. It will not start, unless a rotation has \
-                 just replaced that key")));
+        warnings.extend(missing.map(|id| {
+            format!(
+                "this node has last used root key {id}, which `cluster.root_key` lacks. \
+                 It will not start, unless a rotation has just replaced that key"
+            )
+        }));
         Ok((self.path, warnings))
     }
 

@@ -5,10 +5,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use keswick_base::os::atomic_file::parent_of;
 use rustix::fs::{Access, access};
 use rustix::process::{getegid, geteuid};
 
-use super::writable::parent_of;
 use crate::error::NodeError;
 
 /// Maximum duration of a search. A large directory on a network file system is checked only in part.

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use keswick_base::os::atomic_file::parent_of;
 use rustix::fs::{Access, access};
 
 /// Checks that files can be created in `directory`. Fails with the error that creating a file would cause.
@@ -23,14 +24,6 @@ pub(crate) fn check_created_directory(directory: &Path) -> io::Result<()> {
             }
             checked => return checked,
         }
-    }
-}
-
-/// Returns the directory that contains `path`, or `.` if `path` has no parent.
-pub(crate) fn parent_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
     }
 }
 
