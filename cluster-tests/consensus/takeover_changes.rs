@@ -131,6 +131,9 @@ async fn a_prepared_takeover_is_cancelled_if_another_node_has_taken_over() {
 #[ignore = "slow: .ci/run runs it"]
 async fn a_silent_member_with_newer_data_rejoins_while_the_cluster_serves() {
     let mut cluster = start(2).await;
+    cluster.nodes[0].kes_ok("key create kept");
+    cluster.nodes[0].kes_ok("cluster essential-key add kept");
+    create_everywhere(&cluster, "last").await;
     cluster.nodes[1].stop();
     create_everywhere(&cluster, "new").await;
     let ciphertext = encrypt(&cluster.nodes[2].dial(), "new").await;
@@ -151,6 +154,12 @@ async fn a_silent_member_with_newer_data_rejoins_while_the_cluster_serves() {
             .kes_error("key dek app")
             .contains("disabled")
     );
+    // Neither has run with its old data since it left the cluster, so neither has confirmed that it has stopped.
+    let refusal = cluster.nodes[2].kes_error("cluster essential-key rm kept");
+    assert!(
+        refusal.contains("from node1 (a former member), node3 (a former member). "),
+        "{refusal}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -162,10 +171,9 @@ async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_mi
     run_all(
         &cluster.nodes[0],
         &[
-            "key create shredded back rotated kept",
+            "key create shredded back rotated",
             "key rm --force back",
             "key rotate rotated",
-            "cluster essential-key add kept",
             "access grant leaked --keys app",
         ],
     );
@@ -209,11 +217,6 @@ async fn an_excluded_node_rejoins_and_lists_every_change_that_the_cluster_has_mi
     first.kes_ok("key restore back");
     merge_and_end(first, &report);
     run_all(first, &["key dek back", "key dek new"]);
-    assert!(
-        first
-            .kes_error("cluster essential-key rm kept")
-            .contains("from node1 (a former member). ")
-    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
