@@ -85,6 +85,8 @@ create_sandbox() { # NAME
     while read -r name directory; do
         mkdir "$directory"
         [ "$name" != cpuset ] || for name in cpus mems; do cat "$directory/../cpuset.$name" >"$directory/cpuset.$name"; done
+        # By default, the whole cgroup gets the processor time of one thread, so tests that run beside it would starve it.
+        [ ! -e "$directory/cpu.shares" ] || echo $((16 * 1024)) >"$directory/cpu.shares"
     done <<<"$CGROUPS"
 }
 
