@@ -43,6 +43,9 @@ const ROUNDS_UNTIL_REPORT: u32 = 4;
 /// the bootstrapping node learns of a new cluster before the other nodes do.
 const ROUNDS_UNTIL_NOT_MEMBER_REPORT: u32 = 20;
 
+/// How long all members of an existing cluster must be unreachable before that becomes the reason to wait.
+const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(10);
+
 /// Reason why a node without data is not a member yet. The messages tell the operator what to do.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum BootstrapWaitReason {
@@ -140,6 +143,41 @@ impl BootstrapWaitReason {
             Self::ClusterExists { .. } => ROUNDS_UNTIL_NOT_MEMBER_REPORT,
             _ => ROUNDS_UNTIL_REPORT,
         }
+    }
+}
+
+/// Counts the rounds for which a node has waited, so that the short wait of every normal start is not reported.
+#[derive(Default)]
+struct WaitRounds {
+    /// The current reason to wait, and when its last round was counted.
+    last: Option<(BootstrapWaitReason, Instant)>,
+    for_this_reason: u32,
+    total: u32,
+}
+
+impl WaitRounds {
+    /// Counts a round that ended with `reason`, and returns whether to report that reason now.
+    fn count(&mut self, reason: &BootstrapWaitReason, now: Instant) -> bool {
+        use BootstrapWaitReason::{ClusterExists, ForFounders};
+        let is_repeated = match (&self.last, reason) {
+            // A cluster still exists when its members respond late, and it doesn't matter which of them responds.
+            (Some((ClusterExists { .. }, at)), ForFounders(_))
+                if now - *at < MEMBER_SILENCE_MAX =>
+            {
+                return false;
+            }
+            (Some((ClusterExists { .. }, _)), ClusterExists { .. }) => true,
+            (last, _) => last.as_ref().is_some_and(|(last, _)| last == reason),
+        };
+        match self.last {
+            // Messages of the bootstrapping node end the pause early, so several rounds can pass within milliseconds.
+            Some((_, at)) if is_repeated && now - at < BOOTSTRAP_PAUSE => return false,
+            _ if is_repeated => self.for_this_reason += 1,
+            _ => self.for_this_reason = 1,
+        }
+        self.total += 1;
+        self.last = Some((reason.clone(), now));
+        self.for_this_reason == reason.rounds_until_report(self.for_this_reason == self.total)
     }
 }
 
@@ -246,9 +284,7 @@ pub(crate) async fn until_member(
     peers: &Arc<dyn PeerClient>,
     tell: impl Fn(&BootstrapWaitReason),
 ) -> Result<(), ClusterError> {
-    let mut last = None;
-    let (mut rounds, mut total_rounds) = (0, 0);
-    let mut counted_at = Instant::now();
+    let mut rounds = WaitRounds::default();
     while !is_initialized(raft).await? {
         let answers = query_founders(settings, own, root_keys, peers).await;
         match decide(settings, own.0, &answers, BootstrapTrigger::Start) {
@@ -256,22 +292,10 @@ pub(crate) async fn until_member(
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Ok(()),
                 Err(error) => return Err(ClusterError::Stopped(error.to_string())),
             },
-            // Messages of the bootstrapping node end the pause early, so several rounds can pass within milliseconds.
-            Step::Wait(waiting)
-                if last.as_ref() == Some(&waiting) && counted_at.elapsed() < BOOTSTRAP_PAUSE => {}
             Step::Wait(waiting) => {
-                counted_at = Instant::now();
-                // Don't report a wait that ends within seconds, as in every normal start.
-                rounds = if last.as_ref() == Some(&waiting) {
-                    rounds + 1
-                } else {
-                    1
-                };
-                total_rounds += 1;
-                if rounds == waiting.rounds_until_report(rounds == total_rounds) {
+                if rounds.count(&waiting, Instant::now()) {
                     tell(&waiting);
                 }
-                last = Some(waiting);
             }
         }
         until_changed(raft, BOOTSTRAP_PAUSE).await;
@@ -473,6 +497,25 @@ mod tests {
             cluster_id: None,
             raise_level_after: None,
         }
+    }
+
+    #[test]
+    fn an_existing_cluster_is_reported_once_although_its_members_respond_only_sometimes() {
+        let exists = |member: &str| BootstrapWaitReason::ClusterExists {
+            member: member.to_owned(),
+            name: "b".to_owned(),
+            address: "b:1".to_owned(),
+        };
+        let reasons = [
+            BootstrapWaitReason::ForFounders(Vec::new()),
+            exists("a"),
+            exists("c"),
+        ];
+        let (mut rounds, start) = (WaitRounds::default(), Instant::now());
+        let played = (0..90).zip(reasons.iter().cycle());
+        let reported =
+            played.filter(|(round, reason)| rounds.count(reason, start + BOOTSTRAP_PAUSE * *round));
+        assert_eq!(Vec::from_iter(reported), [(29, &exists("c"))]);
     }
 
     fn founder_response(name: &str, id: NodeId, is_fresh: bool) -> FounderResponse {
