@@ -16,7 +16,7 @@ pub(super) fn follow(manual: &Manual) {
     reader.run_block("deploy/keystores.md", "export KES_SERVER");
     read_metrics(&mut reader);
     // Don't require the exit code 0, because a busy machine can cause warnings.
-    for start in ["kes cluster diagnose", "kes cluster diagnose --bundle"] {
+    for start in ["kes diagnose", "kes diagnose --bundle"] {
         let output = reader.try_run_block("repair/diagnosis.md", start);
         assert!(
             !output.stdout.is_empty() && output.stderr.is_empty(),
