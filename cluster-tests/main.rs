@@ -34,5 +34,6 @@ mod references;
 mod root_keys;
 mod security;
 mod server;
+mod signing;
 mod transcripts;
 mod vault_import;

@@ -1,8 +1,7 @@
 //! Follows the manual for a single server: key files, migration from MinIO KES, encrypted key files and root keys.
 
-use crate::harness::server::free_port;
-
 use super::reader::{Manual, Reader};
+use crate::harness::server::free_port;
 
 pub(super) fn follow(manual: &Manual) {
     let mut reader = Reader::new(manual);

@@ -6,7 +6,7 @@ use keswick_access::Access;
 use keswick_api::{Route, kes_routes};
 use keswick_wire::{
     audit_search, aws_secrets, cluster, diagnosis, identity, key, log, log_level, policy, reload,
-    status,
+    signing, status,
 };
 use schemars::Schema;
 use schemars::generate::SchemaSettings;
@@ -157,7 +157,7 @@ fn operation(source: &Source, group: &Group, text: &RouteText, route: &Route) ->
         "x-timeout-seconds": route.timeout.as_secs(),
     });
     if route.access == Access::Authorized {
-        operation["x-policy-path"] = text.path.as_str().into();
+        operation["x-policy-path"] = text.path.replacen(route.path, route.policy_path, 1).into();
     }
     if let Some(description) = &text.description {
         operation["description"] = description.as_str().into();
@@ -221,6 +221,7 @@ fn derived_schemas() -> Map<String, Value> {
         aws_secrets::AwsSecretsRequest, cluster::JoinRequest, cluster::MemberChangeRequest,
         key::KeyEditRequest, key::KeyVersionChangeRequest, key::RestoreOrPurgeRequest,
         key::RotationScheduleRequest, log_level::ModuleLevelOverride, audit_search::AuditQuery,
+        signing::CreateSigningKeyRequest, signing::SignatureRequest,
     );
     requests.extend(schemas!(settings.for_serialize();
         aws_secrets::AwsSecretsResponse, cluster::ClusterStatus, cluster::KeyShareStatus,
@@ -231,7 +232,7 @@ fn derived_schemas() -> Map<String, Value> {
         key::KeyPurgeResponse, key::KeyRotationResponse, log::AuditEvent, log::ErrorEvent,
         log_level::LogLevels, policy::PolicyDescription, policy::PolicyList, policy::PolicyResponse,
         reload::ReloadReport, status::ApiRoute, status::StatusResponse, status::VersionResponse,
-        audit_search::SearchPart,
+        audit_search::SearchPart, signing::SignResponse, signing::VerifyResponse,
     ));
     requests
 }

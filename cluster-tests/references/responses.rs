@@ -236,6 +236,30 @@ async fn use_keys(admin: &Client<'_>) {
     admin.ok("listKeys *").await;
 }
 
+async fn sign(admin: &Client<'_>) {
+    for status in [200, 400] {
+        admin
+            .expect(
+                "createSigningKey signer",
+                json!({"type": "ed25519"}),
+                status,
+            )
+            .await;
+    }
+    let mut signed = admin
+        .expect("sign signer", json!({"message": "aGk="}), 200)
+        .await;
+    signed["message"] = "aGk=".into();
+    assert_eq!(
+        admin.expect("verify signer", signed.clone(), 200).await["valid"],
+        true
+    );
+    for call in ["sign missing", "verify missing"] {
+        admin.expect(call, signed.clone(), 404).await;
+    }
+    admin.ok("deleteKey signer").await;
+}
+
 async fn change_keys(admin: &Client<'_>) {
     admin.ok("rotateKey key").await;
     admin
@@ -337,6 +361,7 @@ async fn real_responses_fit_the_description() {
     restore_and_merge(&admin).await;
     use_keys(&admin).await;
     change_keys(&admin).await;
+    sign(&admin).await;
     change_policies(&admin, &stranger).await;
     reject_strangers(&stranger).await;
 

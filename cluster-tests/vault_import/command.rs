@@ -4,9 +4,11 @@ use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
 
 use super::{assert_fails, post, start, start_edge_server, with};
+use crate::apis::transit::Client;
 use crate::harness::certs::{api_key, identity};
 use crate::harness::cluster::Node;
 use crate::keys::rotation::send_ok;
+use crate::vault_import::restore::found_again;
 
 fn start_source(node: &Node) -> Bao {
     let bao = Bao::start(&node.run);
@@ -43,7 +45,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
             json!({"derived": true, "convergent_encryption": true}),
         ),
         ("rotating", json!({"auto_rotate_period": "24h"})),
-        ("signing", json!({"type": "ed25519"})),
+        ("signing", json!({"type": "ed25519", "derived": true})),
         ("taken", json!({})),
         (&"k".repeat(81), json!({})),
     ];
@@ -63,7 +65,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
         "a.b: would be made",
         "--allow-convergent",
         "every 24h",
-        "type ed25519",
+        "derives signing keys",
         "not from Vault",
         "1 to 80",
     ];
@@ -302,5 +304,132 @@ async fn a_cluster_that_has_just_started_is_not_told_to_update() {
         "--make-exportable",
         0,
         &["Keys: 1 copied"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
+async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatures_of_the_other() {
+    let mut cluster = start().await;
+    let node = &mut cluster.nodes[0];
+    let bao = start_source(node);
+    // The rig `signing` moves the larger RSA keys, which take long to generate.
+    let names = [
+        "ecdsa-p256",
+        "ecdsa-p384",
+        "ecdsa-p521",
+        "ed25519",
+        "rsa-2048",
+        "mldsa-44",
+        "mldsa-65",
+        "mldsa-87",
+    ];
+    for name in names {
+        bao.put(&format!("transit/keys/{name}"), &json!({"type": name}));
+        bao.put(&format!("transit/keys/{name}/rotate"), &json!({}));
+    }
+    let read = |name: &str| {
+        bao.root_request("GET", &format!("transit/keys/{name}"), &Value::Null)["data"].take()
+    };
+    found_again(node, 4).await;
+    assert_import(node, &bao, "--make-exportable ed*", 3, &["feature level 5"]);
+    assert_eq!(read("ed25519")["exportable"], false);
+    found_again(node, 5).await;
+    assert_import(
+        node,
+        &bao,
+        "--make-exportable",
+        3,
+        &["--allow-sign-only", "HMACs do not move", "7 copied"],
+    );
+    assert_eq!(read("rsa-2048")["exportable"], false);
+    assert_import(
+        node,
+        &bao,
+        "--make-exportable --allow-sign-only",
+        0,
+        &["ciphertexts and HMACs", "7 already copied"],
+    );
+
+    let options = [
+        json!({"key_version": 1}),
+        json!({"hash_algorithm": "sha2-512", "marshaling_algorithm": "jws", "salt_length": "hash"}),
+        json!({"prehashed": true, "signature_algorithm": "pkcs1v15", "key_version": "0"}),
+    ];
+    for name in names {
+        let (ours, theirs) = (
+            Client::admin(node.port)
+                .send_ok("GET", &format!("transit/keys/{name}"), &Value::Null)
+                .await,
+            read(name),
+        );
+        for field in [
+            "/type",
+            "/latest_version",
+            "/supports_signing",
+            "/keys/1/public_key",
+            "/keys/2/public_key",
+            "/keys/2/name",
+        ] {
+            assert_eq!(
+                ours.pointer(field).expect(field),
+                theirs.pointer(field).expect(field),
+                "{name}"
+            );
+        }
+        for options in &options {
+            let request = with(options, "input", "A".repeat(43) + "=");
+            let theirs = &bao.put(&format!("transit/sign/{name}"), &request)["data"];
+            let ours = post(node.port, &format!("sign/{name}"), &request)
+                .await
+                .expect("signed");
+            assert_eq!(ours["key_version"], theirs["key_version"]);
+            let here = post(
+                node.port,
+                &format!("verify/{name}"),
+                &with(&request, "signature", &theirs["signature"]),
+            )
+            .await;
+            let there = bao.put(
+                &format!("transit/verify/{name}"),
+                &with(&request, "signature", &ours["signature"]),
+            );
+            assert_eq!(
+                [&here.expect("verified")["valid"], &there["data"]["valid"]],
+                [true; 2],
+                "{name} {options}"
+            );
+        }
+    }
+
+    // The source rotates and trims a key. The manual's steps for a conflict keep the oldest signatures valid.
+    let input = json!({"input": "aGk=", "key_version": 1});
+    let oldest = with(
+        &input,
+        "signature",
+        &bao.put("transit/sign/ed25519", &input)["data"]["signature"],
+    );
+    bao.put("transit/keys/ed25519/rotate", &json!({}));
+    bao.put(
+        "transit/keys/ed25519/config",
+        &json!({"min_decryption_version": 3, "min_encryption_version": 3}),
+    );
+    bao.put(
+        "transit/keys/ed25519/trim",
+        &json!({"min_available_version": 2}),
+    );
+    assert_import(node, &bao, "ed*", 3, &["version 3 is missing"]);
+    node.kes_ok("key edit --deletion-allowed true ed25519");
+    node.kes_ok("key rm --force ed25519");
+    assert_import(node, &bao, "ed*", 0, &["1 copied"]);
+    assert_fails(post(node.port, "verify/ed25519", &oldest).await, "too old");
+    assert_fails(
+        post(node.port, "sign/ed25519", &with(&input, "key_version", 2)).await,
+        "too old",
+    );
+    node.kes_ok("key restore --add ed25519");
+    assert_eq!(
+        post(node.port, "verify/ed25519", &oldest).await,
+        Ok(json!({"valid": true}))
     );
 }

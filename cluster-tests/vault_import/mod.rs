@@ -1,7 +1,7 @@
 //! Tests keys that are imported from Vault or OpenBao.
 
 mod command;
-mod restore;
+pub(crate) mod restore;
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ use crate::harness::cluster::{Cluster, Node};
 use crate::harness::server::Server;
 
 /// Starts a cluster of one node with the transit API and without keys.
-async fn start() -> Cluster {
+pub(crate) async fn start() -> Cluster {
     let mut cluster = Cluster::prepare(1);
     cluster.remove_predefined_keys();
     cluster.append_config_section(ENABLED);
@@ -21,7 +21,7 @@ async fn start() -> Cluster {
     cluster
 }
 
-fn start_edge_server(central: &Node) -> Server {
+pub(crate) fn start_edge_server(central: &Node) -> Server {
     let ca = central.run.path("server.crt").display().to_string();
     let config = edge_config(&[central.port], &ca, &api_key("admin"))
         .replace("keys:\n  - name: predefined-key\n", "");
@@ -29,7 +29,7 @@ fn start_edge_server(central: &Node) -> Server {
 }
 
 /// Posts to a path of the transit engine as the admin. Returns the data of the response, or its status and text.
-async fn post(port: u16, path: &str, body: &Value) -> Result<Value, String> {
+pub(crate) async fn post(port: u16, path: &str, body: &Value) -> Result<Value, String> {
     let response = Client::admin(port)
         .send("POST", &format!("transit/{path}"), body)
         .await;
@@ -41,7 +41,7 @@ async fn post(port: u16, path: &str, body: &Value) -> Result<Value, String> {
 }
 
 #[track_caller]
-fn assert_fails(result: Result<Value, String>, text: &str) {
+pub(crate) fn assert_fails(result: Result<Value, String>, text: &str) {
     assert!(
         result.as_ref().is_err_and(|error| error.contains(text)),
         "{text}: {result:?}"
@@ -49,7 +49,7 @@ fn assert_fails(result: Result<Value, String>, text: &str) {
 }
 
 /// Returns a copy of `object` with another value of `field`.
-fn with(object: &Value, field: &str, value: impl serde::Serialize) -> Value {
+pub(crate) fn with(object: &Value, field: &str, value: impl serde::Serialize) -> Value {
     let mut changed = object.clone();
     changed[field] = json!(value);
     changed

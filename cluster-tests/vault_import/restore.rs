@@ -64,7 +64,7 @@ async fn assert_all_decrypt(port: u16) {
 }
 
 /// Replaces the cluster of `node` with a new one that has the feature level `level`.
-async fn found_again(node: &mut Node, level: u32) {
+pub(crate) async fn found_again(node: &mut Node, level: u32) {
     node.kill();
     std::fs::remove_dir_all(node.run.path("data")).expect("removed");
     node.run.set_variable("KES_TEST_LEVEL", &level.to_string());
@@ -312,7 +312,9 @@ async fn a_rejected_backup_changes_nothing_and_two_imports_can_be_merged() {
     let (mut cluster, vectors) = (start().await, vectors());
     let (node, key) = (&mut cluster.nodes[0], &vectors["retired"]);
     for (pointer, value, error) in [
-        ("/policy/type", json!(3), "type rsa"),
+        ("/policy/type", json!(3), "allow_sign_only"),
+        ("/policy/type", json!(1), "version 1 is"),
+        ("/policy/type", json!(99), "type 99"),
         ("/policy/latest_version", json!(4), "version 4 is"),
         ("/policy/latest_version", json!(2), "version 3 is"),
         ("/policy/latest_version", json!(u32::MAX), "more than 3000"),

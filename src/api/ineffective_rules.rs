@@ -37,11 +37,11 @@ fn grants_any(rule: &Pattern) -> bool {
     let is_covered = |path: &str| start.is_some_and(|start| path.starts_with(start));
     let covered: Vec<&Route> = ROUTES
         .iter()
-        .filter(|route| is_covered(route.path))
+        .filter(|route| is_covered(route.policy_path))
         .collect();
     match covered.is_empty() {
         true => matches_any(rule.as_str()),
-        false => covered.iter().any(|route| policy.allows(route.path)),
+        false => covered.iter().any(|route| policy.allows(route.policy_path)),
     }
 }
 
@@ -56,7 +56,7 @@ fn matches_any(rule: &str) -> bool {
     };
     let mut paths = ROUTES
         .iter()
-        .map(|route| route.path)
+        .map(|route| route.policy_path)
         .chain([RANDOM_PATH, HASH_PATH]);
     paths.any(|path| match rule.strip_suffix('*') {
         Some(start) => path.starts_with(start) || is_below(start, path),
@@ -71,7 +71,7 @@ fn suggest_correction(rule: &str) -> Option<String> {
         return Some(trimmed.to_owned());
     }
     let subtree = format!("{rule}/");
-    if ROUTES.iter().any(|route| route.path == subtree) {
+    if ROUTES.iter().any(|route| route.policy_path == subtree) {
         return Some(format!("{subtree}*"));
     }
     let absolute = format!("/{rule}");

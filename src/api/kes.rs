@@ -8,12 +8,14 @@ use keswick_access::Access;
 use keswick_base::name::has_dots;
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::diagnosis::ReportScope;
-use keswick_wire::transit::{COMPARE_BACKUP_QUERY, IMPORT_BACKUP_QUERY, TransitQuery};
+use keswick_wire::transit::{
+    COMPARE_BACKUP_QUERY, COMPARE_SIGNING_BACKUP_QUERY, IMPORT_BACKUP_QUERY, TransitQuery,
+};
 
 use crate::context::Api;
 use crate::handlers::{
     audit_search, aws_secrets, cluster, dotted_names, identity, key, lifecycle, log, log_level,
-    policy, reload, snapshot, status, unseal, vault_keys,
+    policy, reload, signing, snapshot, status, unseal, vault_keys,
 };
 use crate::message::error::ApiError;
 use crate::message::error_reply::{
@@ -93,7 +95,7 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
             true => format!("{}NAME", route.path),
             false => route.path.to_owned(),
         },
-        policy_path: route.path,
+        policy_path: route.policy_path,
         access: route.access,
     })
 }
@@ -116,12 +118,21 @@ pub(crate) fn is_oversized(head: &RequestHead<'_>) -> bool {
     head.path.len() > PATH_BYTES_MAX || head.method.len() > METHOD_BYTES_MAX
 }
 
-/// Returns the route's index and the decoded path. If no route matches, returns the redirect or error response.
+/// Returns the route's index and the path that policies see. If no route matches, returns the redirect or error response.
 fn find_route<'a>(api: &Api, head: &RequestHead<'a>) -> Result<(usize, Cow<'a, str>), Reply> {
     let reply = if is_oversized(head) {
         malformed_target()
     } else if head.path.starts_with('/') {
         match find(head.path, api.is_clustered()) {
+            RouteMatch::Route { index, path }
+                if ROUTES[index].operation == Operation::CreateSigningKey =>
+            {
+                let route = &ROUTES[index];
+                return Ok((
+                    index,
+                    path.replacen(route.path, route.policy_path, 1).into(),
+                ));
+            }
             RouteMatch::Route { index, path } => return Ok((index, path)),
             RouteMatch::NotFound => route_not_found(),
             RouteMatch::Malformed => malformed_target(),
@@ -194,7 +205,7 @@ impl FrontEndOperation for Operation {
                     Some(IMPORT_BACKUP_QUERY) => {
                         Box::pin(vault_keys::import(api, request, body)).await
                     }
-                    Some(COMPARE_BACKUP_QUERY) => {
+                    Some(COMPARE_BACKUP_QUERY | COMPARE_SIGNING_BACKUP_QUERY) => {
                         Box::pin(vault_keys::compare(api, request, body)).await
                     }
                     _ => Box::pin(key::import(api, request, body)).await,
@@ -203,10 +214,15 @@ impl FrontEndOperation for Operation {
                 keswick_keys::Operation::Delete => Box::pin(key::delete(api, request)).await,
                 keswick_keys::Operation::Rotate => Box::pin(key::rotate(api, request)).await,
                 keswick_keys::Operation::Rewrap => Box::pin(key::rewrap(api, request, body)).await,
+                keswick_keys::Operation::Sign => Box::pin(signing::sign(api, request, body)).await,
+                keswick_keys::Operation::Verify => {
+                    Box::pin(signing::verify(api, request, body)).await
+                }
                 operation => {
                     Box::pin(lifecycle::handle_operation(api, request, operation, body)).await
                 }
             },
+            Self::CreateSigningKey => Box::pin(signing::create(api, request, body)).await,
             Self::Version => Ok(status::version()),
             Self::Live => Ok(status::live(api)),
             Self::Ready => {

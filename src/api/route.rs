@@ -12,6 +12,7 @@ use keswick_wire::aws_secrets::AWS_SECRETS_PATH;
 use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
 use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
 use keswick_wire::reload::RELOAD_PATH;
+use keswick_wire::signing::CREATE_SIGNING_KEY_PATH;
 
 use crate::limits::BODY_BYTES_MAX;
 use crate::message::path;
@@ -45,6 +46,7 @@ pub(crate) enum Operation {
     SupportBundle,
     ListRoutes,
     Key(keswick_keys::Operation),
+    CreateSigningKey,
     DescribePolicy,
     ReadPolicy,
     ListPolicies,
@@ -92,6 +94,7 @@ impl Operation {
     pub(crate) fn key_at(self, path: &str) -> Option<usize> {
         match self {
             Self::Key(operation) => operation.key_name_offset(path),
+            Self::CreateSigningKey => keswick_keys::Operation::Create.key_name_offset(path),
             _ => None,
         }
     }
@@ -133,6 +136,8 @@ pub struct Route {
     pub method: &'static str,
     /// Route path. A path that ends in a slash matches as a prefix, and the remainder is the resource name.
     pub path: &'static str,
+    /// Path that policies and audit records see instead of `path`. The two differ only for the creation of a signing key.
+    pub policy_path: &'static str,
     /// Which clients may call the route.
     pub access: Access,
     /// Whether the route exists only on nodes of a cluster.
@@ -164,6 +169,7 @@ const fn route(
         operation,
         method,
         path,
+        policy_path: path,
         access: Access::Authorized,
         clustered: false,
         body_bytes_max,
@@ -236,7 +242,7 @@ const fn policy_route(
 }
 
 /// All routes. The most frequently called ones come first.
-pub(crate) static ROUTES: [Route; 67] = [
+pub(crate) static ROUTES: [Route; 70] = [
     key_route(keswick_keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
     key_route(keswick_keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
@@ -256,6 +262,17 @@ pub(crate) static ROUTES: [Route; 67] = [
     key_route(keswick_keys::Operation::Purge, "PUT", CHANGE_BYTES_MAX),
     key_route(keswick_keys::Operation::ListDeleted, "GET", 0),
     key_route(keswick_keys::Operation::Edit, "PUT", EDIT_BYTES_MAX),
+    key_route(keswick_keys::Operation::Sign, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Verify, "PUT", BODY_BYTES_MAX),
+    Route {
+        policy_path: keswick_keys::Operation::Create.path(),
+        ..route(
+            Operation::CreateSigningKey,
+            "PUT",
+            CREATE_SIGNING_KEY_PATH,
+            CHANGE_BYTES_MAX,
+        )
+    },
     Route {
         access: Access::Public,
         ..server_route(Operation::Version, "/version", 10, false)

@@ -104,6 +104,12 @@ pub const CLUSTER_RESPONSES_MAX: usize = 8192;
 /// Maximum encoded size of any value that is persisted or sent between nodes, except for snapshots.
 pub const ENCODED_BYTES_MAX: usize = 1 << 20;
 
+/// Highest version number of a signing key. Its description contains the public keys of all versions.
+pub const SIGNING_KEY_VERSIONS_MAX: u32 = 1000;
+
+/// Maximum size of the description of a key. The public key of an ML-DSA-87 version takes 3.5 KB.
+pub const KEY_DESCRIPTION_BYTES_MAX: usize = 5 << 20;
+
 /// Minimum free disk space for the data directory, on top of the current database size. Below this, the node rejects
 /// changes.
 pub const DISK_FREE_BYTES_MIN: u64 = 64 << 20;

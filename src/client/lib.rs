@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use keswick_base::clock::{Clock, SystemClock};
+use keswick_base::limits::KEY_DESCRIPTION_BYTES_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_base::text::redaction::has_key_prefix;
@@ -50,6 +51,7 @@ mod list;
 mod policies;
 mod restore;
 mod retry;
+mod signing;
 mod snapshot;
 mod snapshot_target;
 mod stream;
@@ -272,7 +274,7 @@ impl Client {
         name: &str,
     ) -> Result<KeyDescription, ClientError> {
         let path = path("/v1/key/describe/", NameKind::Key, name)? + key::WITH_VERSIONS;
-        self.get(&path, RESPONSE_BYTES_MAX, key::parse_key_description)
+        self.get(&path, KEY_DESCRIPTION_BYTES_MAX, key::parse_key_description)
             .await
     }
 

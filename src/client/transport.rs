@@ -37,8 +37,19 @@ const REDIRECTS_MAX: usize = 10;
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
 /// Operations below `/v1/key/` that MinIO KES and the first release don't have.
-const NEWER_KEY_OPERATIONS: [&str; 9] = [
-    "rewrap", "rotate", "schedule", "disable", "enable", "remove", "restore", "purge", "deleted",
+const NEWER_KEY_OPERATIONS: [&str; 12] = [
+    "rewrap",
+    "rotate",
+    "schedule",
+    "disable",
+    "enable",
+    "remove",
+    "restore",
+    "purge",
+    "deleted",
+    "create-signing",
+    "sign",
+    "verify",
 ];
 
 /// A request that is not yet bound to a server.

@@ -3,7 +3,8 @@
 use keswick_base::secret::SecretBytes;
 use keswick_wire::error::KEY_NOT_FOUND;
 use keswick_wire::transit::{
-    BackupRequest, COMPARE_BACKUP_QUERY, IMPORT_BACKUP_QUERY, TransitQuery,
+    BackupRequest, COMPARE_BACKUP_QUERY, COMPARE_SIGNING_BACKUP_QUERY, IMPORT_BACKUP_QUERY,
+    TransitQuery,
 };
 use keswick_wire::{request, response};
 
@@ -31,14 +32,15 @@ impl Client {
         &self,
         name: &str,
         backup: &BackupRequest,
+        is_signing_key: bool,
     ) -> Result<bool, ClientError> {
+        let query = if is_signing_key {
+            COMPARE_SIGNING_BACKUP_QUERY
+        } else {
+            COMPARE_BACKUP_QUERY
+        };
         match self
-            .send_expecting_success(call(
-                "/v1/key/import/",
-                name,
-                COMPARE_BACKUP_QUERY,
-                backup.encode(),
-            )?)
+            .send_expecting_success(call("/v1/key/import/", name, query, backup.encode())?)
             .await
         {
             Err(error) if error.is_api(404, KEY_NOT_FOUND) => Ok(false),

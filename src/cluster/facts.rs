@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::{CLUSTER_VERSIONS_MAX, KEY_VERSIONS_MAX};
+use keswick_base::limits::CLUSTER_VERSIONS_MAX;
 use keswick_crypto::at_rest::RootKeyId;
 use keswick_state_machine::{State, VersionStage};
 use keswick_wire::diagnosis::{
@@ -145,7 +145,8 @@ pub(crate) fn keys_near_version_limit(state: &State) -> Vec<String> {
             .filter(|schedule| schedule.every < 7 * 24)?
             .every;
         let (newest, _) = state.versions_of(name).next_back()?;
-        (KEY_VERSIONS_MAX.saturating_sub(newest) * every < 30 * 24).then(|| name.to_owned())
+        (state.key(name)?.versions_max().saturating_sub(newest) * every < 30 * 24)
+            .then(|| name.to_owned())
     });
     near.take(10).collect()
 }

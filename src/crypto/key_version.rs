@@ -17,7 +17,7 @@ use crate::vault::{Derivation, VaultCipher, VaultFormat};
 
 /// The messages of `proto/kes/stored/v1/key.proto`.
 #[expect(unreachable_pub, reason = "generated code")]
-mod stored {
+pub(crate) mod stored {
     include!("../../proto/generated/kes.stored.v1.rs");
 }
 
@@ -38,6 +38,21 @@ const HASH_SHA256: u32 = 1;
 
 /// Identifier of the cipher of a key from Vault. Older releases reject it, instead of using the key with another cipher.
 const VAULT_CIPHER: u32 = 3;
+
+/// Type identifier of a signing key. Older releases reject it.
+pub(crate) const SIGNING_KEY: u32 = 4;
+
+impl stored::KeyVersion {
+    pub(crate) fn from_base64(text: &[u8]) -> Result<Self, DecodeError> {
+        let decoded = Zeroizing::new(base64::decode(text)?);
+        Self::decode(decoded.as_slice()).map_err(DecodeError::Protobuf)
+    }
+
+    pub(crate) fn to_base64(&self) -> SecretBytes {
+        let encoded = Zeroizing::new(self.encode_to_vec());
+        SecretBytes::new(base64::encode(&encoded).into_bytes())
+    }
+}
 
 /// One version of a named key.
 #[derive(Clone)]
@@ -69,6 +84,9 @@ pub enum KeyGenerationError {
     /// The random number generator failed.
     #[error(transparent)]
     Random(#[from] RandomError),
+    /// The cryptographic library failed to generate a key pair.
+    #[error("crypto: failed to generate a key pair")]
+    KeyPair,
     /// The key can't be encoded.
     #[error(transparent)]
     Encode(#[from] EncodeError),
@@ -95,6 +113,9 @@ pub enum DecodeError {
     /// The cipher identifier of the secret key is unknown.
     #[error("crypto: invalid secret key type '{0}'")]
     SecretKeyType(u32),
+    /// The value is a version of a signing key, but an encryption key is needed.
+    #[error("crypto: stored key is a signing key, which only a cluster can store")]
+    SigningKey,
     /// The HMAC key is not 32 bytes long.
     #[error("crypto: invalid HMAC key length '{0}'")]
     HmacKeyLength(usize),
@@ -210,14 +231,11 @@ impl KeyVersion {
     }
 
     fn encode_as_is(&self) -> Result<SecretBytes, EncodeError> {
-        let nanos = i32::try_from(self.created_at.nanos)
-            .ok()
-            .filter(|nanos| *nanos < 1_000_000_000)
-            .ok_or(EncodeError::InvalidTime)?;
         let message = stored::KeyVersion {
             key: Some(stored::SecretKey {
                 key: self.key.bytes().to_vec(),
                 r#type: cipher_number(&self.key),
+                signing: None,
                 vault: self.key.vault_format().map(|format| stored::VaultFormat {
                     cipher: format.cipher as u32,
                     derivation: format.derivation as u32,
@@ -228,14 +246,10 @@ impl KeyVersion {
                 key: hmac.bytes().to_vec(),
                 hash: HASH_SHA256,
             }),
-            created_at: Some(prost_types::Timestamp {
-                seconds: self.created_at.seconds,
-                nanos,
-            }),
+            created_at: Some(encode_timestamp(self.created_at)?),
             created_by: self.created_by.clone(),
         };
-        let encoded = Zeroizing::new(message.encode_to_vec());
-        Ok(SecretBytes::new(base64::encode(&encoded).into_bytes()))
+        Ok(message.to_base64())
     }
 
     /// Decodes a stored value in the current or the legacy form.
@@ -247,9 +261,7 @@ impl KeyVersion {
         if json::is_json(stored) {
             return Self::decode_legacy(stored);
         }
-        let decoded = Zeroizing::new(base64::decode(stored)?);
-        let message =
-            stored::KeyVersion::decode(decoded.as_slice()).map_err(DecodeError::Protobuf)?;
+        let message = stored::KeyVersion::from_base64(stored)?;
         let key = message.key.as_ref().ok_or(DecodeError::NoSecretKey)?;
         Ok(Self {
             key: decode_secret_key(key)?,
@@ -311,6 +323,7 @@ fn decode_secret_key(message: &stored::SecretKey) -> Result<SecretKey, DecodeErr
         (1, _) => Ok(SecretKey::new(Cipher::Aes256, key?)),
         (2, _) => Ok(SecretKey::new(Cipher::ChaCha20, key?)),
         (VAULT_CIPHER, Some(format)) => Ok(SecretKey::from_vault(format, key?)),
+        (SIGNING_KEY, _) if message.signing.is_some() => Err(DecodeError::SigningKey),
         (other, _) => Err(DecodeError::SecretKeyType(other)),
     }
 }
@@ -336,8 +349,18 @@ fn decode_hmac_key(message: &stored::HmacKey) -> Result<HmacKey, DecodeError> {
     Ok(HmacKey::new(key))
 }
 
+pub(crate) fn encode_timestamp(time: Timestamp) -> Result<prost_types::Timestamp, EncodeError> {
+    let nanos = i32::try_from(time.nanos)
+        .ok()
+        .filter(|nanos| *nanos < 1_000_000_000);
+    Ok(prost_types::Timestamp {
+        seconds: time.seconds,
+        nanos: nanos.ok_or(EncodeError::InvalidTime)?,
+    })
+}
+
 /// Converts a protobuf timestamp and carries out-of-range nanoseconds into the seconds. A missing timestamp means 1970.
-fn decode_timestamp(message: prost_types::Timestamp) -> Timestamp {
+pub(crate) fn decode_timestamp(message: prost_types::Timestamp) -> Timestamp {
     let carried = i64::from(message.nanos.div_euclid(1_000_000_000));
     Timestamp {
         seconds: message.seconds.saturating_add(carried),

@@ -6,12 +6,14 @@
 //! The main types are [`versioned_key::VersionedKey`], [`api_key::ApiKey`] and [`at_rest::RootKey`]. Start with [`cipher`],
 //! which defines the format of ciphertexts.
 
+pub mod any_key;
 pub mod api_key;
 pub mod at_rest;
 pub mod aws_secret_record;
 pub mod child_token;
 pub mod cipher;
 mod der;
+pub mod hash;
 pub mod hmac;
 mod json;
 pub mod key_version;
@@ -19,6 +21,7 @@ mod legacy;
 pub mod random;
 mod secret_sharing;
 pub mod signature;
+pub mod signing;
 pub mod signing_secret;
 #[cfg(test)]
 mod test_vectors;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keswick_base::limits::KEY_VERSIONS_MAX;
+use keswick_base::limits::{KEY_VERSIONS_MAX, SIGNING_KEY_VERSIONS_MAX};
 use keswick_wire::diagnosis::{CertificateFacts, FolderFacts};
 
 use crate::finding::Finding;
@@ -93,7 +93,7 @@ fn versions_of_keys(observed: &Observations<'_>) -> Option<Finding> {
             .flat_map(|(_, facts)| facts.keys_near_version_limit.clone()),
     );
     let message = format!(
-        "scheduled rotations end within 30 days, at the limit of {KEY_VERSIONS_MAX} versions"
+        "scheduled rotations end within 30 days, at the limit of {KEY_VERSIONS_MAX} versions, or {SIGNING_KEY_VERSIONS_MAX} for a signing key"
     );
     (!keys.is_empty()).then(|| Finding {
         keys,

@@ -2,6 +2,7 @@
 
 use keswick_base::name::KeyName;
 use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use keswick_keystore::StoreError;
 use keswick_keystore::command::{AliasChange, Change, KeyOrigin};
 use keswick_state_machine::KeyEdit;
@@ -9,7 +10,7 @@ use keswick_state_machine::KeyEdit;
 use crate::changes::ChangeRequest;
 use crate::error::KeyError;
 use crate::handle::Keys;
-use crate::operation::{ChangeAlias, Configure, CreateWith, Edit};
+use crate::operation::{ChangeAlias, Configure, CreateSigning, CreateWith, Edit};
 use crate::permission::Permission;
 
 impl Keys {
@@ -45,6 +46,21 @@ impl ChangeRequest for CreateWith {
         Ok(match self.0 == KeyEdit::default() {
             true => Change::Create(value, KeyOrigin::Generated),
             false => Change::CreateWith(value, validated(self.0)?),
+        })
+    }
+}
+
+impl ChangeRequest for CreateSigning {
+    fn into_change(self, creator: &str) -> Result<Change, KeyError> {
+        if creator == CLIENTS_KEY_CREATOR {
+            return Err(KeyError::refused(
+                "the key of 'aws_kms.clients_key' cannot be a signing key",
+            ));
+        }
+        Ok(Change::CreateSigning {
+            key_type: self.1,
+            creator: creator.to_owned(),
+            edit: validated(self.0)?,
         })
     }
 }
@@ -112,12 +128,13 @@ pub(crate) fn edit_summary(change: &Change) -> Option<&'static str> {
         Change::Alias(_, AliasChange::Create) => "alias created",
         Change::Alias(_, AliasChange::MoveFrom(_)) => "alias moved",
         Change::Alias(_, AliasChange::Delete) => "alias deleted",
-        Change::Edit(edit) | Change::CreateWith(_, edit) | Change::Import(_, edit) => {
-            match edit.is_protected? {
-                true => "deletion not allowed",
-                false => "deletion allowed",
-            }
-        }
+        Change::Edit(edit)
+        | Change::CreateWith(_, edit)
+        | Change::CreateSigning { edit, .. }
+        | Change::Import(_, edit) => match edit.is_protected? {
+            true => "deletion not allowed",
+            false => "deletion allowed",
+        },
         _ => return None,
     })
 }

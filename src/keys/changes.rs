@@ -68,6 +68,18 @@ impl Keys {
                 .check_second_key(permission.request, R::OPERATION.path(), other)
                 .await?;
         }
+        if let Change::Alias(_, AliasChange::MoveFrom(former)) = &command.change
+            && let Some(former) = KeyName::parse(former)
+            && let (Some(signs), Some(signed)) = (
+                self.is_signing_key(name).await?,
+                self.is_signing_key(former).await?,
+            )
+            && signs != signed
+        {
+            return Err(KeyError::InvalidAttribute(
+                "an alias cannot move between a signing key and an encryption key",
+            ));
+        }
         if let Some(summary) = edit_summary(&command.change) {
             permission.request.add_detail("edit", Detail::text(summary));
         }
@@ -140,6 +152,9 @@ fn event_message((command, changed): &(KeyCommand, ChangeOutcome)) -> String {
     };
     match &command.change {
         Change::Create(..) | Change::CreateWith(..) => format!("{key} created"),
+        Change::CreateSigning { key_type, .. } => {
+            format!("{key} created with the type {}", key_type.as_str())
+        }
         Change::Import(..) => format!("{key} imported from Vault"),
         Change::Edit(edit) => match edit.is_protected {
             Some(true) => format!("{key} edited; its deletion is not allowed"),

@@ -5,13 +5,14 @@
 
 use keswick_base::identity::Identity;
 use keswick_base::name::KeyName;
+use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::signing_secret::CLIENTS_KEY_CREATOR;
 use keswick_crypto::versioned_key::VersionedKey;
 use keswick_keystore::StoreError;
 use keswick_keystore::kes::KesStore;
 
 use crate::cache::LoadError;
-use crate::encryption::UseRequest;
+use crate::encryption::{UseRequest, encryption_key};
 use crate::error::KeyError;
 use crate::gateway::StoreCall;
 use crate::handle::Keys;
@@ -29,24 +30,26 @@ pub struct MacWithCreator {
 }
 
 impl Keys {
-    /// Checks that `client` may use `key`. A `client` of `None` stands for this server itself.
+    /// Returns `key` if it is an encryption key that `client` may use. A `client` of `None` stands for this server itself.
     ///
     /// Hot path: one comparison for most keys.
     ///
     /// # Errors
     ///
-    /// [`KeyError::ClientsKey`] if only the admin may use the key; [`KeyError::Disabled`] if the key is disabled.
-    pub(crate) fn check_use(
+    /// [`KeyError::ClientsKey`] if only the admin may use the key; [`KeyError::Disabled`] if the key is disabled;
+    /// [`KeyError::WrongPurpose`] for a signing key.
+    pub(crate) fn check_use<'k>(
         &self,
-        key: &VersionedKey,
+        key: &'k AnyKey,
         client: Option<&Identity>,
-    ) -> Result<(), KeyError> {
+    ) -> Result<&'k VersionedKey, KeyError> {
+        let key = encryption_key(key)?;
         match client {
             Some(client) if key.is_clients_key() && !self.guard.is_admin(client) => {
                 Err(KeyError::ClientsKey)
             }
             _ if key.is_disabled() => Err(KeyError::Disabled),
-            _ => Ok(()),
+            _ => Ok(key),
         }
     }
 
@@ -71,7 +74,9 @@ impl Keys {
                 Err(error) => error,
             },
             None => match self.cache.load(name).await {
-                Ok(key) if key.key().is_clients_key() => return Err(KeyError::ClientsKey),
+                Ok(key) if matches!(key.key(), AnyKey::Encryption(key) if key.is_clients_key()) => {
+                    return Err(KeyError::ClientsKey);
+                }
                 Ok(_) | Err(LoadError::NotFound) => return Ok(()),
                 Err(error) => error.into(),
             },

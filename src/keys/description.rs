@@ -4,12 +4,15 @@ use std::cmp::Ordering;
 
 use keswick_base::clock::Timestamp;
 use keswick_base::name::{KeyName, OwnedKeyName};
-use keswick_crypto::key_version::{DecodeError, KeyVersion};
+use keswick_crypto::any_key::{AnyVersion, VersionSummary};
+use keswick_crypto::key_version::DecodeError;
+use keswick_crypto::signing::{SigningKeyType, SigningKeyVersion};
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::kes::KesStore;
 use keswick_keystore::versions::{LastUse, StoredKey, StoredVersion, VersionState};
 use keswick_state_machine::KeyAttributes;
 use keswick_wire::key::{KeyDescription, KeyLastUse, KeyVersionDescription};
+use keswick_wire::signing::VersionPublicKey;
 use keswick_wire::transit::VaultOrigin;
 
 use crate::cache::CachedKey;
@@ -55,7 +58,7 @@ impl Keys {
                 .await;
             let stored = stored.map_err(|error| KeyError::store(StoreCall::Get, error))?;
             all_versions(name, &stored).map_err(|error| KeyError::Corrupt(error.to_string()))?
-        } else if let Some(description) = self.cache.with_cached(name, describe) {
+        } else if let Some(description) = self.cache.with_cached(name, |cached| describe(cached)) {
             description
         } else if let Some(central) = gateway.central() {
             self.describe_on_central(central, name, with_versions)
@@ -86,6 +89,10 @@ impl Keys {
             last_removed(self.first_removed_keys(name.as_str()).await?, name).ok_or(not_found)?;
         let key = KeyDescription {
             name: removed.name,
+            algorithm: removed
+                .signing_type
+                .map_or("", SigningKeyType::as_str)
+                .to_owned(),
             created_at: removed.created_at.to_rfc3339(),
             ..KeyDescription::default()
         };
@@ -129,7 +136,49 @@ impl Keys {
         &self,
         permission: &Permission<'_, Configure>,
     ) -> Result<Option<KeyDescription>, KeyError> {
-        let (name, gateway) = (permission.target, self.gateway());
+        self.describe_latest(permission.target).await
+    }
+
+    /// Passes the description of a key to `read`. Clients take a rejection as final, so if `read` fails, it gets the latest
+    /// state of the key as well.
+    ///
+    /// # Errors
+    ///
+    /// The error of `read`, and [`KeyError`] if the key doesn't exist or can't be read.
+    pub async fn read_description<T>(
+        &self,
+        permission: Permission<'_, Describe>,
+        read: impl Fn(KeyDescription) -> Result<T, KeyError>,
+    ) -> Result<T, KeyError> {
+        let name = permission.target;
+        match read(self.describe(permission, true).await?) {
+            Err(error) if self.gateway().has_versions() => {
+                read(self.describe_latest(name).await?.ok_or(error)?)
+                    .map_err(|error| self.unless_incomplete(error))
+            }
+            done => done,
+        }
+    }
+
+    /// Returns whether the current or last removed key `name` is a signing key. Returns `None` if there is no such key, or if
+    /// this server may not describe it at its central server. The front end must have authorized a request for the key.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the keystore fails.
+    pub async fn is_signing_key(&self, name: KeyName<'_>) -> Result<Option<bool>, KeyError> {
+        match self.describe_latest(name).await {
+            Err(error) if error.is_not_found() && self.gateway().has_versions() => {
+                let removed = last_removed(self.first_removed_keys(name.as_str()).await?, name);
+                Ok(removed.map(|key| key.signing_type.is_some()))
+            }
+            Err(error) if error.is_not_found() => Ok(None),
+            key => Ok(key?.map(|key| SigningKeyType::parse(&key.algorithm).is_some())),
+        }
+    }
+
+    async fn describe_latest(&self, name: KeyName<'_>) -> Result<Option<KeyDescription>, KeyError> {
+        let gateway = self.gateway();
         if let Some(central) = gateway.central() {
             return match self.describe_on_central(central, name, true).await {
                 Err(error) if error.is_denied_by_keystore() => Ok(None),
@@ -161,12 +210,12 @@ impl Keys {
     }
 }
 
-fn first_version(name: KeyName<'_>, key: &KeyVersion) -> KeyDescription {
+fn first_version(name: KeyName<'_>, key: VersionSummary<'_>) -> KeyDescription {
     KeyDescription {
         name: name.as_str().to_owned(),
-        algorithm: key.key.cipher().as_str().to_owned(),
+        algorithm: key.algorithm.to_owned(),
         created_at: key.created_at.to_rfc3339(),
-        created_by: key.created_by.clone(),
+        created_by: key.created_by.to_owned(),
         ..KeyDescription::default()
     }
 }
@@ -188,7 +237,7 @@ fn with_attributes(key: KeyDescription, attributes: KeyAttributes) -> KeyDescrip
 }
 
 fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription, DecodeError> {
-    let first = KeyVersion::decode(stored.value.expose())?;
+    let first = AnyVersion::decode(stored.value.expose())?;
     let later = stored.later.iter().filter_map(|version| version.last_use);
     let uses = stored.first_use.into_iter().chain(later);
     let last = uses.reduce(|one, other| match one.at.cmp(&other.at) {
@@ -203,11 +252,15 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
         number: FIRST_VERSION,
         value: Some(stored.value.clone()),
         state: stored.first,
-        created_at: first.created_at,
+        created_at: first.summary().created_at,
         last_use: stored.first_use,
     };
     let is_simple = stored.later.is_empty() && stored.first == VersionState::Enabled;
     let versions = std::iter::once(&stored_first).chain(&stored.later);
+    let (vault_format, public_keys) = match &first {
+        AnyVersion::Encryption(first) => (first.key.vault_format(), Vec::new()),
+        AnyVersion::Signing(_) => (None, public_keys(versions.clone())?),
+    };
     let versions = versions.filter(|_| !is_simple).map(version);
     let mut attributes = stored.attributes.clone();
     for (added, _) in &stored.added {
@@ -227,23 +280,41 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
                 .ok()
         }),
         uses_recorded_since: stored.uses_recorded_since.map(|time| time.to_rfc3339()),
-        imported: first.key.vault_format().map(|format| VaultOrigin {
+        public_keys,
+        imported: vault_format.map(|format| VaultOrigin {
             kind: format.cipher.as_str().to_owned(),
             derived: format.is_derived(),
             last_version: format.last_version,
         }),
         versions: versions.collect::<Result<_, _>>()?,
-        ..with_attributes(first_version(name, &first), attributes)
+        ..with_attributes(first_version(name, first.summary()), attributes)
     })
+}
+
+/// Returns the public keys of the enabled `versions` of a signing key.
+fn public_keys<'a>(
+    versions: impl Iterator<Item = &'a StoredVersion>,
+) -> Result<Vec<VersionPublicKey>, DecodeError> {
+    let mut keys = Vec::new();
+    for version in versions {
+        if let (Some(value), VersionState::Enabled) = (&version.value, version.state) {
+            let der = SigningKeyVersion::decode(value.expose())?.public_key.der;
+            keys.push(VersionPublicKey {
+                version: version.number,
+                der,
+            });
+        }
+    }
+    Ok(keys)
 }
 
 fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError> {
     let value = version.value.as_ref();
-    let decoded = value.map(|value| KeyVersion::decode(value.expose()));
+    let decoded = value.map(|value| AnyVersion::decode(value.expose()));
     let decoded = decoded.transpose()?;
     let algorithm = decoded
         .as_ref()
-        .map_or("", |decoded| decoded.key.cipher().as_str());
+        .map_or("", |decoded| decoded.summary().algorithm);
     let (state, purge_in_hours) = match version.state {
         VersionState::Added => ("added", None),
         VersionState::Enabled => ("", None),
@@ -255,7 +326,9 @@ fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError
         version: version.number,
         algorithm: algorithm.to_owned(),
         created_at: version.created_at.to_rfc3339(),
-        created_by: decoded.map_or_else(String::new, |decoded| decoded.created_by),
+        created_by: decoded.map_or_else(String::new, |decoded| {
+            decoded.summary().created_by.to_owned()
+        }),
         state: state.to_owned(),
         purge_in_hours,
         last_use: version.last_use.map(last_use),

@@ -12,6 +12,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_base::secret::Key256;
+use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::cipher::{RANDOM_BYTES, is_too_short};
 use keswick_crypto::random;
 use keswick_crypto::signing_secret::requested_secret;
@@ -35,18 +36,20 @@ use crate::permission::Permission;
 use crate::without_quorum::uncertain;
 
 /// A version number that no key has. Requesting it bypasses the cache and reloads the key from the keystore.
-const NO_VERSION: u32 = u32::MAX;
+pub(crate) const NO_VERSION: u32 = u32::MAX;
 
 /// Length of a data key.
 const DATA_KEY_BYTES: usize = 32;
 
 /// Operations that count as using a key. Each operation's index is its bit position in the key's last-use record.
-pub(crate) const USES: [Operation; 5] = [
+pub const USES: [Operation; 7] = [
     Operation::Encrypt,
     Operation::Decrypt,
     Operation::Generate,
     Operation::Hmac,
     Operation::Rewrap,
+    Operation::Sign,
+    Operation::Verify,
 ];
 
 /// Future of an operation that uses a key. It is immediately ready if the key was cached, and boxed otherwise.
@@ -104,12 +107,24 @@ struct KeyUse<'a> {
 }
 
 impl KeyUse<'_> {
-    /// Returns this use with the version that `key` has selected for `request`.
-    fn resolved(self, request: &impl UseRequest, key: &VersionedKey) -> Self {
-        Self {
-            version: request.version_chosen_by(key).unwrap_or(self.version),
-            ..self
+    /// Returns the version of `key` whose last use `request` updates.
+    fn used_version(self, request: &impl UseRequest, key: &VersionedKey) -> u32 {
+        let version = request.version_chosen_by(key).unwrap_or(self.version);
+        match self.operation {
+            Operation::Encrypt | Operation::Generate => key.active_version(),
+            // The version belongs to a removed key that was merged into this key. Count it as a use of the first
+            // version.
+            _ if !key.has_own_version(version) => FIRST_VERSION,
+            _ => version,
         }
+    }
+}
+
+/// Returns `key` if it is an encryption key.
+pub(crate) fn encryption_key(key: &AnyKey) -> Result<&VersionedKey, KeyError> {
+    match key {
+        AnyKey::Encryption(key) => Ok(key),
+        AnyKey::Signing(_) => Err(KeyError::WrongPurpose(key.first().algorithm.to_owned())),
     }
 }
 
@@ -166,17 +181,20 @@ impl Keys {
         request: R,
         without_quorum: impl FnOnce() -> Option<Result<StoredKey, KeyError>>,
     ) -> KeyUseFuture<'a, R::Output> {
-        let run_cached = |cached: &CachedKey| {
-            let key = cached.key();
-            if !key.has_version(used.version) {
-                return None;
-            }
-            let done = match self.check_use(key, used.client) {
-                Ok(()) => request.run(key),
-                Err(error) => Err(error),
+        let run_cached = |cached: &Arc<CachedKey>| {
+            let key = match self.check_use(cached.key(), used.client) {
+                Ok(key) if key.has_version(used.version) => key,
+                Err(error) if self.is_definitive(&request, &error) => return Some(Err(error)),
+                _ => return None,
             };
+            let done = request.run(key);
             match &done {
-                Ok(_) => self.record_use(used.resolved(&request, key), Some(cached)),
+                Ok(_) => self.record_use(
+                    used.operation,
+                    used.name,
+                    cached,
+                    used.used_version(&request, key),
+                ),
                 Err(error) if !self.is_definitive(&request, error) => return None,
                 Err(_) => {}
             }
@@ -203,24 +221,30 @@ impl Keys {
         stored: Result<StoredKey, KeyError>,
     ) -> Result<R::Output, KeyError> {
         let (key, request) = (CachedKey::uncached(&stored?)?, Arc::new(request));
-        let done = self.run_with(&key, used, &request).await?;
-        self.record_use(used.resolved(&*request, key.key()), Some(&key));
-        Ok(done)
+        self.run_with(&key, used, &request).await
     }
 
-    /// Checks that the client may use `cached`, and runs `request`. A large request runs on the blocking pool.
+    /// Checks that the client may use `cached`, runs `request` and records the use. A large request runs on the blocking pool.
     async fn run_with<R: UseRequest>(
         &self,
         cached: &Arc<CachedKey>,
         used: KeyUse<'_>,
         request: &Arc<R>,
     ) -> Result<R::Output, KeyError> {
-        self.check_use(cached.key(), used.client)?;
-        if is_small(request.bytes()) {
-            return request.run(cached.key());
-        }
-        let (cached, request) = (Arc::clone(cached), Arc::clone(request));
-        on_blocking_pool(move || request.run(cached.key())).await?
+        let key = self.check_use(cached.key(), used.client)?;
+        let output = if is_small(request.bytes()) {
+            request.run(key)?
+        } else {
+            let (cached, request) = (Arc::clone(cached), Arc::clone(request));
+            on_blocking_pool(move || request.run(encryption_key(cached.key())?)).await??
+        };
+        self.record_use(
+            used.operation,
+            used.name,
+            cached,
+            used.used_version(&**request, key),
+        );
+        Ok(output)
     }
 
     /// Loads the key if necessary and runs `request`. If the keystore is a central KES server, the request is forwarded
@@ -235,35 +259,47 @@ impl Keys {
             if let (Some(client), Operation::Hmac) = (used.client, used.operation) {
                 self.check_change(client, used.name, StoreCall::Use).await?;
             }
-            let (verb, key) = (used.operation.name(), OwnedKeyName::from(used.name));
+            let key = OwnedKeyName::from(used.name);
             let call = async move { request.run_on_central(&central, key.as_str()).await };
-            let done = self
-                .gateway()
-                .read(StoreCall::Use, verb, Some(used.name), call);
-            let done = done.await.map_err(KeyError::from_central_use)?;
-            self.record_use(used, None);
-            return Ok(done);
+            return self.use_on_central(used.operation, used.name, call).await;
         }
         let request = Arc::new(request);
-        let mut wanted = used.version;
-        loop {
-            let cached = self.cache.load_version(used.name, wanted).await?;
-            let done = self.run_with(&cached, used, &request).await;
-            match done {
-                Err(error) if !self.is_definitive(&*request, &error) => {
-                    if wanted == NO_VERSION {
-                        let complete = self.gateway().store().check_complete();
-                        complete.map_err(|error| KeyError::store(StoreCall::Use, error))?;
-                        return Err(error);
-                    }
-                    wanted = NO_VERSION;
-                }
-                done => {
-                    let used = used.resolved(&*request, cached.key());
-                    return done.inspect(|_| self.record_use(used, Some(&cached)));
-                }
-            }
+        let cached = self.cache.load_version(used.name, used.version).await?;
+        match self.run_with(&cached, used, &request).await {
+            Err(error) if !self.is_definitive(&*request, &error) => {}
+            done => return done,
         }
+        let latest = self.cache.load_version(used.name, NO_VERSION).await?;
+        match self.run_with(&latest, used, &request).await {
+            Err(error) if !self.is_definitive(&*request, &error) => {
+                Err(self.unless_incomplete(error))
+            }
+            done => done,
+        }
+    }
+
+    /// Runs `call`, which forwards `operation` to the central server, and counts the use.
+    pub(crate) async fn use_on_central<T: Send + 'static>(
+        &self,
+        operation: Operation,
+        name: KeyName<'_>,
+        call: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> Result<T, KeyError> {
+        let done = self
+            .gateway()
+            .read(StoreCall::Use, operation.name(), Some(name), call);
+        let done = done.await.map_err(KeyError::from_central_use)?;
+        self.metrics.key_used(name.as_str());
+        Ok(done)
+    }
+
+    /// Returns `error`, or a retryable error if the keystore may lack acknowledged changes, as after a takeover.
+    pub(crate) fn unless_incomplete(&self, error: KeyError) -> KeyError {
+        let complete = self.gateway().store().check_complete();
+        complete.map_or_else(
+            |incomplete| KeyError::store(StoreCall::Use, incomplete),
+            |()| error,
+        )
     }
 
     /// Returns whether `error` would also occur with a fresh copy of the cached key. Clients don't retry, so they must
@@ -274,7 +310,7 @@ impl Keys {
     fn is_definitive(&self, request: &impl UseRequest, error: &KeyError) -> bool {
         match error {
             KeyError::Disabled | KeyError::VersionDisabled(_) | KeyError::MissingContext => false,
-            KeyError::NoHmacVersion => !self.gateway().has_versions(),
+            KeyError::NoHmacVersion | KeyError::WrongPurpose(_) => !self.gateway().has_versions(),
             KeyError::NotAuthentic => request.is_malformed() || !self.gateway().has_versions(),
             _ => true,
         }
@@ -282,19 +318,17 @@ impl Keys {
 
     /// Counts a successful key operation in the metrics. Also updates the key's last-use record, at most once per hour
     /// for each operation.
-    fn record_use(&self, used: KeyUse<'_>, cached: Option<&CachedKey>) {
-        let name = used.name.as_str();
+    pub(crate) fn record_use(
+        &self,
+        operation: Operation,
+        name: KeyName<'_>,
+        cached: &CachedKey,
+        number: u32,
+    ) {
+        let name = name.as_str();
         self.metrics.key_used(name);
-        let Some(cached) = cached else { return };
-        let number = match used.operation {
-            Operation::Encrypt | Operation::Generate => cached.key().active_version(),
-            // The version belongs to a removed key that was merged into this key. Count it as a use of the first
-            // version.
-            _ if !cached.key().has_own_version(used.version) => FIRST_VERSION,
-            _ => used.version,
-        };
         let hour = u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default();
-        let operations = use_bit(used.operation);
+        let operations = use_bit(operation);
         if cached.record_use(number, hour, operations) && self.gateway().has_versions() {
             self.cache.uses().record_use(name, number, hour, operations);
         }

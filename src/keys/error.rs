@@ -6,12 +6,13 @@ use std::sync::Arc;
 use keswick_access::audit::{AuditLogUnwritable, Overloaded};
 use keswick_access::{Failure, Refusal};
 use keswick_base::cluster_error::ClusterError;
+use keswick_crypto::signing::SignatureError;
 use keswick_keystore::StoreError;
 use keswick_keystore::unavailable::{CLUSTER_STORE, NodeOutdated, NotConnected, Unconfirmed};
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::error::{
-    DECRYPT_FAILED, DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, invalid_name,
-    invalid_pattern,
+    DECRYPT_FAILED, DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, UNFIT_ALGORITHM,
+    VERSION_DISABLED, VERSION_NOT_FOUND, WRONG_PURPOSE, invalid_name, invalid_pattern,
 };
 
 use crate::cache::LoadError;
@@ -77,6 +78,10 @@ pub enum KeyError {
     NotAuthentic,
     /// The key is a derived key from Vault, and the request has no context.
     MissingContext,
+    /// The operation needs an encryption key and the key is a signing key, or the reverse. Contains the key's algorithm.
+    WrongPurpose(String),
+    /// A signing key has rejected the request.
+    Signature(SignatureError),
     /// The key is disabled.
     Disabled,
     /// The ciphertext needs a version that is disabled, removed or erased. The client only learns that decryption
@@ -111,13 +116,16 @@ impl KeyError {
     /// Creates the error for a key operation that failed at the central KES server. Recognizes the errors that the Vault
     /// and AWS APIs report in their own way.
     pub(crate) fn from_central_use(error: StoreError) -> Self {
-        match &error {
-            StoreError::RejectedByCentral { message, .. } if message == DECRYPT_FAILED => {
-                Self::NotAuthentic
-            }
-            StoreError::RejectedByCentral { message, .. } if message == KEY_DISABLED => {
-                Self::Disabled
-            }
+        let StoreError::RejectedByCentral { message, .. } = &error else {
+            return Self::store(StoreCall::Use, error);
+        };
+        match (message.as_str(), message.strip_prefix(WRONG_PURPOSE)) {
+            (DECRYPT_FAILED, _) => Self::NotAuthentic,
+            (KEY_DISABLED, _) => Self::Disabled,
+            (VERSION_NOT_FOUND, _) => Self::Signature(SignatureError::UnknownVersion),
+            (VERSION_DISABLED, _) => Self::Signature(SignatureError::DisabledVersion),
+            (UNFIT_ALGORITHM, _) => Self::Signature(SignatureError::UnfitAlgorithm),
+            (_, Some(algorithm)) => Self::WrongPurpose(algorithm.to_owned()),
             _ => Self::store(StoreCall::Use, error),
         }
     }
@@ -155,6 +163,15 @@ impl KeyError {
                 400,
                 "missing 'context' for key derivation; the key was created as a derived key",
             ),
+            Self::WrongPurpose(algorithm) => (400, [WRONG_PURPOSE, algorithm].concat().into()),
+            Self::Signature(error) => match error {
+                SignatureError::Mismatch => fixed(400, "the signature is not valid"),
+                SignatureError::UnknownVersion => fixed(400, VERSION_NOT_FOUND),
+                SignatureError::DisabledVersion => fixed(400, VERSION_DISABLED),
+                SignatureError::UnfitAlgorithm => fixed(400, UNFIT_ALGORITHM),
+                SignatureError::InvalidInput(reason) => fixed(400, reason),
+                SignatureError::Failed => fixed(500, "failed to use the signing key"),
+            },
             Self::Disabled => fixed(403, KEY_DISABLED),
             Self::ClientsKey => Self::from(Refusal::NotAllowed).status_and_message(),
             Self::AwsSecretsUnknown(record) => {
@@ -189,6 +206,7 @@ impl KeyError {
             Self::Corrupt(reason) => Some(reason.clone()),
             Self::EncryptFailed
             | Self::GenerateFailed
+            | Self::Signature(SignatureError::Failed)
             | Self::CreateFailed
             | Self::RotateFailed => Some("random number generator or cipher failed".to_owned()),
             Self::Overloaded => Some("overloaded: a queue is full".to_owned()),

@@ -33,6 +33,7 @@ mod limits;
 mod listing;
 mod operation;
 mod permission;
+mod signing;
 #[cfg(test)]
 mod tests;
 mod transit;
@@ -42,16 +43,17 @@ mod without_quorum;
 pub use aws_secrets::{AwsSecretsChange, KNOWLEDGE_AGE_MAX};
 pub use by_size::offload_if_large;
 pub use clients_key::{HmacWithCreator, MacWithCreator};
-pub use encryption::UseRequest;
+pub use encryption::{USES, UseRequest};
 pub use error::{DISK_FULL, KeyError, OVERLOADED, StatusAndMessage, cluster_error_response};
 pub use handle::Keys;
 #[cfg(test)]
 pub use operation::Listing;
 pub use operation::{
-    AliasChange, ChangeAlias, Configure, Create, CreateWith, DataKey, Decrypt, Delete, Deleted,
-    Describe, Disable, Edit, Enable, Encrypt, Generate, Hmac, Import, ImportFromVault, KeyRequest,
-    List, ListDeleted, Operation, Purge, PurgePrecondition, Remove, Restore, RestoreHow, Rewrap,
-    Rotate, Schedule,
+    AliasChange, ChangeAlias, Configure, Create, CreateSigning, CreateWith, DataKey, Decrypt,
+    Delete, Deleted, Describe, Disable, Edit, Enable, Encrypt, Generate, Hmac, Import,
+    ImportFromVault, KeyRequest, List, ListDeleted, Operation, Purge, PurgePrecondition, Remove,
+    Restore, RestoreHow, Rewrap, Rotate, Schedule, Sign, Verify,
 };
 pub use permission::Permission;
+pub use signing::signature_options;
 pub use transit::{Transit, combine_context};

@@ -173,6 +173,7 @@ impl Keys {
         let page = page.await.map_err(failed)?;
         let keys = page.keys.into_iter().map(|deleted| RemovedKeySummary {
             name: deleted.name,
+            signing_type: None,
             created_at: Timestamp::ZERO,
             attributes: KeyAttributes::default(),
             id: u128::from_str_radix(&deleted.id, 16).unwrap_or_default(),

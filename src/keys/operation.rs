@@ -3,12 +3,14 @@
 use keswick_base::name::{KeyName, ListPattern};
 use keswick_base::secret::{Key256, SecretBytes};
 use keswick_crypto::cipher::Cipher;
+use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::vault::VaultKey;
 pub use keswick_keystore::command::{
     AliasChange, Deleted, PurgePrecondition, RestoreMode as RestoreHow,
 };
 use keswick_keystore::versions::RemovedKeySummary;
 use keswick_state_machine::KeyEdit;
+use keswick_wire::signing::SignatureRequest;
 
 use crate::error::KeyError;
 
@@ -53,6 +55,10 @@ pub enum Operation {
     ListDeleted,
     /// Changes the attributes of a key ([`Edit`], [`ChangeAlias`]).
     Edit,
+    /// Signs a message ([`Sign`]).
+    Sign,
+    /// Verifies a signature ([`Verify`]).
+    Verify,
 }
 
 impl Operation {
@@ -79,6 +85,8 @@ impl Operation {
             Self::Purge => "/v1/key/purge/",
             Self::ListDeleted => "/v1/key/deleted/",
             Self::Edit => "/v1/key/edit/",
+            Self::Sign => "/v1/key/sign/",
+            Self::Verify => "/v1/key/verify/",
         }
     }
 
@@ -230,6 +238,15 @@ pub struct ListDeleted;
 /// cipher of its first version. A central KES server chooses the cipher itself.
 pub struct CreateWith(pub KeyEdit, pub Cipher);
 
+/// Creates a signing key like [`CreateWith`].
+pub struct CreateSigning(pub KeyEdit, pub SigningKeyType);
+
+/// Signs a message or a digest.
+pub struct Sign(pub SignatureRequest);
+
+/// Verifies a signature.
+pub struct Verify(pub SignatureRequest);
+
 /// Changes the description, the tags or the deletion protection of a key.
 pub struct Edit(pub KeyEdit);
 
@@ -267,9 +284,9 @@ macro_rules! about_one_key {
 
 about_one_key!(
     Create, Import, Describe, Delete, Generate, Encrypt, Decrypt, Hmac, Rotate, Rewrap, Schedule,
-    Disable, Enable, Remove, Restore, Purge, Edit
+    Disable, Enable, Remove, Restore, Purge, Edit, Sign, Verify
 );
-about_one_key!(CreateWith: Create, ChangeAlias: Edit, Configure: Schedule, ImportFromVault: Import);
+about_one_key!(CreateWith: Create, CreateSigning: Create, ChangeAlias: Edit, Configure: Schedule, ImportFromVault: Import);
 
 macro_rules! about_several_keys {
     ($($request:ident),*) => {$(

@@ -1,6 +1,8 @@
 //! Imports a key from the backup of a Vault transit key, and compares an imported key with a backup.
 
 use keswick_base::clock::Timestamp;
+use keswick_base::secret::SecretBytes;
+use keswick_crypto::any_key::AnyVersion;
 use keswick_crypto::key_version::{KeyGenerationError, KeyVersion};
 use keswick_crypto::vault::VaultKey;
 use keswick_crypto::version_mark::FIRST_VERSION;
@@ -16,7 +18,7 @@ use crate::operation::{ImportFromVault, Operation};
 use crate::permission::Permission;
 
 impl Keys {
-    /// Creates a key with the versions and settings of `key`, and with a new version that encrypts.
+    /// Creates a key with the versions and settings of `key`. An encryption key also gets a new version that encrypts.
     ///
     /// # Errors
     ///
@@ -74,7 +76,7 @@ impl Keys {
             ));
         }
         let Some(key) = key else { return Ok(()) };
-        let has_retired_versions = key.versions.keys().any(|number| *number < key.first_usable);
+        let has_retired_versions = *key.kept.start() < key.first_usable;
         self.check_imported_settings(permission, !key.deletion_allowed, has_retired_versions)?;
         permission.check_deny_rules(&self.guard, &settings(key))
     }
@@ -113,14 +115,27 @@ fn settings(key: &VaultKey) -> KeyEdit {
 
 /// Returns a message about the first difference between `stored` and `source`. Disabled versions are compared too.
 fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> {
-    let first = KeyVersion::decode(stored.value.expose()).map_err(|error| error.to_string())?;
-    let format = first
-        .key
-        .vault_format()
-        .ok_or("a key that is not from Vault has this name")?;
+    let decode =
+        |value: &SecretBytes| AnyVersion::decode(value.expose()).map_err(|error| error.to_string());
+    let last_version = match decode(&stored.value)? {
+        AnyVersion::Encryption(first) => {
+            first
+                .key
+                .vault_format()
+                .ok_or("a key that is not from Vault has this name")?
+                .last_version
+        }
+        AnyVersion::Signing(_) if source.is_none() => {
+            return Err("another signing key has this name".to_owned());
+        }
+        AnyVersion::Signing(_) => stored
+            .later
+            .last()
+            .map_or(FIRST_VERSION, |last| last.number),
+    };
     let Some(source) = source else { return Ok(()) };
-    for (&number, expected) in &source.versions {
-        if number > format.last_version {
+    for number in source.kept.clone() {
+        if number > last_version {
             return Err(format!(
                 "version {number} is missing, because the source has rotated the key after the import; see 'Conflicts' in \
                  deploy/from-vault.md"
@@ -144,49 +159,72 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
         let value = value.ok_or_else(|| {
             format!("version {number} is missing, because it was removed from the cluster")
         })?;
-        let actual = KeyVersion::decode(value.expose()).map_err(|error| error.to_string())?;
-        let secrets = |version: &KeyVersion| {
-            (
-                version.key.bytes().clone(),
-                version.hmac.as_ref().map(|hmac| hmac.bytes().clone()),
-            )
+        let cause = match (decode(value)?, source.version(number)) {
+            (AnyVersion::Encryption(actual), Some(AnyVersion::Encryption(expected)))
+                if has_same_secrets(&actual, &expected) =>
+            {
+                continue;
+            }
+            (AnyVersion::Signing(actual), Some(AnyVersion::Signing(expected)))
+                if actual.public_key == expected.public_key =>
+            {
+                continue;
+            }
+            (AnyVersion::Encryption(_), _) => "another imported key has this name",
+            (AnyVersion::Signing(_), _) => {
+                "another signing key has this name, or both sides have rotated the key"
+            }
         };
-        if secrets(&actual) != secrets(expected)
-            || (format.cipher, format.derivation)
-                != (source.format.cipher, source.format.derivation)
-        {
-            return Err(format!(
-                "version {number} differs: another imported key has this name"
-            ));
-        }
+        return Err(format!("version {number} differs: {cause}"));
     }
     Ok(())
 }
 
+fn has_same_secrets(one: &KeyVersion, other: &KeyVersion) -> bool {
+    let [one, other] = [one, other].map(|version| {
+        let format = version
+            .key
+            .vault_format()
+            .map(|format| (format.cipher, format.derivation));
+        (
+            version.key.bytes(),
+            version.hmac.as_ref().map(|hmac| hmac.bytes()),
+            format,
+        )
+    });
+    one == other
+}
+
 impl ChangeRequest for ImportFromVault {
     fn into_change(self, creator: &str) -> Result<Change, KeyError> {
-        let first = self.0.first_version().ok_or(KeyError::CreateFailed)?;
-        let first = KeyVersion {
-            created_by: creator.to_owned(),
-            ..first
-        };
+        let first = self
+            .0
+            .first_version(creator)
+            .ok_or(KeyError::CreateFailed)?;
         let versions = stored_versions(&self.0, &first).map_err(|_| KeyError::CreateFailed)?;
         Ok(Change::Import(versions, settings(&self.0)))
     }
 }
 
-/// Encodes all versions of `key`, followed by a new one. Trimmed versions become erased, and retired ones disabled.
+/// Encodes all versions of `key`, and a new one for an encryption key. Trimmed versions become erased, and retired ones disabled.
 fn stored_versions(
     key: &VaultKey,
-    first: &KeyVersion,
+    first: &AnyVersion,
 ) -> Result<Vec<StoredVersion>, KeyGenerationError> {
-    let own = KeyVersion::generate(first.key.cipher(), Timestamp::now(), &first.created_by)?;
-    let own_number = key.format.last_version + 1;
+    let own = match first {
+        AnyVersion::Encryption(first) => Some(AnyVersion::Encryption(KeyVersion::generate(
+            first.key.cipher(),
+            Timestamp::now(),
+            &first.created_by,
+        )?)),
+        AnyVersion::Signing(_) => None,
+    };
+    let last = key.kept.end() + u32::from(own.is_some());
     let encode = |number| {
-        let kept = key
-            .versions
-            .get(&number)
-            .or((number == own_number).then_some(&own));
+        let imported = key.version(number);
+        let kept = imported
+            .as_ref()
+            .or(own.as_ref().filter(|_| number == last));
         let state = match kept {
             None => VersionState::Erased,
             Some(_) if number < key.first_usable => VersionState::Disabled,
@@ -199,11 +237,11 @@ fn stored_versions(
         };
         Ok(StoredVersion {
             number,
-            value: version.map(KeyVersion::encode).transpose()?,
+            value: version.map(AnyVersion::encode).transpose()?,
             state,
-            created_at: version.unwrap_or(first).created_at,
+            created_at: version.unwrap_or(first).summary().created_at,
             last_use: None,
         })
     };
-    (FIRST_VERSION..=own_number).map(encode).collect()
+    (FIRST_VERSION..=last).map(encode).collect()
 }

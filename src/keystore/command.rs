@@ -7,8 +7,10 @@
 use futures_util::TryFutureExt as _;
 use keswick_base::name::{KeyName, OwnedKeyName};
 use keswick_base::secret::SecretBytes;
+use keswick_crypto::signing::SigningKeyType;
 use keswick_state_machine::KeyEdit;
 
+use crate::signing;
 use crate::versions::{
     StoredVersion, attributes_unsupported, import_unsupported, versions_unsupported,
 };
@@ -29,13 +31,23 @@ pub enum Change {
     Create(SecretBytes, KeyOrigin),
     /// Stores a generated value as a new key like [`Self::Create`], and edits that key in the same step.
     CreateWith(SecretBytes, KeyEdit),
+    /// Creates a signing key like [`Self::CreateWith`]. Generating it can be slow, so the keystore does that after its checks.
+    CreateSigning {
+        /// Type of the key.
+        key_type: SigningKeyType,
+        /// Identity of the creator.
+        creator: String,
+        /// Attributes and rotation schedule.
+        edit: KeyEdit,
+    },
     /// Creates a key from Vault like [`Self::CreateWith`], with these versions. The first one always has a value.
     Import(Vec<StoredVersion>, KeyEdit),
     /// Changes the description, the tags, the deletion protection or the rotation schedule.
     Edit(KeyEdit),
     /// Changes the alias in the first field, which has no prefix `alias/`.
     Alias(String, AliasChange),
-    /// Adds a key version with the given value. The new version is used for encryption from then on.
+    /// Adds a key version with the given value. The new version is used for encryption from then on. A signing key gets a
+    /// generated version of its own type instead, with the creator of the value.
     Rotate(SecretBytes),
     /// Deletes the key. Where possible, a cluster allows restoring the key for a limited time.
     Delete,
@@ -168,6 +180,9 @@ impl KeyCommand {
             Change::CreateWith(..) | Change::Edit(_) | Change::Alias(..) => Box::pin(
                 std::future::ready(Err(attributes_unsupported(store.describe().kind))),
             ),
+            Change::CreateSigning { .. } => Box::pin(std::future::ready(Err(
+                signing::creation_unsupported(store.describe().kind),
+            ))),
             Change::Import(..) => Box::pin(std::future::ready(Err(import_unsupported(
                 store.describe().kind,
             )))),

@@ -25,6 +25,7 @@ pub mod recent_uses;
 pub mod remote;
 pub mod replacement;
 pub mod rest;
+pub mod signing;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 pub mod unavailable;

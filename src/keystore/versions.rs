@@ -4,9 +4,9 @@
 //! [`VersionedStore::has_versions`](crate::VersionedStore::has_versions).
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::KEY_VERSIONS_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::key_version::{DecodeError, KeyVersion};
+use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_crypto::versioned_key::VersionedKey;
 use keswick_state_machine::KeyAttributes;
@@ -52,8 +52,8 @@ pub fn not_restorable(reason: &str) -> StoreError {
 }
 
 /// Returns the error for rotating a key that already has the maximum number of versions.
-pub fn too_many_versions(store: &'static str) -> StoreError {
-    let reason = format!("the key has {KEY_VERSIONS_MAX} versions, which is the limit");
+pub fn too_many_versions(store: &'static str, limit: u32) -> StoreError {
+    let reason = format!("the key has {limit} versions, which is the limit");
     unsupported(store, reason)
 }
 
@@ -168,7 +168,7 @@ impl StoredKey {
                 .any(|(added, _)| added.has_version(number))
     }
 
-    /// Decodes all versions into a usable key.
+    /// Decodes all versions of an encryption key.
     ///
     /// # Errors
     ///
@@ -208,6 +208,8 @@ pub struct RemovedKeySummary {
     pub created_at: Timestamp,
     /// Description, tags and aliases. A central server doesn't report them.
     pub attributes: KeyAttributes,
+    /// The type of a signing key. `None` for an encryption key, and for every key of a central server.
+    pub signing_type: Option<SigningKeyType>,
     /// When the key was removed.
     pub deleted_at: Timestamp,
     /// Hours until the key is purged. `None` if the key was merged into the current key with the same name.

@@ -7,7 +7,7 @@
 //! ‖ SHA-256 of all before
 //! ```
 //!
-//! Each version adds record kinds, and an image has the lowest version that can hold its records. Older releases must
+//! Each version adds record kinds or key types, and an image has the lowest version that can hold its records. Older releases must
 //! reject a later version: they would encrypt with the wrong key version, use a disabled one, or delete a protected key.
 //!
 //! Integers are big endian. The digest detects corruption, not forgery. Authenticity comes from the transport or from
@@ -21,6 +21,7 @@ use sha2::{Digest, Sha256};
 use crate::codec::CodecError;
 use crate::keys::attributes::KeyAttributes;
 use crate::keys::essential::ESSENTIAL_KEYS_MAX;
+use crate::level::{IMPORTED_KEYS_LEVEL, SIGNING_KEYS_LEVEL};
 use crate::limits::{
     CLUSTER_CLAIMS_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_REMOVED_MAX,
     RECORD_BYTES_MAX,
@@ -32,19 +33,23 @@ use crate::state::{Record as _, RecordCounts, State};
 const MAGIC: [u8; 8] = *b"kes-imag";
 
 /// The image format versions, each with the number of record kinds that it supports.
-const VERSIONS: [(u8, usize); 5] = [
+const VERSIONS: [(u8, usize); 6] = [
     (1, 6),
     (2, 11),
     (3, 12),
     (4, 13),
+    (5, 15),
     (FULL_VERSION, RecordKind::ALL.len()),
 ];
 
 /// Image version that supports all record kinds.
-const FULL_VERSION: u8 = 5;
+const FULL_VERSION: u8 = 6;
 
 /// First image version of releases that can use keys from Vault.
 const IMPORTED_KEYS_VERSION: u8 = 4;
+
+/// First image version of releases that can use signing keys.
+const SIGNING_KEYS_VERSION: u8 = 6;
 
 /// Returns the record kinds that an image format version supports, or `None` if the version is unknown.
 fn kinds(version: u8) -> Option<&'static [RecordKind]> {
@@ -54,10 +59,14 @@ fn kinds(version: u8) -> Option<&'static [RecordKind]> {
 
 /// Returns the lowest image format version that supports all records of `state`.
 fn lowest_version(state: &State) -> u8 {
+    let for_key_types = match state.level_of_key_types() {
+        SIGNING_KEYS_LEVEL.. => SIGNING_KEYS_VERSION,
+        IMPORTED_KEYS_LEVEL => IMPORTED_KEYS_VERSION,
+        _ => 1,
+    };
     let found = VERSIONS.into_iter().find(|(version, supported)| {
         let mut unsupported = RecordKind::ALL.iter().skip(*supported);
-        unsupported.all(|kind| count(state, *kind) == 0)
-            && (*version >= IMPORTED_KEYS_VERSION || !state.has_imported_keys())
+        unsupported.all(|kind| count(state, *kind) == 0) && *version >= for_key_types
     });
     found.map_or(FULL_VERSION, |(version, _)| version)
 }

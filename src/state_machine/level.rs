@@ -77,6 +77,9 @@ pub(crate) const PUNCTUAL_ROTATIONS_LEVEL: Level = 5;
 /// Feature level from which the state knows since when the uses of each key are recorded.
 pub(crate) const USE_RECORDING_LEVEL: Level = 5;
 
+/// Feature level that introduced signing keys.
+pub const SIGNING_KEYS_LEVEL: Level = 5;
+
 /// Test-only feature level of `Op::Note`. Only builds with debug assertions can support it.
 pub const TEST_ONLY_LEVEL: Level = RELEASE_LEVEL + 1;
 

@@ -39,7 +39,10 @@ impl Op {
 
     /// Returns the name of the key that this operation creates for the client's request `id`, or `None` if it creates none.
     pub fn key_created_by(&self, id: RequestId) -> Option<&str> {
-        let is_import = |key: &MergedKey| key.key().is_imported() && key.key().request_id == id;
+        let is_import = |key: &MergedKey| {
+            let key = key.key();
+            (key.is_imported() || key.signing_type().is_some()) && key.request_id == id
+        };
         match self {
             Self::CreateKey { name, .. } => Some(name),
             Self::MergeKeys { name, keys } if keys.iter().any(is_import) => Some(name),

@@ -7,8 +7,10 @@ use std::fmt;
 use std::ops::Deref;
 
 use keswick_base::clock::Timestamp;
+use keswick_base::limits::{KEY_VERSIONS_MAX, SIGNING_KEY_VERSIONS_MAX};
 use keswick_base::name::{is_valid_key_name, is_valid_name};
 use keswick_crypto::at_rest::{self, ClusterId, Epoch};
+use keswick_crypto::signing::SigningKeyType;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
@@ -17,7 +19,7 @@ use crate::command::{RequestId, RestoreId};
 use crate::keys::id_stem::split_id;
 use crate::keys::removed_keys::{parse_removed_id, parse_removed_version_id};
 use crate::keys::versions::parse_version_id;
-use crate::level::{IMPORTED_KEYS_LEVEL, Level};
+use crate::level::{IMPORTED_KEYS_LEVEL, Level, SIGNING_KEYS_LEVEL};
 use crate::outcome::Outcome;
 
 /// A SHA-256 digest.
@@ -110,14 +112,37 @@ pub struct KeyRecord {
     /// Creation time, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
     pub created_at: Timestamp,
-    /// Marks a key from Vault, and is otherwise unused. The identity of the creator is in the encrypted versions.
+    /// Marks a signing key or an encryption key from Vault, and is otherwise unused. The identity of the creator is in the encrypted versions.
     pub created_by: String,
 }
 
 /// Value of [`KeyRecord::created_by`] for a key from Vault. It shows the key's feature level without a root key.
 const IMPORTED_FROM_VAULT: &str = "vault:";
 
+/// Start of [`KeyRecord::created_by`] for a signing key. The name of its type follows.
+const SIGNING_KEY_MARK: &str = "pair:";
+
 impl KeyRecord {
+    /// Returns this record as that of a signing key.
+    pub fn marked_as_signing(self, key_type: SigningKeyType) -> Self {
+        Self {
+            created_by: [SIGNING_KEY_MARK, key_type.as_str()].concat(),
+            ..self
+        }
+    }
+
+    /// Returns the type of a signing key, or `None` for an encryption key. The mark is not encrypted, so signing and
+    /// encrypting rely on the encrypted versions instead.
+    pub fn signing_type(&self) -> Option<SigningKeyType> {
+        SigningKeyType::parse(self.created_by.strip_prefix(SIGNING_KEY_MARK)?)
+    }
+
+    /// Returns the highest version number that a rotation may give the key.
+    pub fn versions_max(&self) -> u32 {
+        self.signing_type()
+            .map_or(KEY_VERSIONS_MAX, |_| SIGNING_KEY_VERSIONS_MAX)
+    }
+
     /// Returns this record as that of a key from Vault.
     pub fn marked_as_imported(self) -> Self {
         Self {
@@ -126,7 +151,7 @@ impl KeyRecord {
         }
     }
 
-    /// Returns whether the key was imported from Vault. Its first version then can't encrypt.
+    /// Returns whether this is an encryption key from Vault. Its first version then can't encrypt.
     pub fn is_imported(&self) -> bool {
         self.created_by == IMPORTED_FROM_VAULT
     }
@@ -135,6 +160,8 @@ impl KeyRecord {
     pub(crate) fn level(&self) -> Level {
         if self.is_imported() {
             IMPORTED_KEYS_LEVEL
+        } else if self.signing_type().is_some() {
+            SIGNING_KEYS_LEVEL
         } else {
             0
         }

@@ -21,9 +21,7 @@ use crate::keys::essential::EssentialMark;
 use crate::keys::removed_keys::{RemovedKeyRecord, RemovedVersion};
 use crate::keys::settings::KeySettings;
 use crate::keys::uses::LastUse;
-use crate::level::{
-    IMPORTED_KEYS_LEVEL, KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name,
-};
+use crate::level::{KEY_ATTRIBUTES_LEVEL, KEY_VERSIONS_LEVEL, Level, level_of_name};
 use crate::limits::{
     CLUSTER_CLAIMS_MAX, CLUSTER_IDENTITIES_MAX, CLUSTER_POLICIES_MAX, CLUSTER_REMOVED_MAX,
     RECORD_BYTES_MAX,
@@ -266,13 +264,15 @@ impl State {
         self.versions.size() + self.settings.size() + self.deleted.size() > 0
     }
 
-    /// Returns whether a current or removed key was imported from Vault. Reads all keys.
-    pub(crate) fn has_imported_keys(&self) -> bool {
+    /// Returns the feature level that a node needs to use the first versions of all current and removed keys. Reads all keys.
+    pub(crate) fn level_of_key_types(&self) -> Level {
         let removed = self.deleted.values().map(|deleted| &deleted.key);
         self.keys
             .values()
             .chain(removed)
-            .any(KeyRecord::is_imported)
+            .map(KeyRecord::level)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Returns the lowest feature level that can store all current and removed keys. Reads all names.
@@ -284,7 +284,7 @@ impl State {
         names
             .chain(stages)
             .chain(versions)
-            .chain(self.has_imported_keys().then_some(IMPORTED_KEYS_LEVEL))
+            .chain([self.level_of_key_types()])
             .chain(attributes)
             .max()
             .unwrap_or_default()

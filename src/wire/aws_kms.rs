@@ -79,6 +79,16 @@ pub struct AwsRequest {
     pub source_encryption_algorithm: Option<String>,
     /// For `ReEncrypt`: algorithm of the new ciphertext.
     pub destination_encryption_algorithm: Option<String>,
+    /// Message or digest to sign or verify.
+    #[serde(deserialize_with = "object::base64")]
+    pub message: Vec<u8>,
+    /// `RAW`, or `DIGEST` if `message` is a digest.
+    pub message_type: Option<String>,
+    /// Signature to verify.
+    #[serde(deserialize_with = "object::base64")]
+    pub signature: Vec<u8>,
+    /// Algorithm to sign or verify with.
+    pub signing_algorithm: Option<String>,
 }
 
 /// A tag of a key.

@@ -80,7 +80,7 @@ pub struct NodeReport {
     pub host: String,
     /// Release of the server.
     pub version: String,
-    /// Unix time on the server's clock. `None` if the report has only the few facts that older releases provide.
+    /// Unix time on the server's clock. `None` if the report has only basic facts.
     pub time: Option<i64>,
     /// Seconds since the server started.
     pub uptime: u64,
@@ -171,7 +171,7 @@ pub struct RestartHistory {
     pub times: Vec<i64>,
     /// Whether the previous run ended without a shutdown.
     pub crashed: bool,
-    /// Unix times of the restarts that followed a shutdown. Older releases don't report these times, so all their restarts
+    /// Unix times of the restarts that followed a shutdown. If a server doesn't report them, all its restarts
     /// count as crashes.
     pub after_shutdown: Vec<i64>,
 }
@@ -240,7 +240,7 @@ pub struct MemberFacts {
     pub restart_problem: Option<String>,
     /// Errors of the unseal services at their last test.
     pub unseal_errors: Vec<String>,
-    /// The node's root keys and join secrets. `None` if it is not part of a cluster yet, or runs an older release.
+    /// The node's root keys and join secrets. `None` if it is not part of a cluster yet, or does not report them.
     pub secrets: Option<SecretFacts>,
     /// Number of key versions besides the first of each key.
     pub versions: Usage,

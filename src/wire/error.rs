@@ -22,6 +22,15 @@ pub const DELETED_KEY_HAS_NAME: &str = "failed to create key: the keystore still
 pub const DECRYPT_FAILED: &str = "decryption failed: ciphertext is not authentic";
 /// Error message (403) when the key is disabled.
 pub const KEY_DISABLED: &str = "key is disabled";
+/// Message for a signing key that lacks the requested version.
+pub const VERSION_NOT_FOUND: &str = "key version does not exist";
+/// Message for a version of a signing key that can't be used.
+pub const VERSION_DISABLED: &str = "key version is disabled or removed";
+/// Message for a signing algorithm that is for another type of key.
+pub const UNFIT_ALGORITHM: &str = "the signing algorithm does not fit the type of the key";
+/// Start of the message for signing with an encryption key, or encrypting with a signing key. The key's algorithm follows.
+pub const WRONG_PURPOSE: &str =
+    "a key either encrypts or signs, and this operation is not supported for the type ";
 /// Error message (404) when the policy doesn't exist.
 pub const POLICY_NOT_FOUND: &str = "policy does not exist";
 /// Part of the error message (409) when a policy can't be deleted because it is still assigned.

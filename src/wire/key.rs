@@ -6,6 +6,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::lenient::{or_default, zero_time};
+use crate::signing::VersionPublicKey;
 use crate::status::reader;
 use crate::transit::VaultOrigin;
 
@@ -20,7 +21,7 @@ pub struct KeyDescription {
     /// Key ID, which only MinIO KES servers from before 2023-10 send.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
-    /// Cipher of the key: `AES256` or `ChaCha20`.
+    /// `AES256` or `ChaCha20`, or the type of a signing key, such as `ecdsa-p256`.
     #[serde(default = "default_algorithm", deserialize_with = "algorithm")]
     pub algorithm: String,
     /// Creation time in RFC 3339 format; `0001-01-01T00:00:00Z` if unknown.
@@ -62,9 +63,12 @@ pub struct KeyDescription {
     /// Whether requests to delete the key are rejected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deletion_protected: bool,
-    /// Present if the key was imported from Vault or OpenBao.
+    /// Present for an encryption key that was imported from Vault or OpenBao.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub imported: Option<VaultOrigin>,
+    /// The public keys of the enabled versions of a signing key, in ascending order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public_keys: Vec<VersionPublicKey>,
 }
 
 /// Request body of `/v1/key/edit/`. An omitted field changes nothing.
@@ -88,7 +92,7 @@ pub struct KeyEditRequest {
 pub struct KeyLastUse {
     /// Start of the hour of the last use, in RFC 3339 format.
     pub at: String,
-    /// Operations performed in that hour: `encrypt`, `decrypt`, `generate`, `hmac`, `rewrap`.
+    /// Operations performed in that hour: `encrypt`, `decrypt`, `generate`, `hmac`, `rewrap`, `sign`, `verify`.
     #[serde(default)]
     pub operations: Vec<String>,
 }
@@ -119,7 +123,7 @@ pub const DOTTED_NAMES_HEADER: &str = "kes-dotted-names";
 pub struct KeyVersionDescription {
     /// Version number, starting at 1.
     pub version: u32,
-    /// `AES256` or `ChaCha20`; omitted if the version is erased.
+    /// `AES256`, `ChaCha20` or the type of a signing key; omitted if the version is erased.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub algorithm: String,
     /// Creation time in RFC 3339 format; `0001-01-01T00:00:00Z` if unknown.

@@ -22,6 +22,7 @@ pub mod policy_request;
 pub mod reload;
 pub mod request;
 pub mod response;
+pub mod signing;
 pub mod status;
 pub mod transit;
 

@@ -7,6 +7,7 @@ mod batch;
 mod digest;
 mod import;
 mod settings;
+mod signing;
 pub mod weak;
 
 use std::fmt::{Display, Write as _};
@@ -22,10 +23,14 @@ use serde_json::Value;
 pub use self::batch::{BatchItem, BatchResult, batch_response};
 pub use self::digest::{DigestRequest, parse_digest_request, secret_text_response};
 pub use self::import::{
-    BackupRequest, COMPARE_BACKUP_QUERY, HMAC_VERSION_HEADER, IMPORT_BACKUP_QUERY, TransitQuery,
-    VaultOrigin, parse_mounts,
+    BackupRequest, COMPARE_BACKUP_QUERY, COMPARE_SIGNING_BACKUP_QUERY, HMAC_VERSION_HEADER,
+    IMPORT_BACKUP_QUERY, TransitQuery, VaultOrigin, parse_mounts,
 };
 pub use self::settings::{RandomSettings, TokenSettings, TransitKeySettings, parse_settings};
+pub use self::signing::{
+    SigningRequest, VerifiedFields, parse_signature, parse_signing_request, parse_verified_fields,
+    signature_response, signature_text,
+};
 use crate::object::{self, Members, is_field};
 use crate::request::InvalidBody;
 
@@ -48,9 +53,9 @@ const CIPHERTEXT_FAULTS: [&str; 4] = [
 /// Request body of a cryptographic operation. As in Vault, fields that a route doesn't know are ignored.
 #[derive(Default)]
 pub struct TransitRequest {
-    /// Data to encrypt or to hash; may be empty.
+    /// Data to encrypt, to hash or to sign; may be empty.
     pub plaintext: Option<SecretBytes>,
-    /// Key version, and the ciphertext to decrypt or the HMAC to verify.
+    /// Key version, and the ciphertext to decrypt or the HMAC or signature to verify.
     pub ciphertext: Option<(u32, Vec<u8>)>,
     /// Associated data, which is bound to the ciphertext.
     pub context: Vec<u8>,
@@ -102,7 +107,7 @@ impl TransitRequest {
 
     /// Stores the result of parsing a ciphertext or an HMAC.
     fn set_ciphertext(&mut self, text: &[u8], faults: [&'static str; 4]) {
-        match parse_versioned(text, faults) {
+        match parse_versioned(text, faults, |text| base64::decode(text).ok()) {
             Ok(ciphertext) => self.ciphertext = ciphertext,
             Err(fault) => self.fault = self.fault.or(Some(fault)),
         }
@@ -160,6 +165,7 @@ impl<'de> Members<'de> for TransitRequest {
 fn parse_versioned(
     text: &[u8],
     [no_prefix, too_few_fields, no_number, no_base64]: [&'static str; 4],
+    decode: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
 ) -> Result<Option<(u32, Vec<u8>)>, &'static str> {
     if text.is_empty() {
         return Ok(None);
@@ -173,8 +179,8 @@ fn parse_versioned(
         .ok()
         .and_then(|number| number.parse().ok());
     let number = number.ok_or(no_number)?;
-    let ciphertext = base64::decode(encoded.get(1..).unwrap_or_default());
-    let ciphertext = ciphertext.map_err(|_| no_base64)?;
+    let ciphertext = decode(encoded.get(1..).unwrap_or_default());
+    let ciphertext = ciphertext.ok_or(no_base64)?;
     Ok(Some((number, ciphertext)))
 }
 
@@ -357,7 +363,9 @@ mod tests {
 
     #[test]
     fn ciphertexts_have_three_parts() {
-        let parse_ciphertext = |text: &[u8]| parse_versioned(text, CIPHERTEXT_FAULTS);
+        let parse_ciphertext = |text: &[u8]| {
+            parse_versioned(text, CIPHERTEXT_FAULTS, |text| base64::decode(text).ok())
+        };
         assert_eq!(parse_ciphertext(b""), Ok(None));
         assert_eq!(
             parse_ciphertext(b"vault:v12:aGk="),

@@ -64,7 +64,7 @@ fn key_name_at(path: &str) -> Option<usize> {
 
 /// Operations that an allow rule must name explicitly. Wildcard rules such as `/v1/key/*` don't grant them, because
 /// those rules may predate the operations.
-const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 10] = [
+const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 11] = [
     b"/v1/key/rotate",
     b"/v1/key/rewrap",
     b"/v1/key/schedule",
@@ -75,6 +75,7 @@ const EXPLICIT_ONLY_OPERATIONS: [&[u8]; 10] = [
     b"/v1/key/purge",
     b"/v1/key/deleted",
     b"/v1/key/edit",
+    b"/v1/key/sign",
 ];
 
 /// The only cluster route that is not the admin's alone. No wildcard grants it.
@@ -179,8 +180,8 @@ mod tests {
     #[test]
     fn newer_operations_need_an_explicit_allow_rule() {
         for operation in [
-            "rotate", "rewrap", "schedule", "disable", "enable", "remove", "restore", "purge",
-            "deleted",
+            "sign", "rotate", "rewrap", "schedule", "disable", "enable", "remove", "restore",
+            "purge", "deleted",
         ] {
             let path = format!("/v1/key/{operation}/my-key");
             let allows = |allow: &str, deny: &str| Policy::new([allow], [deny]).allows(&path);

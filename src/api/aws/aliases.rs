@@ -28,7 +28,14 @@ pub(super) async fn resolve_for<'a>(
     }
     let only_reads = matches!(
         call.key_operation(),
-        Some(Operation::Encrypt | Operation::Decrypt | Operation::Generate | Operation::Describe)
+        Some(
+            Operation::Encrypt
+                | Operation::Decrypt
+                | Operation::Generate
+                | Operation::Describe
+                | Operation::Sign
+                | Operation::Verify
+        )
     );
     resolve(api, id, |name| {
         only_reads

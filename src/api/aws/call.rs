@@ -41,6 +41,9 @@ pub(super) enum AwsOperation {
     TagResource,
     UntagResource,
     UpdateKeyDescription,
+    Sign,
+    Verify,
+    GetPublicKey,
 }
 
 /// What the key name in the KES path of a request is taken from.
@@ -57,7 +60,7 @@ pub(super) enum Target {
 pub(super) const NEW_KEY: &str = "aws-kms-new";
 
 /// The supported operations, with their names. The most frequent ones come first.
-pub(super) const OPERATIONS: [(&str, AwsOperation); 29] = [
+pub(super) const OPERATIONS: [(&str, AwsOperation); 32] = [
     ("Decrypt", AwsOperation::Decrypt),
     ("GenerateDataKey", AwsOperation::GenerateDataKey),
     ("Encrypt", AwsOperation::Encrypt),
@@ -66,6 +69,9 @@ pub(super) const OPERATIONS: [(&str, AwsOperation); 29] = [
         AwsOperation::GenerateDataKeyWithoutPlaintext,
     ),
     ("ReEncrypt", AwsOperation::ReEncrypt),
+    ("Sign", AwsOperation::Sign),
+    ("Verify", AwsOperation::Verify),
+    ("GetPublicKey", AwsOperation::GetPublicKey),
     ("DescribeKey", AwsOperation::DescribeKey),
     ("CreateKey", AwsOperation::CreateKey),
     ("ListKeys", AwsOperation::ListKeys),
@@ -120,7 +126,10 @@ impl AwsOperation {
             Self::Encrypt => Operation::Encrypt,
             Self::Decrypt | Self::ReEncrypt => Operation::Decrypt,
             Self::GenerateDataKey | Self::GenerateDataKeyWithoutPlaintext => Operation::Generate,
+            Self::Sign => Operation::Sign,
+            Self::Verify => Operation::Verify,
             Self::DescribeKey
+            | Self::GetPublicKey
             | Self::GetKeyRotationStatus
             | Self::ListKeyRotations
             | Self::ListAliasesOfKey

@@ -3,6 +3,7 @@
 //! Tools call these before they use a key. A key has no grants, and has the alias `alias/NAME` besides the stored ones.
 
 use keswick_base::clock::Timestamp;
+use keswick_crypto::signing::SigningKeyType;
 use keswick_keys::{Describe, KeyError, List, Permission};
 use keswick_keystore::Freshness;
 use keswick_wire::aws_kms::AwsRequest;
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 use super::arn::{ALIAS_PREFIX, ArnScope, key_arn};
 use super::call::AwsOperation;
 use super::json;
+use super::signing_keys::purpose_fields;
 use crate::context::Api;
 use crate::message::error::ApiError;
 use crate::message::reply::Reply;
@@ -304,15 +306,14 @@ pub(super) fn metadata(
         "CreationDate": created_at.map_or(0, |time| time.seconds),
         "Enabled": state == "Enabled",
         "Description": known.description,
-        "KeyUsage": "ENCRYPT_DECRYPT",
         "KeyState": state,
         "Origin": "AWS_KMS",
         "KeyManager": "CUSTOMER",
-        "CustomerMasterKeySpec": "SYMMETRIC_DEFAULT",
-        "KeySpec": "SYMMETRIC_DEFAULT",
-        "EncryptionAlgorithms": ["SYMMETRIC_DEFAULT"],
         "MultiRegion": false,
     });
+    for (name, value) in purpose_fields(SigningKeyType::parse(&known.algorithm)) {
+        metadata[name] = value;
+    }
     if let Some(hours) = purge_in_hours {
         metadata["DeletionDate"] = date_after(hours).into();
     }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use keswick_access::{AuthenticationError, Refusal};
+use keswick_crypto::signing::SignatureError;
 use keswick_keys::KeyError;
 use keswick_keystore::StoreError;
 use keswick_wire::aws_kms::AwsError;
@@ -80,9 +81,16 @@ fn final_exception_type(error: &ApiError) -> Option<&'static str> {
             StoreError::Exists => "AlreadyExistsException",
             StoreError::Refused(_) => "KMSInvalidStateException",
             StoreError::LimitReached(_) => "LimitExceededException",
-            StoreError::Unsupported { .. } => "UnsupportedOperationException",
+            error if error.is_unsupported() => "UnsupportedOperationException",
             _ => return None,
         },
+        ApiError::DisabledForAws(_) => "DisabledException",
+        ApiError::Key(KeyError::Signature(SignatureError::Mismatch)) => {
+            "KMSInvalidSignatureException"
+        }
+        ApiError::Key(
+            KeyError::WrongPurpose(_) | KeyError::Signature(SignatureError::UnfitAlgorithm),
+        ) => "InvalidKeyUsageException",
         ApiError::AliasExists(_) => "AlreadyExistsException",
         ApiError::AliasNotFound(_) => "NotFoundException",
         ApiError::WrongKey => "IncorrectKeyException",

@@ -7,9 +7,10 @@ use keswick_base::clock::Timestamp;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::cipher::Cipher;
+use keswick_crypto::signing::SigningKeyType;
 use keswick_keys::{
-    CreateWith, DataKey, Decrypt, Delete, Disable, Edit, Enable, Encrypt, Generate, KeyError,
-    Permission, Restore, Rotate, Schedule,
+    CreateSigning, CreateWith, DataKey, Decrypt, Delete, Disable, Edit, Enable, Encrypt, Generate,
+    KeyError, Permission, Restore, Rotate, Schedule,
 };
 use keswick_state_machine::KeyEdit;
 use keswick_wire::aws_kms::{AwsCryptoResponse, AwsRequest, random_response};
@@ -19,7 +20,7 @@ use serde_json::json;
 use super::arn::{ArnScope, encrypting_key_arn, key_arn};
 use super::call::AwsOperation;
 use super::description::{describe, list_aliases, list_keys, metadata};
-use super::{aliases, aws_json_reply, blob, json, key_result_reply};
+use super::{aliases, aws_json_reply, blob, json, key_result_reply, signing_keys};
 use crate::context::Api;
 use crate::handlers::key::random_bytes;
 use crate::message::error::ApiError;
@@ -60,6 +61,13 @@ pub(super) async fn handle_operation(
         | AwsOperation::ListKeyPolicies
         | AwsOperation::ListGrants
         | AwsOperation::ListResourceTags => return describe(api, request, call, &body).await,
+        AwsOperation::Sign | AwsOperation::Verify | AwsOperation::GetPublicKey => {
+            let arn = arn(name);
+            return Box::pin(signing_keys::handle_operation(
+                api, request, call, &arn, body,
+            ))
+            .await;
+        }
         AwsOperation::GenerateRandom => return generate_random(&body),
         AwsOperation::ListKeys => return list_keys(api, request, &body).await,
         AwsOperation::ListAliases => return list_aliases(api, request, &body).await,
@@ -80,8 +88,9 @@ pub(super) async fn handle_operation(
             return Ok(json(&json!({ "KeyId": arn(name) })));
         }
         AwsOperation::RotateKeyOnDemand => {
-            keys.change(Permission::<Rotate>::of(common)?, Rotate)
-                .await?;
+            let permission = Permission::<Rotate>::of(common)?;
+            signing_keys::check_rotatable(api, permission.name()).await?;
+            keys.change(permission, Rotate).await?;
             return Ok(json(&json!({ "KeyId": arn(name) })));
         }
         AwsOperation::EnableKey => {
@@ -98,6 +107,9 @@ pub(super) async fn handle_operation(
                 AwsOperation::DisableKeyRotation => 0,
                 _ => body.rotation_period_in_days.unwrap_or(ROTATION_DAYS),
             };
+            if days > 0 {
+                signing_keys::check_rotatable(api, permission.name()).await?;
+            }
             let every = days.saturating_mul(24);
             keys.change(permission, Schedule { every }).await?;
         }
@@ -111,26 +123,36 @@ async fn create(
     name: &str,
     body: &AwsRequest,
 ) -> Result<Reply, ApiError> {
-    let wanted = [
-        (&body.key_spec, "SYMMETRIC_DEFAULT"),
-        (&body.customer_master_key_spec, "SYMMETRIC_DEFAULT"),
-        (&body.key_usage, "ENCRYPT_DECRYPT"),
-        (&body.origin, "AWS_KMS"),
-    ];
-    let has = |(wanted, only): &(&Option<String>, &str)| {
-        wanted.as_deref().is_none_or(|wanted| wanted == *only)
-    };
-    if !wanted.iter().all(has) {
+    if body
+        .origin
+        .as_deref()
+        .is_some_and(|origin| origin != "AWS_KMS")
+    {
         return Err(invalid_request(
-            "only keys with KeySpec SYMMETRIC_DEFAULT, KeyUsage ENCRYPT_DECRYPT and Origin AWS_KMS are supported",
+            "only keys with Origin AWS_KMS are supported",
         ));
     }
+    let signing_type = signing_keys::requested_type(body)?;
     let edit = edit_of(AwsOperation::CreateKey, body)?;
     let permission = Permission::<CreateWith>::of(&request.common)?;
     permission.check_deny_rules(api.guard(), &edit)?;
-    let create = CreateWith(edit, Cipher::preferred());
-    api.keys().change(permission, create).await?;
+    match signing_type {
+        Some(key_type) => {
+            api.keys()
+                .change(
+                    Permission::of(&request.common)?,
+                    CreateSigning(edit, key_type),
+                )
+                .await?
+        }
+        None => {
+            api.keys()
+                .change(permission, CreateWith(edit, Cipher::preferred()))
+                .await?
+        }
+    };
     let known = KeyDescription {
+        algorithm: signing_type.map_or("", SigningKeyType::as_str).to_owned(),
         name: name.to_owned(),
         created_at: Timestamp::now().to_rfc3339(),
         description: body.description.clone().unwrap_or_default(),

@@ -12,6 +12,7 @@ mod description;
 mod error;
 mod keys;
 mod signature;
+mod signing_keys;
 
 use std::borrow::Cow;
 
@@ -162,7 +163,10 @@ pub(crate) async fn respond(
         api,
         call,
         &mut request,
-        &mut ReceivedBody { bytes, receiver },
+        &mut ReceivedBody {
+            body: Body::Complete(bytes),
+            receiver,
+        },
     )
     .await
 }

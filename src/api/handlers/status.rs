@@ -186,8 +186,11 @@ fn is_listed(operation: Operation, has_cluster: bool) -> bool {
             | keswick_keys::Operation::Remove
             | keswick_keys::Operation::Restore
             | keswick_keys::Operation::Purge
-            | keswick_keys::Operation::ListDeleted,
+            | keswick_keys::Operation::ListDeleted
+            | keswick_keys::Operation::Sign
+            | keswick_keys::Operation::Verify,
         )
+        | Operation::CreateSigningKey
         | Operation::Diagnose
         | Operation::SupportBundle
         | Operation::Reload

@@ -2,15 +2,17 @@
 //! KES API.
 
 use keswick_access::audit::Detail;
-use keswick_crypto::vault::{VaultBackup, VaultKey};
+use keswick_crypto::vault::{AcceptedLosses, VaultBackup, VaultKey};
 use keswick_keys::gateway::StoreCall;
 use keswick_keys::{
     Decrypt, Encrypt, Generate, KeyError, Operation, Permission, Rewrap, Transit, offload_if_large,
 };
-use keswick_state_machine::level::IMPORTED_KEYS_LEVEL;
+use keswick_state_machine::level::{IMPORTED_KEYS_LEVEL, SIGNING_KEYS_LEVEL};
 use keswick_wire::request::{parse_decrypt, parse_encrypt, parse_generate, parse_hmac};
 use keswick_wire::response;
-use keswick_wire::transit::{BackupRequest, HMAC_VERSION_HEADER, TransitQuery};
+use keswick_wire::transit::{
+    BackupRequest, COMPARE_SIGNING_BACKUP_QUERY, HMAC_VERSION_HEADER, TransitQuery,
+};
 
 use super::key::{ciphertext_reply, parse_body, plaintext_reply, secret_reply};
 use crate::context::Api;
@@ -59,7 +61,10 @@ pub(crate) async fn compare(
         compared.as_ref().is_err_and(KeyError::is_not_found),
     ) {
         cluster
-            .require_level(IMPORTED_KEYS_LEVEL)
+            .require_level(match request.head.query {
+                Some(COMPARE_SIGNING_BACKUP_QUERY) => SIGNING_KEYS_LEVEL,
+                _ => IMPORTED_KEYS_LEVEL,
+            })
             .await
             .map_err(|error| KeyError::store(StoreCall::Create, error))?;
     }
@@ -68,11 +73,16 @@ pub(crate) async fn compare(
 
 /// Returns the key in the backup of a request, or `None` if the request has no backup.
 async fn parse_backup(request: BackupRequest) -> Result<Option<VaultKey>, ApiError> {
-    let (backup, allow_convergent) = (request.backup, request.allow_convergent);
-    let Some(text) = backup else { return Ok(None) };
-    let bytes = text.expose().len();
-    let key = offload_if_large(bytes, move || {
-        VaultBackup::parse(text.expose())?.to_key(allow_convergent)
+    let accepted = AcceptedLosses {
+        convergence: request.allow_convergent,
+        rsa_decryption: request.allow_sign_only,
+    };
+    let Some(text) = request.backup else {
+        return Ok(None);
+    };
+    // Checking key pairs is slow even if the backup is small.
+    let key = offload_if_large(usize::MAX, move || {
+        VaultBackup::parse(text.expose())?.to_key(accepted)
     })
     .await?;
     key.map(Some)

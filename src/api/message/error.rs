@@ -62,6 +62,8 @@ pub enum ApiError {
     Unusable(Cow<'static, str>),
     /// The ciphertext was not encrypted with the requested key.
     WrongKey,
+    /// A signing key or its first version is disabled. Contains the message, in which AWS KMS clients expect the ARN.
+    DisabledForAws(String),
     /// An alias with this name exists already.
     AliasExists(String),
     /// No alias has this name.

@@ -169,6 +169,7 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
             error.status_and_message()
         }
         ApiError::NoClientsKey(_) => fixed(503, "clients cannot be identified at the moment"),
+        ApiError::DisabledForAws(message) => (400, message.clone().into()),
         ApiError::WrongKey => fixed(400, "the ciphertext was encrypted with another key"),
         ApiError::AliasExists(name) => (400, format!("alias 'alias/{name}' already exists").into()),
         ApiError::AliasNotFound(name) => {

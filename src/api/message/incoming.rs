@@ -191,13 +191,13 @@ pub trait BodyReceiver {
 
 /// A body that was read before the request was authorized.
 pub(crate) struct ReceivedBody<'a, R> {
-    pub(crate) bytes: Bytes,
+    pub(crate) body: Body,
     pub(crate) receiver: &'a mut R,
 }
 
 impl<R: BodyReceiver> BodyReceiver for ReceivedBody<'_, R> {
     async fn receive(&mut self, _keep: usize, _timeout: Duration) -> Body {
-        Body::Complete(std::mem::take(&mut self.bytes))
+        std::mem::replace(&mut self.body, Body::Aborted)
     }
 
     fn reserve_response(&mut self, bytes: usize) -> bool {

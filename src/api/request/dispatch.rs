@@ -76,11 +76,9 @@ pub(crate) async fn dispatch(
     let longest = call.body_bytes_max(request.route);
     let declared =
         usize::try_from(request.head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
-    let body_timeout = match timeout {
-        Duration::ZERO => REQUEST_BODY_TIMEOUT,
-        timeout => timeout.min(REQUEST_BODY_TIMEOUT),
-    };
-    let body = receiver.receive(declared.min(longest), body_timeout).await;
+    let body = receiver
+        .receive(declared.min(longest), body_timeout(timeout))
+        .await;
 
     let mut active = ActiveRequest::start(&api.metrics, request);
     if active.started.duration_since(checked_at) > PERMISSION_AGE_MAX
@@ -149,6 +147,14 @@ pub(crate) async fn dispatch(
     };
     active.status = Some(reply.status);
     reply
+}
+
+/// Returns the time within which the body must arrive on a route with this `timeout`.
+pub(crate) fn body_timeout(timeout: Duration) -> Duration {
+    match timeout {
+        Duration::ZERO => REQUEST_BODY_TIMEOUT,
+        timeout => timeout.min(REQUEST_BODY_TIMEOUT),
+    }
 }
 
 /// Fails a request and returns the error response. Also updates the metrics, ends the span and writes the audit record.

@@ -3,21 +3,13 @@
 use keswick_access::Request;
 use keswick_base::clock::Timestamp;
 use keswick_base::text::redaction::redact_urls;
-use keswick_keys::{KeyError, Operation};
+use keswick_crypto::signing::SignatureError;
+use keswick_keys::{KeyError, USES};
 use keswick_keystore::StoreError;
 use keswick_state_machine::VersionStage;
 use keswick_wire::diagnosis::{ClientProblemKind, ClientProblemSummary};
 
 use crate::context::Api;
-
-/// The operations that use a key. Clients call the other operations to find out whether a key exists.
-const USES: [Operation; 5] = [
-    Operation::Decrypt,
-    Operation::Generate,
-    Operation::Encrypt,
-    Operation::Hmac,
-    Operation::Rewrap,
-];
 
 /// Returns the kind and description of the problem, or `None` if `error` isn't about an unusable key or ciphertext.
 pub(crate) fn explain(
@@ -26,6 +18,7 @@ pub(crate) fn explain(
     error: &KeyError,
 ) -> Option<(ClientProblemKind, String)> {
     let path = Some(&request.info.path).filter(|_| request.is_authorized())?;
+    // Clients call the other operations to find out whether a key exists.
     let name = USES
         .iter()
         .find_map(|operation| path.strip_prefix(operation.path()))?;
@@ -47,6 +40,18 @@ pub(crate) fn explain(
         KeyError::VersionDisabled(number) => (
             ClientProblemKind::DisabledKey,
             unusable_version(api, name, *number),
+        ),
+        KeyError::Signature(SignatureError::DisabledVersion) => (
+            ClientProblemKind::DisabledKey,
+            format!(
+                "the requested version of key '{name}' is disabled or removed; AWS KMS clients always need version 1. See 'kes key info {name}'"
+            ),
+        ),
+        KeyError::WrongPurpose(algorithm) => (
+            ClientProblemKind::Other,
+            format!(
+                "key '{name}' has the type {algorithm}, which does not support this operation; a key either encrypts or signs"
+            ),
         ),
         KeyError::NotAuthentic => (ClientProblemKind::BadCiphertext, bad_ciphertext(api, name)),
         _ => return None,

@@ -54,7 +54,7 @@ impl<'a> RoutedRequest<'a> {
 
     /// Returns the resource name, which is the part of the path after the route prefix.
     pub(crate) fn resource(&self) -> &str {
-        let resource_at = self.route.path.len();
+        let resource_at = self.route.policy_path.len();
         self.common.info.path.get(resource_at..).unwrap_or_default()
     }
 }

@@ -2,6 +2,7 @@
 
 use keswick_access::audit::Detail;
 use keswick_base::limits::{INLINE_BODY_BYTES_MAX, TRANSIT_BATCH_ITEMS_MAX};
+use keswick_crypto::signing::SignatureError;
 use keswick_keys::{KeyError, offload_if_large};
 use keswick_keystore::StoreError;
 use keswick_wire::transit::{BatchItem, BatchResult, TransitRequest, batch_response};
@@ -110,6 +111,7 @@ fn concerns_only_the_item(error: &ApiError) -> bool {
         | ApiError::Key(
             KeyError::NotAuthentic | KeyError::MissingContext | KeyError::VersionDisabled(_),
         ) => true,
+        ApiError::Key(KeyError::Signature(error)) => *error != SignatureError::Failed,
         // The central KES server has rejected the item, for example because of its size.
         ApiError::Key(KeyError::Store(_, error)) => {
             matches!(

@@ -5,13 +5,12 @@
 
 use keswick_base::secret::SecretString;
 use keswick_base::text::base64;
+use keswick_crypto::hash::HashAlgorithm;
 use keswick_keys::{Hmac, KeyError, Permission, offload_if_large};
 use keswick_wire::transit::{
     BatchResult, RandomSettings, TransitRequest, parse_digest_request, secret_text_response,
 };
 use serde_json::json;
-use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
-use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
 use subtle::ConstantTimeEq as _;
 
 use super::encryption::validate_request;
@@ -160,29 +159,14 @@ pub(super) async fn hash(
     arguments: PathArguments,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    fn digest<D: Digest>(input: &[u8]) -> Vec<u8> {
-        D::digest(input).to_vec()
-    }
     let body = parse_body(body, parse_digest_request).await?;
     let algorithm = arguments
         .of(request.head)
         .next()
         .or(body.algorithm.as_deref());
-    let digest = match algorithm.unwrap_or(SHA_256) {
-        "sha2-224" => digest::<Sha224>,
-        SHA_256 => digest::<Sha256>,
-        "sha2-384" => digest::<Sha384>,
-        "sha2-512" => digest::<Sha512>,
-        "sha3-224" => digest::<Sha3_224>,
-        "sha3-256" => digest::<Sha3_256>,
-        "sha3-384" => digest::<Sha3_384>,
-        "sha3-512" => digest::<Sha3_512>,
-        other => {
-            return Err(ApiError::Unusable(
-                format!("unsupported algorithm {other}").into(),
-            ));
-        }
-    };
+    let algorithm = algorithm.unwrap_or(SHA_256);
+    let hash = HashAlgorithm::parse(algorithm)
+        .ok_or_else(|| ApiError::Unusable(format!("unsupported algorithm {algorithm}").into()))?;
     let encode = encoder(body.format.as_deref().unwrap_or("hex"))?;
     let input = match validate_request(body.data)? {
         TransitRequest {
@@ -196,7 +180,7 @@ pub(super) async fn hash(
             ..
         } => input,
     };
-    let sum = offload_if_large(input.expose().len(), move || digest(input.expose())).await?;
+    let sum = offload_if_large(input.expose().len(), move || hash.digest(input.expose())).await?;
     Ok(text_reply(request, "sum", &SecretString::new(encode(&sum))))
 }
 

@@ -253,8 +253,8 @@ pub(super) fn validate_request(request: TransitRequest) -> Result<TransitRequest
     }
 }
 
-/// Returns the key version with which `request` wants to encrypt, or `None` if it names none.
-fn requested_version(request: &TransitRequest) -> Result<Option<u32>, ApiError> {
+/// Returns the key version with which `request` wants to encrypt or sign, or `None` if it names none.
+pub(super) fn requested_version(request: &TransitRequest) -> Result<Option<u32>, ApiError> {
     match request
         .key_version
         .map(|version| version.0.map(u32::try_from))

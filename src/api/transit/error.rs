@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use keswick_access::Refusal;
+use keswick_crypto::cipher::Cipher;
+use keswick_crypto::signing::{SignatureError, SigningKeyType};
 use keswick_keys::KeyError;
 use keswick_wire::transit::error_response;
 
@@ -48,7 +50,20 @@ pub(super) fn status_and_text(
         ApiError::Key(KeyError::NotAuthentic) => {
             fixed(400, "cipher: message authentication failed")
         }
-        ApiError::Key(KeyError::VersionDisabled(_)) => fixed(
+        ApiError::Key(KeyError::WrongPurpose(algorithm)) => (
+            400,
+            wrong_purpose_text(call, key_type_name(algorithm)).into(),
+        ),
+        ApiError::Key(KeyError::Signature(SignatureError::UnknownVersion)) => match call {
+            TransitOperation::Sign(_) => fixed(
+                400,
+                "requested version for signing is higher than the latest key version",
+            ),
+            _ => fixed(400, "invalid signature: version is too new"),
+        },
+        ApiError::Key(
+            KeyError::VersionDisabled(_) | KeyError::Signature(SignatureError::DisabledVersion),
+        ) => fixed(
             400,
             "ciphertext or signature version is disallowed by policy (too old)",
         ),
@@ -68,10 +83,39 @@ pub(super) fn status_and_text(
     }
 }
 
+/// Returns Vault's name for the type of a key with this `algorithm` in the KES API.
+pub(super) fn key_type_name(algorithm: &str) -> &'static str {
+    match (SigningKeyType::parse(algorithm), Cipher::parse(algorithm)) {
+        (Some(key_type), _) => key_type.as_str(),
+        (_, Some(Cipher::ChaCha20)) => "chacha20-poly1305",
+        _ => "aes256-gcm96",
+    }
+}
+
+fn wrong_purpose_text(call: TransitOperation, key_type: &str) -> String {
+    let unsupported = |what| format!("key type {key_type} does not support {what}");
+    match call {
+        TransitOperation::Sign(_) => unsupported("signing"),
+        TransitOperation::VerifySignature(_) => unsupported("verification"),
+        TransitOperation::ExportPublicKey(_) => unsupported("public keys"),
+        TransitOperation::Hmac(_) | TransitOperation::Verify(_) => unsupported("HMACs"),
+        TransitOperation::Decrypt | TransitOperation::Rewrap => {
+            format!("message decryption not supported for key type {key_type}")
+        }
+        _ => format!("message encryption not supported for key type {key_type}"),
+    }
+}
+
 /// Returns Vault's status and text for a missing key. Only reading and listing keys respond with 404.
 fn missing_key_error(call: TransitOperation) -> (u16, Cow<'static, str>) {
     match call {
-        TransitOperation::ReadKey | TransitOperation::ListKeys => (404, "".into()),
+        TransitOperation::Sign(_) => (400, "signing key not found".into()),
+        TransitOperation::VerifySignature(_) => {
+            (400, "signature verification key not found".into())
+        }
+        TransitOperation::ReadKey
+        | TransitOperation::ExportPublicKey(_)
+        | TransitOperation::ListKeys => (404, "".into()),
         TransitOperation::RotateKey
         | TransitOperation::ConfigureKey
         | TransitOperation::DeleteKey => (400, "key not found".into()),

@@ -3,14 +3,19 @@
 use keswick_access::audit::Detail;
 use keswick_base::clock::Timestamp;
 use keswick_crypto::cipher::Cipher;
-use keswick_keys::{Configure, CreateWith, Delete, Describe, KeyError, List, Permission, Rotate};
+use keswick_crypto::signing::SigningKeyType;
+use keswick_keys::{
+    Configure, CreateSigning, CreateWith, Delete, Describe, KeyError, List, Permission, Rotate,
+};
 use keswick_keystore::StoreError;
 use keswick_state_machine::KeyEdit;
 use keswick_wire::key::KeyDescription;
 use keswick_wire::transit::{TransitKeySettings, data_response};
 use serde_json::{Value, json};
 
+use super::error::key_type_name;
 use super::route::parameter;
+use super::signing::describe_versions;
 use super::{data_reply, invalid_request, no_content, settings};
 use crate::context::Api;
 use crate::message::error::ApiError;
@@ -46,12 +51,21 @@ pub(super) async fn create(
     let permission = Permission::<CreateWith>::of(&request.common)?;
     let settings: TransitKeySettings = settings(body)?;
     let kind = settings.kind.as_deref().filter(|kind| !kind.is_empty());
-    let cipher = match kind {
+    let signing_type = kind.and_then(SigningKeyType::parse);
+    if signing_type.is_some() && settings.derived == Some(true) {
+        return Err(invalid_request(
+            "key derivation is not supported for signing keys",
+        ));
+    }
+    let cipher = match kind.filter(|_| signing_type.is_none()) {
         None => Cipher::preferred(),
         Some("aes256-gcm96") => Cipher::Aes256,
         Some("chacha20-poly1305" | "xchacha20-poly1305") => Cipher::ChaCha20,
         Some(kind) => {
-            let text = format!("key type '{kind}' is not supported; use aes256-gcm96");
+            let text = format!(
+                "key type '{kind}' is not supported; use aes256-gcm96, or for signing one of {}",
+                SigningKeyType::all_names()
+            );
             return Err(ApiError::Unusable(text.into()));
         }
     };
@@ -69,11 +83,22 @@ pub(super) async fn create(
     permission.check_deny_rules(api.guard(), &edit)?;
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();
-    match api
-        .keys()
-        .change(permission, CreateWith(edit, cipher))
-        .await
-    {
+    let created = match signing_type {
+        Some(key_type) => {
+            api.keys()
+                .change(
+                    Permission::of(&request.common)?,
+                    CreateSigning(edit, key_type),
+                )
+                .await
+        }
+        None => {
+            api.keys()
+                .change(permission, CreateWith(edit, cipher))
+                .await
+        }
+    };
+    match created {
         Err(KeyError::Store(_, error)) if matches!(*error, StoreError::Exists) => {
             request
                 .common
@@ -277,11 +302,15 @@ fn key_data(known: &KeyDescription) -> Value {
     let times = versions
         .iter()
         .map(|(version, time)| (version.to_string(), Value::from(*time)));
-    let times: serde_json::Map<String, Value> = times.collect();
-    let kind = match Cipher::parse(&known.algorithm) {
-        Some(Cipher::ChaCha20) => "chacha20-poly1305",
-        _ => "aes256-gcm96",
-    };
+    let (kind, signing_type) = (
+        key_type_name(&known.algorithm),
+        SigningKeyType::parse(&known.algorithm),
+    );
+    let keys = signing_type.map_or_else(
+        || times.collect(),
+        |key_type| describe_versions(known, key_type),
+    );
+    let encrypts = signing_type.is_none();
     let imported = known.imported.as_ref();
     let every = known.rotate_every_hours.map_or(0, u64::from);
     json!({
@@ -291,17 +320,17 @@ fn key_data(known: &KeyDescription) -> Value {
         "derived": imported.is_some_and(|origin| origin.derived),
         "exportable": false,
         "imported_key": false,
-        "keys": times,
+        "keys": keys,
         "latest_version": numbers().max().unwrap_or(1),
         "min_available_version": 0,
         "min_decryption_version": numbers().min().unwrap_or(1),
         "min_encryption_version": 0,
         "name": known.name,
         "soft_deleted": false,
-        "supports_decryption": true,
-        "supports_derivation": true,
-        "supports_encryption": true,
-        "supports_signing": false,
+        "supports_decryption": encrypts,
+        "supports_derivation": encrypts,
+        "supports_encryption": encrypts,
+        "supports_signing": !encrypts,
         "type": imported.map_or(kind, |origin| &origin.kind),
     })
 }

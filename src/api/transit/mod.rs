@@ -12,7 +12,9 @@ mod jwt_login;
 mod keys;
 mod login;
 mod route;
+mod signing;
 mod system;
+mod verify_route;
 
 use std::borrow::Cow;
 
@@ -100,6 +102,12 @@ pub(crate) async fn respond(
         api.metrics.count_rejection(Rejection::Route);
         return error::no_route(head.path);
     };
+    if let TransitOperation::Verify(arguments) = found.call {
+        return Box::pin(verify_route::respond(
+            api, found, arguments, head, &peer, body,
+        ))
+        .await;
+    }
     let mut request = RoutedRequest::new(api, head, &peer, index, found.path);
     request.settings.access = match found.call.access().unwrap_or(request.settings.access) {
         // Reject the client before a login can accept an API key from the body.
@@ -123,6 +131,8 @@ impl FrontEndOperation for TransitOperation {
             | Self::DataKey { .. }
             | Self::Hmac(_)
             | Self::Verify(_)
+            | Self::VerifySignature(_)
+            | Self::Sign(_)
             | Self::RestoreKey
             | Self::Hash(_) => TRANSIT_BODY_BYTES_MAX,
             Self::Decrypt | Self::Rewrap => TRANSIT_BODY_BYTES_MAX + CIPHERTEXT_EXTRA_BYTES,
@@ -171,6 +181,12 @@ impl FrontEndOperation for TransitOperation {
             // Box these futures, so that they don't enlarge the future of an encryption.
             Self::Hmac(arguments) | Self::Verify(arguments) => {
                 Box::pin(digests::hmac(api, request, self, arguments, body)).await
+            }
+            Self::Sign(arguments) | Self::VerifySignature(arguments) => {
+                Box::pin(signing::sign_or_verify(api, request, self, arguments, body)).await
+            }
+            Self::ExportPublicKey(arguments) => {
+                Box::pin(signing::export_public_key(api, request, arguments)).await
             }
             Self::Hash(arguments) => Box::pin(digests::hash(request, arguments, body)).await,
             Self::Random(arguments) => digests::random(request, arguments, body),

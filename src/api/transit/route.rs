@@ -22,7 +22,12 @@ pub(super) enum TransitOperation {
         with_plaintext: bool,
     },
     Hmac(PathArguments),
+    /// Verifies an HMAC. Every request to `verify` begins as this operation.
     Verify(PathArguments),
+    /// Verifies a signature. Only the body of a request selects this operation.
+    VerifySignature(PathArguments),
+    Sign(PathArguments),
+    ExportPublicKey(PathArguments),
     Hash(PathArguments),
     Random(PathArguments),
     ReadKey,
@@ -89,7 +94,7 @@ const SERVER_ROUTES: [(&str, &str, TransitOperation); 11] = [
 ];
 
 /// The routes below the mount that name a key: method, path before and after the name, and operation.
-const KEY_ROUTES: [(&str, &str, &str, TransitOperation); 13] = [
+const KEY_ROUTES: [(&str, &str, &str, TransitOperation); 15] = [
     ("PUT", "decrypt/", "", TransitOperation::Decrypt),
     ("PUT", "datakey/plaintext/", "", data_key(true)),
     ("PUT", "encrypt/", "", TransitOperation::Encrypt),
@@ -112,6 +117,18 @@ const KEY_ROUTES: [(&str, &str, &str, TransitOperation); 13] = [
         "verify/",
         "",
         TransitOperation::Verify(PathArguments::NONE),
+    ),
+    (
+        "PUT",
+        "sign/",
+        "",
+        TransitOperation::Sign(PathArguments::NONE),
+    ),
+    (
+        "GET",
+        "export/public-key/",
+        "",
+        TransitOperation::ExportPublicKey(PathArguments::NONE),
     ),
 ];
 
@@ -178,7 +195,9 @@ impl TransitOperation {
             Self::Rewrap => keswick_keys::Operation::Rewrap,
             Self::DataKey { .. } => keswick_keys::Operation::Generate,
             Self::Hmac(_) | Self::Verify(_) => keswick_keys::Operation::Hmac,
-            Self::ReadKey => keswick_keys::Operation::Describe,
+            Self::Sign(_) => keswick_keys::Operation::Sign,
+            Self::VerifySignature(_) => keswick_keys::Operation::Verify,
+            Self::ReadKey | Self::ExportPublicKey(_) => keswick_keys::Operation::Describe,
             Self::CreateKey => keswick_keys::Operation::Create,
             Self::RestoreKey => keswick_keys::Operation::Import,
             Self::DeleteKey => keswick_keys::Operation::Delete,
@@ -290,7 +309,11 @@ impl TransitSettings {
         }
         let (call, name) = found.or_else(|| {
             let (call, name) = route_with_arguments(below)?;
-            Some((only_if(method == "PUT", call), name))
+            let expected = match call {
+                TransitOperation::ExportPublicKey(_) => "GET",
+                _ => "PUT",
+            };
+            Some((only_if(method == expected, call), name))
         })?;
         Some(transit_route(call, &path::decode(name)?))
     }
@@ -317,18 +340,22 @@ pub(super) fn find_login<'a>(logins: &Logins, head: &RequestHead<'a>) -> Option<
 
 /// Returns the operation and the key name for a path `below` the mount that may end with arguments.
 fn route_with_arguments(below: &str) -> Option<(TransitOperation, &str)> {
-    let segments = Vec::from_iter(below.splitn(4, '/'));
+    let segments = Vec::from_iter(below.splitn(5, '/'));
     let arguments = PathArguments(u8::try_from(segments.len() - 1).ok()?);
     Some(match segments[..] {
         ["hmac", name, _algorithm] => (TransitOperation::Hmac(PathArguments(1)), name),
         ["verify", name, _algorithm] => (TransitOperation::Verify(PathArguments(1)), name),
+        ["sign", name, _algorithm] => (TransitOperation::Sign(PathArguments(1)), name),
+        ["export", "public-key", name, _version] => {
+            (TransitOperation::ExportPublicKey(PathArguments(1)), name)
+        }
         ["hash"] | ["hash", _] => (TransitOperation::Hash(arguments), ""),
         ["random"] | ["random", _] | ["random", _, _] => (TransitOperation::Random(arguments), ""),
         _ => return None,
     })
 }
 
-fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRoute<'a> {
+pub(super) fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRoute<'a> {
     let operation = call.operation();
     let path = match operation {
         Operation::Key(operation) => Cow::Owned(operation.path_of(name)),

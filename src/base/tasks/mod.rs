@@ -3,6 +3,7 @@
 pub mod background;
 pub mod backoff;
 pub mod exit;
+pub mod pool;
 pub mod published;
 pub mod pulse;
 pub mod supervision;

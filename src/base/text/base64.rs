@@ -5,9 +5,9 @@
 
 use std::fmt;
 
-use base64::Engine;
-use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as URL_SAFE_NO_PAD;
+use base64::{Engine, alphabet};
 
 /// Base64 engine that requires padding and allows non-zero trailing bits.
 const ENGINE: GeneralPurpose = GeneralPurpose::new(
@@ -62,6 +62,16 @@ pub fn decode(text: &[u8]) -> Result<Vec<u8>, IllegalBase64> {
     let decoded = ENGINE.decode(&stripped);
     zeroize::Zeroize::zeroize(&mut { stripped });
     decoded.map_err(|_| IllegalBase64 { offset: text.len() })
+}
+
+/// Encodes `bytes` as in a JWT: with the URL alphabet, and without padding.
+pub fn encode_url(bytes: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+/// Reverses [`encode_url`]. Returns `None` for any other text.
+pub fn decode_url(text: &[u8]) -> Option<Vec<u8>> {
+    URL_SAFE_NO_PAD.decode(text).ok()
 }
 
 fn is_line_break(byte: u8) -> bool {

@@ -32,7 +32,7 @@ pub(crate) struct GrantArgs {
     /// Key name, or the start of key names followed by '*'; can be repeated
     #[arg(long, value_name = "PATTERN")]
     pub(crate) keys: Vec<String>,
-    /// What the application may do: encrypt (the default), object-store (what MinIO needs) or monitor (see the status)
+    /// What the application may do: encrypt (the default), sign, object-store (what MinIO needs) or monitor (see the status)
     #[arg(long, value_name = "NAME")]
     pub(crate) preset: Option<Preset>,
     /// Directory for the credentials; APPLICATION-access by default

@@ -137,7 +137,7 @@ impl Wanted {
                     "the preset 'monitor' uses no keys; leave out '--keys', or choose another '--preset'",
                 );
             }
-            (None, Preset::Encrypt | Preset::ObjectStore, true) => {
+            (None, Preset::Encrypt | Preset::Sign | Preset::ObjectStore, true) => {
                 return Err("no keys specified; use '--keys'");
             }
             (None, ..) => (preset.allowed_paths(&keys), Patterns::default()),

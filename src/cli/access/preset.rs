@@ -15,6 +15,8 @@ pub(crate) enum Preset {
     Encrypt,
     /// MinIO or one of its forks, which also creates its keys.
     ObjectStore,
+    /// Signs and verifies with existing keys, and reads their public keys.
+    Sign,
     /// A person on call, who sees the state of the cluster, and can neither use keys nor change anything.
     Monitor,
 }
@@ -24,16 +26,17 @@ impl FromStr for Preset {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let preset = Self::ALL.into_iter().find(|preset| preset.name() == text);
-        preset.ok_or("must be 'encrypt', 'object-store' or 'monitor'")
+        preset.ok_or("must be 'encrypt', 'sign', 'object-store' or 'monitor'")
     }
 }
 
 impl Preset {
-    const ALL: [Self; 3] = [Self::Encrypt, Self::ObjectStore, Self::Monitor];
+    const ALL: [Self; 4] = [Self::Encrypt, Self::Sign, Self::ObjectStore, Self::Monitor];
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Encrypt => "encrypt",
+            Self::Sign => "sign",
             Self::ObjectStore => "object-store",
             Self::Monitor => "monitor",
         }
@@ -51,6 +54,7 @@ impl Preset {
     pub(super) fn allowed_paths(self, keys: &[&str]) -> Patterns {
         let (operations, others): (&[&str], &[&str]) = match self {
             Self::Encrypt => (&["generate", "encrypt", "decrypt"], &[]),
+            Self::Sign => (&["sign", "verify", "describe"], &[]),
             Self::Monitor => (
                 &[],
                 &[
@@ -79,16 +83,20 @@ impl Preset {
     }
 }
 
-/// Returns the patterns of the keys with which `policy` may generate data keys.
+/// Returns the patterns of the keys with which `policy` may generate data keys or, if there are none, sign.
 pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
-    let patterns = policy
-        .allow
-        .0
-        .iter()
-        .filter_map(|rule| rule.strip_prefix("/v1/key/generate/"));
-    patterns
-        .filter(|pattern| is_valid_pattern(pattern))
-        .collect()
+    let keys_for = |operation| {
+        let patterns = policy
+            .allow
+            .0
+            .iter()
+            .filter_map(|rule| rule.strip_prefix(operation));
+        Vec::from_iter(patterns.filter(|pattern| is_valid_pattern(pattern)))
+    };
+    match keys_for("/v1/key/generate/") {
+        keys if keys.is_empty() => keys_for("/v1/key/sign/"),
+        keys => keys,
+    }
 }
 
 fn is_valid_pattern(pattern: &str) -> bool {

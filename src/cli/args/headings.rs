@@ -1,7 +1,7 @@
 //! Puts the long lists of commands in the help texts under headings.
 
 /// A command, a heading, and the subcommands below that heading.
-const GROUPS: [(&str, &str, &str); 12] = [
+const GROUPS: [(&str, &str, &str); 13] = [
     (
         "kes",
         "Server",
@@ -16,6 +16,7 @@ const GROUPS: [(&str, &str, &str); 12] = [
         "create ls info edit import import-vault",
     ),
     ("kes key", "Encryption", "encrypt decrypt dek rewrap hmac"),
+    ("kes key", "Signatures", "sign verify public"),
     (
         "kes key",
         "Lifecycle",

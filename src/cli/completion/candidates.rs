@@ -118,7 +118,7 @@ fn flag_values(flag: &str) -> &'static [&'static str] {
     match flag {
         "check" => &["live", "ready"],
         "color" => &["auto", "always", "never"],
-        "preset" => &["encrypt", "object-store"],
+        "preset" => &["encrypt", "monitor", "object-store", "sign"],
         "deletion-allowed" => &["true", "false"],
         _ => &[],
     }

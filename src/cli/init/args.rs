@@ -24,7 +24,7 @@ pub(crate) struct InitArgs {
     /// Port for clients, 7373 by default. The next port is for other nodes; each further local node adds 10
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..=i64::from(super::layout::PORT_MAX)))]
     pub(crate) port: Option<u16>,
-    /// Record every request in an audit log of at most 1 GiB on each node
+    /// Record the clients' requests in an audit log of at most 1 GiB on each node
     #[arg(long)]
     pub(crate) audit: bool,
     /// Prepare the restore of a lost cluster: keep the secrets, settings and nodes of this directory of 'kes init'

@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use keswick_crypto::signing::SigningKeyType;
 
 use super::import_vault::args::ImportVaultArgs;
+use super::signing::args::{KeyPublicArgs, KeySignArgs, KeyVerifyArgs, parse_key_type};
 use crate::args::duration;
 use crate::args::flags::{ConnectionFlags, DescribeArgs, EnclaveFlag, ListArgs, NamesArgs};
 
@@ -14,7 +16,7 @@ pub(crate) enum KeyCommand {
     /// Create keys
     #[command(
         override_usage = "kes key create [options] <name>...",
-        after_help = "Examples:\n    $ kes key create my-key\n    $ kes key create --if-missing my-key"
+        after_help = "Examples:\n    $ kes key create my-key\n    $ kes key create --if-missing my-key\n    $ kes key create --type ecdsa-p256 my-signing-key"
     )]
     Create(KeyCreateArgs),
     /// Import a base64-encoded 32-byte key
@@ -96,6 +98,25 @@ pub(crate) enum KeyCommand {
         after_help = "Examples:\n    $ kes key hmac my-key hello"
     )]
     Hmac(KeyHmacArgs),
+    /// Sign a message or a file
+    #[command(
+        override_usage = "kes key sign [options] <name> <message>\n    kes key sign [options] --in <file> <name>",
+        after_help = "ECDSA and RSA keys sign files of any size, because only the digest is sent to the server.\n\n\
+                      Examples:\n    $ kes key sign --in release.tar --out release.tar.sig my-signing-key"
+    )]
+    Sign(KeySignArgs),
+    /// Verify a signature; the exit status is 0 only if it is valid
+    #[command(
+        override_usage = "kes key verify [options] --signature <file> <name> <message>\n    kes key verify [options] --signature <file> --in <file> <name>",
+        after_help = "Examples:\n    $ kes key verify --in release.tar --signature release.tar.sig my-signing-key"
+    )]
+    Verify(KeyVerifyArgs),
+    /// Print the public key of a signing key as PEM
+    #[command(
+        override_usage = "kes key public [options] <name>",
+        after_help = "Examples:\n    $ kes key public my-signing-key >release.pub"
+    )]
+    Public(KeyPublicArgs),
     /// Rotate keys to a new version; existing data can still be decrypted
     #[command(
         override_usage = "kes key rotate [options] <name>...",
@@ -185,6 +206,9 @@ pub(crate) struct KeyCreateArgs {
     /// Succeed if the key exists already, and fail if it was removed and can be restored
     #[arg(long)]
     pub(crate) if_missing: bool,
+    /// Create a signing key: ecdsa-p256, -p384, -p521, -p256k1; ed25519; rsa-2048, -3072, -4096; mldsa-44, -65, -87
+    #[arg(long = "type", value_name = "TYPE", value_parser = parse_key_type)]
+    pub(crate) signing_type: Option<SigningKeyType>,
     #[command(flatten)]
     pub(crate) call: KeyUseArgs,
 }

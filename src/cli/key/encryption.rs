@@ -77,7 +77,10 @@ pub(super) async fn dek(args: &KeyDekArgs) -> Result<(), Failure> {
 }
 
 /// Returns the message: the content of `--in`, or else the last argument.
-fn message(arguments: &mut Arguments<'_>, input: &InputFlag) -> Result<SecretBytes, Failure> {
+pub(super) fn message(
+    arguments: &mut Arguments<'_>,
+    input: &InputFlag,
+) -> Result<SecretBytes, Failure> {
     if let Some(file) = &input.file {
         arguments.finish()?;
         return Ok(files::read_input(file)?);

@@ -39,6 +39,7 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
             let version = with_progress("Rotating the key", &client, client.rotate_key(name))
                 .await
                 .or_failure(&context)?;
+            super::signing::note_rotation(&client, name).await;
             match args.json {
                 true => output.print_json(&json!({ "name": name, "version": version }), false)?,
                 false => {
@@ -49,6 +50,9 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
         };
         let scheduled = client.schedule_rotation(name, every).await;
         scheduled.or_failure(&context)?;
+        if every > 0 {
+            super::signing::note_rotation(&client, name).await;
+        }
         if args.json {
             output.print_json(&json!({ "name": name, "every_hours": every }), false)?;
             continue;

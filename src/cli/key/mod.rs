@@ -6,11 +6,13 @@ mod encryption;
 mod import;
 mod import_vault;
 pub(crate) mod lifecycle;
+mod signing;
 mod uses;
 
 use std::io::{self, IsTerminal as _};
 
 use keswick_base::text::printable::escape_for_display;
+use keswick_crypto::signing::SigningKeyType;
 use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::KeyVersionDescription;
 
@@ -38,6 +40,9 @@ pub(crate) async fn run(command: &KeyCommand) -> Result<(), Failure> {
         KeyCommand::Dek(args) => encryption::dek(args).await,
         KeyCommand::Rewrap(args) => encryption::rewrap(args).await,
         KeyCommand::Hmac(args) => encryption::hmac(args).await,
+        KeyCommand::Sign(args) => signing::sign(args).await,
+        KeyCommand::Verify(args) => signing::verify(args).await,
+        KeyCommand::Public(args) => signing::public(args).await,
         KeyCommand::Rotate(args) => lifecycle::rotate(args).await,
         KeyCommand::Disable(args) => lifecycle::set_enabled(false, args).await,
         KeyCommand::Enable(args) => lifecycle::set_enabled(true, args).await,
@@ -51,6 +56,7 @@ pub(crate) async fn run(command: &KeyCommand) -> Result<(), Failure> {
 async fn create(
     args::KeyCreateArgs {
         if_missing,
+        signing_type,
         call: args,
     }: &args::KeyCreateArgs,
 ) -> Result<(), Failure> {
@@ -70,8 +76,26 @@ async fn create(
                 "{context}for another key of this name, leave out '--if-missing'\n{removal}"
             )));
         }
-        match client.create_key(name).await {
-            Err(error) if *if_missing && error.is_api(400, KEY_EXISTS) => {}
+        let created = match signing_type {
+            Some(key_type) => client.create_signing_key(name, key_type.as_str()).await,
+            None => client.create_key(name).await,
+        };
+        match created {
+            Err(error) if *if_missing && error.is_api(400, KEY_EXISTS) => {
+                match client.describe_key_with_versions(name).await {
+                    Ok(key) if SigningKeyType::parse(&key.algorithm) != *signing_type => {
+                        let found = escape_for_display(&key.algorithm);
+                        return Err(Failure::Refused(format!(
+                            "{context}it exists with the type {found}"
+                        )));
+                    }
+                    // Creating an encryption key needs no right to describe it.
+                    Err(_) if signing_type.is_none() => {}
+                    key => drop(
+                        key.or_failure(&format!("{context}it exists, and its type is unknown: "))?,
+                    ),
+                }
+            }
             created => created.or_failure(&context)?,
         }
         if args.json {

@@ -41,6 +41,16 @@ impl<R: Replica> RaftKeyStore<R> {
     /// [`StoreError`] if the key doesn't exist or is in an external keystore, or if the change can't be committed.
     pub async fn add_essential_key(&self, name: &str) -> Result<(), StoreError> {
         let key = self.key_to_mark(name).await?;
+        if self
+            .raft
+            .with_state(|state| state.key(name)?.signing_type())
+            .is_some()
+        {
+            return Err(StoreError::Refused(
+                "a signing key cannot be essential, because signing always needs a quorum"
+                    .to_owned(),
+            ));
+        }
         self.change_essential(name, EssentialChange::Mark(key))
             .await?;
         self.raft.until_applied_by_all().await;

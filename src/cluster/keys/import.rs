@@ -1,10 +1,11 @@
 //! Stores a key from Vault with all its versions and settings, in one log entry.
 
+use keswick_crypto::signing::SigningKeyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::StoreError;
 use keswick_keystore::versions::{StoredVersion, VersionState};
 use keswick_raft::request_id;
-use keswick_state_machine::level::IMPORTED_KEYS_LEVEL;
+use keswick_state_machine::level::{IMPORTED_KEYS_LEVEL, SIGNING_KEYS_LEVEL};
 use keswick_state_machine::{
     KeyEdit, KeyRecord, KeySettings, MergedKey, MergedRecord, Op, Sealed, VersionRecord,
     VersionStage,
@@ -23,12 +24,20 @@ impl<R: Replica> RaftKeyStore<R> {
         versions: &[StoredVersion],
         edit: &KeyEdit,
     ) -> Result<(), StoreError> {
-        self.catch_up_to_level(IMPORTED_KEYS_LEVEL).await?;
-        self.check_new_attributes(name, edit)?;
         let first = versions.first().and_then(|first| first.value.as_ref());
         let first =
             first.ok_or_else(|| StoreError::Refused("the key has no first version".to_owned()))?;
+        let signing_type = SigningKeyVersion::decode(first.expose())
+            .ok()
+            .map(|first| first.public_key.key_type);
+        self.catch_up_to_level(signing_type.map_or(IMPORTED_KEYS_LEVEL, |_| SIGNING_KEYS_LEVEL))
+            .await?;
+        self.check_new_attributes(name, edit)?;
         let create = |name: String, record: KeyRecord| {
+            let record = match signing_type {
+                Some(key_type) => record.marked_as_signing(key_type),
+                None => record.marked_as_imported(),
+            };
             // An enabled first version has no version record.
             let with_record = versions.iter().filter(|version| {
                 (version.number, version.state) != (FIRST_VERSION, VersionState::Enabled)
@@ -36,7 +45,7 @@ impl<R: Replica> RaftKeyStore<R> {
             let records = with_record
                 .map(|version| Ok((version.number, self.version_record(&name, version)?)));
             let key = MergedKey {
-                record: MergedRecord::Current(record.marked_as_imported(), KeySettings::default()),
+                record: MergedRecord::Current(record, KeySettings::default()),
                 versions: records.collect::<Result<_, StoreError>>()?,
             };
             Ok(Op::MergeKeys {

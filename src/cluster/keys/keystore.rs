@@ -16,6 +16,7 @@ use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::aws_secret_record::{Salts, parse_name};
 use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::signing::SigningKeyVersion;
 use keswick_http_client::CircuitView;
 use keswick_keystore::command::{Change, ChangeOutcome, Deleted, KeyCommand};
 use keswick_keystore::fs::AsyncDirectory;
@@ -166,6 +167,11 @@ impl<R: Replica> RaftKeyStore<R> {
             Change::CreateWith(ref value, ref edit) => {
                 self.create_edited(name, value, edit).await?;
             }
+            Change::CreateSigning {
+                key_type,
+                ref creator,
+                ref edit,
+            } => self.create_signing(name, key_type, creator, edit).await?,
             Change::Import(ref versions, ref edit) => self.import(name, versions, edit).await?,
             Change::Edit(ref edit) => self.edit(name, edit).await?,
             Change::Alias(ref alias, ref change) => self.change_alias(name, alias, change).await?,
@@ -269,9 +275,14 @@ impl<R: Replica> RaftKeyStore<R> {
             .await
             .map_err(propose_error)?;
         let request_id = request_id().map_err(propose_error)?;
-        let rotate_every = match is_aws_secret_record(name, value) {
-            true => 0,
-            false => self.rules.rotate_every,
+        let rotate_every = match self.rules.rotate_every {
+            // A rotation changes the public key of a signing key, so it must be requested for that key.
+            1.. if is_aws_secret_record(name, value)
+                || SigningKeyVersion::decode(value.expose()).is_ok() =>
+            {
+                0
+            }
+            hours => hours,
         };
         for _ in 0..SEAL_ATTEMPTS_MAX {
             self.until_bootstrapped().await?;

@@ -300,7 +300,15 @@ impl<R: Replica> RaftKeyStore<R> {
                 recorder.record(expiry(&name, Some(number))).await;
             }
         }
-        for names in due.rotations.chunks(RESEAL_BATCH) {
+        let (signing, others): (Vec<_>, Vec<_>) = self.raft.with_state(|state| {
+            due.rotations.iter().partition(|name| {
+                state
+                    .key(name)
+                    .is_some_and(|key| key.signing_type().is_some())
+            })
+        });
+        // Rotate signing keys last and one by one, so that the queue for generating keys stays free for clients.
+        for names in others.chunks(RESEAL_BATCH).chain(signing.chunks(1)) {
             // Rotate concurrently, so that the waits for lagging members overlap.
             let rotated = names
                 .iter()

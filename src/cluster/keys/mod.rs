@@ -8,4 +8,5 @@ pub(crate) mod keystore;
 pub(crate) mod limit;
 pub(crate) mod maintenance;
 pub(crate) mod removed_keys;
+mod signing;
 pub(crate) mod versions;

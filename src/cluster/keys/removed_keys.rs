@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::KEY_REMOVED_MAX;
+use keswick_base::limits::{ENCODED_BYTES_MAX, KEY_REMOVED_MAX};
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::command::{PurgePrecondition, RestoreMode};
@@ -162,6 +162,8 @@ impl<R: Replica> RaftKeyStore<R> {
             RestoreMode::As(ref to) => self.restore_under_name(&name, id, to).await?,
             RestoreMode::AddToKey { gives_hmac } => {
                 let to = self.current_key_id(&name).await?;
+                self.raft
+                    .with_state(|state| check_same_type(state, &name, id, to))?;
                 let add = Op::AddRemovedKey {
                     name,
                     key: id,
@@ -199,7 +201,7 @@ impl<R: Replica> RaftKeyStore<R> {
             match key.record.latest().filter(|_| key.fits_one_value(&all)) {
                 Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed).map_err(failed),
                 None => Err(StoreError::Refused(
-                    "the removed key is disabled or has versions or aliases, which an external keystore cannot store; \
+                    "the removed key is a signing key, is disabled, or has versions or aliases, which an external keystore cannot store; \
                      migrate the keys into the cluster first"
                         .to_owned(),
                 )),
@@ -247,6 +249,10 @@ impl<R: Replica> RaftKeyStore<R> {
                 .raft
                 .with_state(|state| move_op(state, &self.seals, name, id, to));
             let op = op.map_err(failed)?;
+            if op.size_hint() > ENCODED_BYTES_MAX - 1024 {
+                let reason = "the key has too many versions to get another name; restore it under its own name";
+                return Err(StoreError::Refused(reason.to_owned()));
+            }
             let request_id = request_id().map_err(propose_error)?;
             match self.raft.propose(request_id, op).await {
                 // Retry, because the root key was rotated before the proposal was applied.
@@ -256,6 +262,25 @@ impl<R: Replica> RaftKeyStore<R> {
             }
         }
         Err(unavailable(ClusterError::TimedOut))
+    }
+}
+
+/// Checks that the key `removed` has the type of the key `current`, so that it can become part of that key.
+fn check_same_type(
+    state: &State,
+    name: &str,
+    removed: RequestId,
+    current: RequestId,
+) -> Result<(), StoreError> {
+    let current = state.key(name).filter(|key| key.request_id == current);
+    let (current, removed) = current
+        .zip(state.removed_record(name, removed))
+        .ok_or(StoreError::NotFound)?;
+    match current.signing_type() == removed.key.signing_type() {
+        true => Ok(()),
+        false => Err(StoreError::Refused(
+            "the removed key has another type than the current key; restore it under another name with --as".to_owned(),
+        )),
     }
 }
 
@@ -290,6 +315,7 @@ fn describe_removed_key(
         id,
         created_at: deleted.key.created_at,
         attributes: state.attributes(name, id).cloned().unwrap_or_default(),
+        signing_type: deleted.key.signing_type(),
         deleted_at: deleted.deleted_at,
         hours,
         restorable_versions: match hours {

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use keswick_base::clock::Timestamp;
-use keswick_base::limits::KEY_VERSIONS_MAX;
 use keswick_base::name::KeyName;
 use keswick_base::secret::SecretBytes;
+use keswick_crypto::any_key::AnyVersion;
 use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_keystore::command::PurgePrecondition;
 use keswick_keystore::versions::{
@@ -29,6 +30,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::error::{CLUSTER_STORE, failed, propose_error, unavailable};
 use crate::keys::keystore::{KEY_KIND, RaftKeyStore, SEAL_ATTEMPTS_MAX};
+use crate::keys::signing::new_version;
 use crate::replica::Replica;
 use crate::root_key::seals::{RecordSealer, SealError};
 
@@ -82,6 +84,8 @@ pub(crate) fn open_version(
 struct NextVersion {
     key: RequestId,
     number: u32,
+    number_max: u32,
+    signing_type: Option<SigningKeyType>,
 }
 
 /// Converts a key's last-use time from hours since the Unix epoch to a timestamp.
@@ -182,7 +186,7 @@ impl<R: Replica> RaftKeyStore<R> {
         name: &str,
         value: &SecretBytes,
     ) -> Result<u32, StoreError> {
-        let NextVersion { key, number } = self.add_decrypt_only_version(name, value).await?;
+        let NextVersion { key, number, .. } = self.add_decrypt_only_version(name, value).await?;
         self.raft.until_applied_by_all().await;
         let request_id = request_id().map_err(propose_error)?;
         let name = name.to_owned();
@@ -213,6 +217,7 @@ impl<R: Replica> RaftKeyStore<R> {
             free => free,
         };
         let request_id = request_id().map_err(propose_error)?;
+        let (mut new_value, mut generated_for) = (value.clone(), None);
         for attempt in 0..ROTATION_ATTEMPTS_MAX {
             if attempt >= SEAL_ATTEMPTS_MAX && Instant::now() > deadline {
                 break;
@@ -220,12 +225,17 @@ impl<R: Replica> RaftKeyStore<R> {
             self.until_bootstrapped().await?;
             let next = self.load(|state| Ok(next(state, name)), |_| true).await?;
             let number = next.number;
-            if number > KEY_VERSIONS_MAX {
-                return Err(too_many_versions(CLUSTER_STORE));
+            if number > next.number_max {
+                return Err(too_many_versions(CLUSTER_STORE, next.number_max));
+            }
+            // Check the type in every attempt, because another key may have taken the name.
+            if next.signing_type != generated_for {
+                new_value = new_version(next.signing_type, value).await?;
+                generated_for = next.signing_type;
             }
             let sealed = self.raft.with_state(|state| {
                 require_level(state, KEY_VERSIONS_LEVEL)?;
-                let sealed = seal_version(&self.seals, state, name, number, value);
+                let sealed = seal_version(&self.seals, state, name, number, &new_value);
                 sealed.map_err(failed)
             });
             let op = Op::AddVersion {
@@ -253,7 +263,7 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Decrypts the first version of the key `name`. Returns `None` if its value is not a valid key.
+/// Decrypts the first version of the key `name`. Returns `None` if its value is not a valid encryption key.
 pub(crate) fn decode_first_version(
     seals: &RecordSealer,
     state: &State,
@@ -266,9 +276,14 @@ pub(crate) fn decode_first_version(
 }
 
 fn next(state: &State, name: &str) -> Option<NextVersion> {
-    let key = state.key(name)?.request_id;
+    let key = state.key(name)?;
     let number = state.next_version(name)?;
-    Some(NextVersion { key, number })
+    Some(NextVersion {
+        key: key.request_id,
+        number,
+        number_max: key.versions_max(),
+        signing_type: key.signing_type(),
+    })
 }
 
 /// Waits for the first level of a new cluster, catches up with the leader, and checks that the level is at least `level`.
@@ -435,7 +450,7 @@ pub(crate) fn erased_first_version(
     let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
     let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
     let invalid = |error: &dyn std::error::Error| SealError::InvalidKey(error.to_string());
-    let version = KeyVersion::decode(value.expose()).map_err(|error| invalid(&error))?;
+    let version = AnyVersion::decode(value.expose()).map_err(|error| invalid(&error))?;
     let erased = version
         .encode_without_key()
         .map_err(|error| invalid(&error))?;

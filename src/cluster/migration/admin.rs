@@ -33,8 +33,8 @@ pub enum MigrationError {
     NotShared(Vec<String>),
     /// These keys consist of more than a value, but an external keystore stores only one value per key.
     #[error(
-        "{} keys have been rotated or disabled, or have aliases or a deletion protection, and an external keystore can \
-         store only one version of each key: {}",
+        "{} keys have been rotated or disabled, have aliases or a deletion protection, or are signing keys, and an external \
+         keystore can store no signing keys and only one version of each key: {}",
         .0.len(), join_truncated(.0)
     )]
     Rotated(Vec<String>),

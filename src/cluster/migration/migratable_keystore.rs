@@ -143,6 +143,7 @@ impl<R: Replica> KeyStore for MigratableKeyStore<R> {
                 Change::Create(..)
                 | Change::Delete
                 | Change::CreateWith(..)
+                | Change::CreateSigning { .. }
                 | Change::Import(..)
                 | Change::Restore(Deleted::Key(_), _)
                 | Change::Purge(Deleted::Key(_), _) => {

@@ -81,6 +81,7 @@ fn errors_say_what_is_wrong() {
     }
     assert!(compared >= 8, "{compared} texts");
     let typed = |number| stored::SecretKey {
+        signing: None,
         vault: None,
         key: vec![0; 32],
         r#type: number,
@@ -195,6 +196,7 @@ fn errors_do_not_quote_keys() {
 fn a_key_without_hmac_key_is_read() {
     let message = stored::KeyVersion {
         key: Some(stored::SecretKey {
+            signing: None,
             vault: None,
             key: vec![7; 32],
             r#type: 1,

@@ -1,17 +1,22 @@
 //! Reads the backup of a transit key, which is unencrypted JSON in base64. No error quotes the backup.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use keswick_base::clock::Timestamp;
+use keswick_base::limits::SIGNING_KEY_VERSIONS_MAX;
 use keswick_base::secret::{Key256, SecretString};
 use keswick_base::text::base64;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use super::format::{Derivation, VaultCipher, VaultFormat};
+use crate::any_key::AnyVersion;
 use crate::cipher::SecretKey;
 use crate::hmac::{self, HmacKey};
 use crate::key_version::KeyVersion;
+use crate::signing::{Algorithm, SigningKeyType, SigningKeyVersion};
+use crate::vault::key_pairs::{self, Decimal, RsaKey};
 use crate::version_mark::FIRST_VERSION;
 
 /// Highest version number of an imported key. All versions must fit into one Raft log entry.
@@ -19,6 +24,9 @@ pub const IMPORTED_VERSIONS_MAX: u32 = 3000;
 
 /// Maximum number of JSON objects and arrays in a backup. It lists each version twice, and the rest is a generous margin.
 const BRACKETS_MAX: usize = 10 * IMPORTED_VERSIONS_MAX as usize;
+
+/// Maximum number of kept versions of an imported RSA or ML-DSA key. They must fit into one request and one Raft log entry.
+const LARGE_VERSIONS_MAX: u32 = 100;
 
 const NANOS_PER_HOUR: u64 = 3600 * 1_000_000_000;
 
@@ -31,9 +39,9 @@ pub enum BackupError {
     /// The version with this number is missing, has a wrong length, or differs between the two lists of the backup.
     #[error("the backup is damaged: version {0} is missing or invalid")]
     Version(u32),
-    /// The key has this type, which is not a supported cipher.
+    /// The key has this type, which is not supported.
     #[error(
-        "keys of the type {0} cannot be imported; supported are AES-GCM, ChaCha20 and XChaCha20"
+        "keys of the type {0} cannot be imported; supported are AES-GCM, ChaCha20, XChaCha20, ECDSA, Ed25519, RSA and ML-DSA"
     )]
     Type(String),
     /// The key has this unsupported property.
@@ -48,6 +56,56 @@ pub enum BackupError {
          would miss; to import it anyway, use --allow-convergent, or 'allow_convergent' in the API"
     )]
     Convergent,
+    /// A signing key has more versions than this limit.
+    #[error("a signing key of this type with more than {0} versions cannot be imported")]
+    TooManySigningVersions(u32),
+    /// The key is an RSA key, and the user has not accepted the consequence.
+    #[error(
+        "an RSA key only signs and verifies here, so data that was encrypted with it would stay unreadable; to import it \
+         anyway, use --allow-sign-only, or 'allow_sign_only' in the API"
+    )]
+    SignOnly,
+}
+
+/// The abilities that a key may lose in an import, because the user has accepted that.
+#[derive(Clone, Copy, Default)]
+pub struct AcceptedLosses {
+    /// Whether a convergent key may be imported, although its new ciphertexts are not convergent.
+    pub convergence: bool,
+    /// Whether an RSA key may be imported, although it no longer decrypts.
+    pub rsa_decryption: bool,
+}
+
+/// Checks the settings of a signing key, which Vault also shows without a backup. `kept` are its version numbers.
+///
+/// # Errors
+///
+/// [`BackupError`] if the key can't be imported.
+pub fn check_signing_key(
+    key_type: SigningKeyType,
+    is_derived: bool,
+    kept: RangeInclusive<u32>,
+    accepted: AcceptedLosses,
+) -> Result<(), BackupError> {
+    let is_large = matches!(
+        Algorithm::of(key_type),
+        Algorithm::Rsa(_) | Algorithm::MlDsa(..)
+    );
+    if is_derived {
+        Err(BackupError::Unsupported(
+            "that derives signing keys from a context",
+        ))
+    } else if *kept.end() > SIGNING_KEY_VERSIONS_MAX {
+        Err(BackupError::TooManySigningVersions(
+            SIGNING_KEY_VERSIONS_MAX,
+        ))
+    } else if is_large && kept.end().saturating_sub(*kept.start()) >= LARGE_VERSIONS_MAX {
+        Err(BackupError::TooManySigningVersions(LARGE_VERSIONS_MAX))
+    } else if key_type.is_rsa() && !accepted.rsa_decryption {
+        Err(BackupError::SignOnly)
+    } else {
+        Ok(())
+    }
 }
 
 /// The parts of a backup that an import needs.
@@ -96,20 +154,36 @@ struct Entry {
     key: Option<String>,
     hmac_key: Option<String>,
     time: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ec_d: Option<Decimal>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ec_x: Option<Decimal>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ec_y: Option<Decimal>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rsa_key: Option<RsaKey>,
 }
 
 /// The validated content of a backup.
 pub struct VaultKey {
-    /// The properties of all versions.
-    pub format: VaultFormat,
-    /// The versions that were not trimmed, by number. Never empty.
-    pub versions: BTreeMap<u32, KeyVersion>,
-    /// Number of the oldest version that may decrypt.
+    /// The versions that were not trimmed.
+    pub versions: VaultVersions,
+    /// The numbers of those versions. Never empty.
+    pub kept: RangeInclusive<u32>,
+    /// Number of the oldest version that may decrypt or verify.
     pub first_usable: u32,
     /// Hours between automatic rotations, or `None` if there are none.
     pub rotate_every: Option<u32>,
     /// Whether the key may be deleted.
     pub deletion_allowed: bool,
+}
+
+/// The versions in a backup, by number.
+pub enum VaultVersions {
+    /// The versions of an encryption key, and the properties that they share.
+    Encryption(VaultFormat, BTreeMap<u32, KeyVersion>),
+    /// The versions of a signing key.
+    Signing(BTreeMap<u32, SigningKeyVersion>),
 }
 
 impl VaultBackup {
@@ -144,8 +218,12 @@ impl VaultBackup {
     ///
     /// [`BackupError::Malformed`] if a field is unusually long.
     pub fn to_text(&self) -> Result<SecretString, BackupError> {
+        let version_bytes = self.policy.signing_type().map_or(256, |_| 6 << 10);
         // Use a buffer that can't grow, because growing would leave copies of the keys in memory.
-        let mut json = Zeroizing::new(vec![0; 1024 + 256 * self.archived_keys.keys.len()]);
+        let mut json = Zeroizing::new(vec![
+            0;
+            1024 + version_bytes * self.archived_keys.keys.len()
+        ]);
         let mut unused = json.as_mut_slice();
         serde_json::to_writer(&mut unused, self).map_err(|_| BackupError::Malformed)?;
         let unused = unused.len();
@@ -159,35 +237,57 @@ impl VaultBackup {
     /// # Errors
     ///
     /// [`BackupError`] if the key is damaged or not supported.
-    pub fn to_key(&self, allow_convergent: bool) -> Result<VaultKey, BackupError> {
-        let (settings, format) = (&self.policy, self.policy.format()?);
-        if settings.convergent_encryption && !allow_convergent {
-            return Err(BackupError::Convergent);
-        }
-        let oldest = settings.min_available_version.max(FIRST_VERSION);
-        let first_usable = settings.min_decryption_version.max(oldest);
-        if first_usable > format.last_version {
+    pub fn to_key(&self, accepted: AcceptedLosses) -> Result<VaultKey, BackupError> {
+        let settings = &self.policy;
+        let kept = settings.min_available_version.max(FIRST_VERSION)..=settings.latest_version;
+        let versions = if let Some(key_type) = settings.signing_type() {
+            settings.check()?;
+            check_signing_key(key_type, settings.derived, kept.clone(), accepted)?;
+            VaultVersions::Signing(
+                self.decode_all(kept.clone(), |entry| entry.decode_signing(key_type))?,
+            )
+        } else {
+            let format = settings.format()?;
+            settings.check()?;
+            if settings.convergent_encryption && !accepted.convergence {
+                return Err(BackupError::Convergent);
+            }
+            VaultVersions::Encryption(
+                format,
+                self.decode_all(kept.clone(), |entry| entry.decode(format))?,
+            )
+        };
+        let first_usable = settings.min_decryption_version.max(*kept.start());
+        if first_usable > settings.latest_version {
             return Err(BackupError::Version(first_usable));
         }
-        let versions = (oldest..=format.last_version).map(|number| {
+        let hours = u32::try_from(settings.auto_rotate_period / NANOS_PER_HOUR).unwrap_or(u32::MAX);
+        Ok(VaultKey {
+            versions,
+            kept,
+            first_usable,
+            rotate_every: (settings.auto_rotate_period > 0).then_some(hours.max(1)),
+            deletion_allowed: settings.deletion_allowed,
+        })
+    }
+
+    fn decode_all<V>(
+        &self,
+        numbers: RangeInclusive<u32>,
+        decode: impl Fn(&Entry) -> Option<V>,
+    ) -> Result<BTreeMap<u32, V>, BackupError> {
+        let versions = numbers.map(|number| {
             let entry = self
                 .index_of(number)
                 .and_then(|index| self.archived_keys.keys.get(index));
             Ok((
                 number,
                 entry
-                    .and_then(|entry| entry.decode(format))
+                    .and_then(&decode)
                     .ok_or(BackupError::Version(number))?,
             ))
         });
-        let hours = u32::try_from(settings.auto_rotate_period / NANOS_PER_HOUR).unwrap_or(u32::MAX);
-        Ok(VaultKey {
-            format,
-            versions: versions.collect::<Result<_, _>>()?,
-            first_usable,
-            rotate_every: (settings.auto_rotate_period > 0).then_some(hours.max(1)),
-            deletion_allowed: settings.deletion_allowed,
-        })
+        versions.collect()
     }
 
     /// Returns the index of a version in the archive, or `None` if the key can't have that version.
@@ -200,6 +300,25 @@ impl VaultBackup {
 }
 
 impl Settings {
+    /// Returns the type of a signing key, or `None` for any other key.
+    fn signing_type(&self) -> Option<SigningKeyType> {
+        Some(match self.kind {
+            1 => SigningKeyType::P256,
+            6 => SigningKeyType::P384,
+            7 => SigningKeyType::P521,
+            2 => SigningKeyType::Ed25519,
+            3 => SigningKeyType::Rsa2048,
+            9 => SigningKeyType::Rsa3072,
+            4 => SigningKeyType::Rsa4096,
+            // In Vault, the following numbers stand for other types.
+            _ if self.soft_deleted.is_none() => return None,
+            12 => SigningKeyType::MlDsa44,
+            13 => SigningKeyType::MlDsa65,
+            14 => SigningKeyType::MlDsa87,
+            _ => return None,
+        })
+    }
+
     fn format(&self) -> Result<VaultFormat, BackupError> {
         let unsupported = |name: &str| Err(BackupError::Type(name.to_owned()));
         let cipher = match self.kind {
@@ -209,9 +328,6 @@ impl Settings {
             8 => VaultCipher::Aes128,
             // In Vault, this number stands for an HMAC key.
             11 if self.soft_deleted.is_some() => VaultCipher::XChaCha20,
-            1 | 6 | 7 => return unsupported("ecdsa"),
-            2 => return unsupported("ed25519"),
-            3 | 4 | 9 => return unsupported("rsa"),
             number => return unsupported(&number.to_string()),
         };
         let derivation = match (self.derived, self.kdf) {
@@ -220,6 +336,15 @@ impl Settings {
             (true, 1) => Derivation::Hkdf,
             (true, _) => return Err(BackupError::Unsupported("with an unknown key derivation")),
         };
+        Ok(VaultFormat {
+            cipher,
+            derivation,
+            last_version: self.latest_version,
+        })
+    }
+
+    /// Rejects the settings that rule out an import for every type of key.
+    fn check(&self) -> Result<(), BackupError> {
         if self.soft_deleted == Some(true) {
             Err(BackupError::Unsupported("that is soft-deleted"))
         } else if !matches!(&*self.version_template, "" | "vault:v{{version}}:") {
@@ -231,16 +356,26 @@ impl Settings {
         } else if self.latest_version > IMPORTED_VERSIONS_MAX {
             Err(BackupError::TooManyVersions)
         } else {
-            Ok(VaultFormat {
-                cipher,
-                derivation,
-                last_version: self.latest_version,
-            })
+            Ok(())
         }
     }
 }
 
 impl Entry {
+    /// Decodes the version of a signing key. Returns `None` if a field is invalid.
+    fn decode_signing(&self, key_type: SigningKeyType) -> Option<SigningKeyVersion> {
+        let seed = Zeroizing::new(
+            base64::decode(self.key.as_deref().unwrap_or_default().as_bytes()).ok()?,
+        );
+        let key = key_pairs::private_key(
+            key_type,
+            &seed,
+            [&self.ec_d, &self.ec_x, &self.ec_y],
+            self.rsa_key.as_ref(),
+        )?;
+        SigningKeyVersion::new(key_type, &key, Timestamp::parse_rfc3339(&self.time)?)
+    }
+
     /// Decodes the version. Returns `None` if a field is invalid.
     fn decode(&self, format: VaultFormat) -> Option<KeyVersion> {
         let decode = |text: &String, length: usize| {
@@ -269,20 +404,43 @@ impl Entry {
 }
 
 impl VaultKey {
-    /// Returns version 1, or a placeholder if that version was trimmed. Returns `None` only for a key without versions.
+    /// Returns version `number`, or `None` if the backup doesn't have it.
+    pub fn version(&self, number: u32) -> Option<AnyVersion> {
+        match &self.versions {
+            VaultVersions::Encryption(_, all) => {
+                all.get(&number).cloned().map(AnyVersion::Encryption)
+            }
+            VaultVersions::Signing(all) => all.get(&number).cloned().map(AnyVersion::Signing),
+        }
+    }
+
+    /// Returns version 1 with `creator`, or a placeholder if that version was trimmed. Returns `None` only for a key without
+    /// versions.
     ///
     /// The placeholder is the same in every import, so that a merge of snapshots recognizes the key.
-    pub fn first_version(&self) -> Option<KeyVersion> {
-        let (number, oldest) = self.versions.first_key_value()?;
-        let derive = |purpose: &[u8]| hmac::sum_with(&oldest.key.bytes()[..], purpose);
-        Some(match *number {
-            FIRST_VERSION => oldest.clone(),
-            _ => KeyVersion {
-                key: SecretKey::from_vault(self.format, derive(b"kes trimmed key")),
-                hmac: Some(HmacKey::new(derive(b"kes trimmed hmac"))),
-                ..oldest.clone()
-            },
-        })
+    pub fn first_version(&self, creator: &str) -> Option<AnyVersion> {
+        let mut first = self.version(*self.kept.start())?;
+        let is_trimmed = !self.kept.contains(&FIRST_VERSION);
+        match &mut first {
+            AnyVersion::Encryption(version) => {
+                if is_trimmed {
+                    let derive = |purpose: &[u8]| hmac::sum_with(&version.key.bytes()[..], purpose);
+                    version.hmac = Some(HmacKey::new(derive(b"kes trimmed hmac")));
+                    version.key = SecretKey::from_vault(
+                        version.key.vault_format()?,
+                        derive(b"kes trimmed key"),
+                    );
+                }
+                version.created_by = creator.to_owned();
+            }
+            AnyVersion::Signing(version) => {
+                if is_trimmed {
+                    *version = version.without_private_key();
+                }
+                version.created_by = creator.to_owned();
+            }
+        }
+        Some(first)
     }
 }
 

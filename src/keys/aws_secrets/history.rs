@@ -97,7 +97,7 @@ impl Keys {
             return Ok(RecordEntry::Absent);
         };
         match self.load_for_server(name).await {
-            Ok(key) => Ok(Salts::parse(&key.key().first().created_by)
+            Ok(key) => Ok(Salts::parse(key.key().first().created_by)
                 .map_or(RecordEntry::OrdinaryKey, RecordEntry::Record)),
             Err(LoadError::NotFound) => Ok(RecordEntry::Absent),
             Err(LoadError::Corrupt(_)) => Ok(RecordEntry::Damaged),

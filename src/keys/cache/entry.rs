@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::version_mark::FIRST_VERSION;
-use keswick_crypto::versioned_key::VersionedKey;
 use keswick_keystore::versions::StoredKey;
 
 use super::handle::LoadError;
 
 /// A decrypted key and its cache metadata.
 pub struct CachedKey {
-    key: VersionedKey,
+    key: AnyKey,
     /// Generation of the keystore from which the key was loaded. It changes when the keystore is replaced.
     generation: u64,
     /// Whether the key was used since the last sweep.
@@ -33,7 +33,7 @@ struct VersionLastUses {
 const OPERATION_BITS: u32 = 8;
 
 impl VersionLastUses {
-    fn new(key: &VersionedKey) -> Self {
+    fn new(key: &AnyKey) -> Self {
         let later = key.highest_version().saturating_sub(FIRST_VERSION);
         Self {
             first: AtomicU32::new(0),
@@ -50,7 +50,7 @@ impl VersionLastUses {
 }
 
 impl CachedKey {
-    pub(super) fn new(key: VersionedKey, generation: u64) -> Self {
+    pub(super) fn new(key: AnyKey, generation: u64) -> Self {
         Self {
             marks: VersionLastUses::new(&key),
             key,
@@ -61,14 +61,14 @@ impl CachedKey {
 
     /// Decodes a key that is used once, and not put into the cache.
     pub(crate) fn uncached(stored: &StoredKey) -> Result<Arc<Self>, LoadError> {
-        match stored.decode() {
+        match stored.decode_any() {
             Ok(key) => Ok(Arc::new(Self::new(key, 0))),
             Err(error) => Err(LoadError::Corrupt(Arc::new(error))),
         }
     }
 
     /// Returns the decrypted key.
-    pub fn key(&self) -> &VersionedKey {
+    pub fn key(&self) -> &AnyKey {
         &self.key
     }
 

@@ -171,9 +171,9 @@ impl KeyCache {
     pub(crate) fn with_cached<R>(
         &self,
         name: KeyName<'_>,
-        f: impl FnOnce(&CachedKey) -> R,
+        f: impl FnOnce(&Arc<CachedKey>) -> R,
     ) -> Option<R> {
-        let result = self.shared.with_usable(name.as_str(), |entry| f(entry));
+        let result = self.shared.with_usable(name.as_str(), f);
         match result {
             Some(_) => self.shared.hits.increment(),
             None => self.shared.misses.increment(),
@@ -240,7 +240,11 @@ impl KeyCache {
             // Keep the cached key. Clients retry creations and deletions during a keystore outage, when the cache has
             // the only usable copy.
             (
-                Change::Create(..) | Change::CreateWith(..) | Change::Import(..) | Change::Delete,
+                Change::Create(..)
+                | Change::CreateWith(..)
+                | Change::CreateSigning { .. }
+                | Change::Import(..)
+                | Change::Delete,
                 Err(_),
             ) => false,
             // The cache holds no attributes.

@@ -151,7 +151,7 @@ mod tests {
     fn entry(generation: u64) -> Arc<CachedKey> {
         let key = KeyVersion::generate(Cipher::Aes256, Timestamp::ZERO, "");
         Arc::new(CachedKey::new(
-            key.expect("random bytes").into(),
+            keswick_crypto::any_key::AnyKey::Encryption(key.expect("random bytes").into()),
             generation,
         ))
     }

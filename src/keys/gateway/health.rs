@@ -36,9 +36,10 @@ impl StoreCall {
     /// Returns the call type for `change`, and the verb that names its tracing span.
     pub fn of(change: &Change) -> (Self, &'static str) {
         match change {
-            Change::Create(..) | Change::CreateWith(..) | Change::Import(..) => {
-                (Self::Create, "create")
-            }
+            Change::Create(..)
+            | Change::CreateWith(..)
+            | Change::CreateSigning { .. }
+            | Change::Import(..) => (Self::Create, "create"),
             Change::Rotate(_) => (Self::Rotate, "rotate"),
             Change::Delete | Change::DeleteRestorably => (Self::Delete, "delete"),
             Change::Restore(Deleted::Key(_), _) => (Self::Change, "restore"),

@@ -2,12 +2,15 @@
 
 use http::Method;
 use http::header::{CONTENT_TYPE, HeaderName};
+use keswick_base::limits::KEY_DESCRIPTION_BYTES_MAX;
 use keswick_base::secret::SecretBytes;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_http_client::{RemoteError, RemoteResponse, Request};
+use keswick_wire::go_json::to_go_json;
 use keswick_wire::key::{self, DeletedKeyList, KeyDescription};
 use keswick_wire::request;
 use keswick_wire::response::{self, DataKey};
+use keswick_wire::signing::{self, SignResponse, SignatureRequest};
 use keswick_wire::transit::{HMAC_VERSION_HEADER, TransitQuery};
 use zeroize::Zeroizing;
 
@@ -42,7 +45,7 @@ impl KesStore {
         if with_versions {
             path.push_str(key::WITH_VERSIONS);
         }
-        let request = Request::new(Method::GET, path);
+        let request = Request::new(Method::GET, path).response_bytes_max(KEY_DESCRIPTION_BYTES_MAX);
         let answer = self.send_expecting_ok(request, "describe a key").await?;
         parse_response(&answer, key::parse_key_description)
     }
@@ -129,6 +132,36 @@ impl KesStore {
             true => Err(incomplete_response_error()),
             false => Ok(ciphertext),
         }
+    }
+
+    /// Signs with the key `name`.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if the request fails or is rejected.
+    pub async fn sign(
+        &self,
+        name: &str,
+        body: &SignatureRequest,
+    ) -> Result<SignResponse, StoreError> {
+        let request = json(Method::PUT, "sign", name, to_go_json(body))?;
+        parse_response(
+            &self.send_if_supported(request.read_only(), "sign").await?,
+            signing::parse_sign_response,
+        )
+    }
+
+    /// Returns whether the signature in `body` is valid for the key `name`.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if the request fails or is rejected.
+    pub async fn verify(&self, name: &str, body: &SignatureRequest) -> Result<bool, StoreError> {
+        let request = json(Method::PUT, "verify", name, to_go_json(body))?;
+        let response = self
+            .send_if_supported(request.read_only(), "verify a signature")
+            .await?;
+        Ok(parse_response(&response, signing::parse_verify_response)?.valid)
     }
 
     /// Fetches one page of removed keys from the given API path.

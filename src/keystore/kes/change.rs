@@ -50,6 +50,9 @@ impl KesStore {
             Change::Create(_, KeyOrigin::Copied) => {
                 return Err(no_key_material_error("does not import stored keys"));
             }
+            Change::CreateSigning { .. } => {
+                return Err(crate::signing::creation_unsupported(STORE));
+            }
             Change::Import(..) => return Err(import_unsupported(STORE)),
             Change::Rotate(_) => {
                 let request = Request::new(Method::POST, path("rotate", name));

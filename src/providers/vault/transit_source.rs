@@ -53,6 +53,11 @@ pub struct TransitKeyInfo {
     pub soft_deleted: bool,
     /// Whether the key may be deleted.
     pub deletion_allowed: bool,
+    /// Whether the key derives other keys from a context.
+    pub derived: bool,
+    supports_signing: bool,
+    /// The usable versions, by number.
+    keys: Value,
     min_decryption_version: u32,
     /// Number of the oldest version that the engine keeps, or 0 if the key was never trimmed.
     min_available_version: u32,
@@ -61,6 +66,25 @@ pub struct TransitKeyInfo {
 }
 
 impl TransitKeyInfo {
+    /// Returns the numbers of the versions that the engine keeps.
+    pub fn kept_versions(&self) -> std::ops::RangeInclusive<u32> {
+        self.min_available_version.max(1)..=self.latest_version
+    }
+
+    /// Returns the public key of a version, or `None` if the engine doesn't show one.
+    pub fn public_key(&self, version: u32) -> Option<&str> {
+        self.keys[version.to_string()]["public_key"].as_str()
+    }
+
+    /// Returns the operations with which a copy of the key is tested. A signing key is compared by its public keys instead.
+    fn test_operations(&self) -> &'static [&'static str] {
+        match self.min_encryption_version > self.min_decryption_version {
+            _ if self.supports_signing => &[],
+            true => &["encrypt", "decrypt"],
+            false => &["encrypt"],
+        }
+    }
+
     /// Returns whether the engine keeps versions with which it no longer decrypts.
     pub fn has_retired_versions(&self) -> bool {
         self.min_decryption_version > self.min_available_version.max(1)
@@ -125,12 +149,10 @@ impl TransitSource {
         let mount = self.engine.trim_start_matches("/v1/");
         let mut needed = BTreeMap::from([
             (format!("{mount}/backup/{name}"), "read"),
-            (format!("{mount}/encrypt/{name}"), "update"),
             (format!("{mount}/keys/{name}/config"), "update"),
         ]);
-        let needs_decrypt = info.min_encryption_version > info.min_decryption_version;
-        if needs_decrypt {
-            needed.insert(format!("{mount}/decrypt/{name}"), "update");
+        for operation in info.test_operations() {
+            needed.insert(format!("{mount}/{operation}/{name}"), "update");
         }
         let request = Request::new(Method::POST, "/v1/sys/capabilities-self")
             .json(&json!({"paths": Vec::from_iter(needed.keys())}))?;
@@ -138,7 +160,7 @@ impl TransitSource {
             match self.send(request, "look up the token's capabilities").await {
                 // The token lacks the default policy.
                 Err(RemoteError::Refused { status: 403, .. }) => {
-                    return self.try_rights(name, needs_decrypt).await;
+                    return self.try_rights(name, info).await;
                 }
                 response => data(&response?)?,
             };
@@ -155,7 +177,7 @@ impl TransitSource {
     }
 
     /// Sends the requests of a copy in a form that the source rejects as invalid only if the token has the right.
-    async fn try_rights(&self, name: &str, needs_decrypt: bool) -> Result<(), RemoteError> {
+    async fn try_rights(&self, name: &str, info: &TransitKeyInfo) -> Result<(), RemoteError> {
         let is_allowed = |result| match result {
             Err(RemoteError::Refused {
                 status: 400 | 500, ..
@@ -163,10 +185,7 @@ impl TransitSource {
             result => result,
         };
         is_allowed(self.backup(name).await.map(drop))?;
-        for operation in ["encrypt"]
-            .into_iter()
-            .chain(needs_decrypt.then_some("decrypt"))
-        {
+        for operation in info.test_operations() {
             is_allowed(
                 self.put(&[operation, name], &json!({}), operation)
                     .await

@@ -111,6 +111,7 @@ impl WholeKey {
         } = self;
         let is_added = |key: &RemovedKey| key.stage.added_to() == Some(record.request_id);
         versions.is_empty()
+            && record.signing_type().is_none()
             && !is_disabled
             && !removed.iter().any(is_added)
             && attributes
@@ -184,6 +185,11 @@ impl State {
     pub fn multi_value_key_names(&self) -> BTreeSet<&str> {
         let mut names = self.names_with_several_records();
         names.retain(|name| !self.named_keys(name).fits_one_value());
+        let signing = self
+            .keys
+            .iter()
+            .filter(|(_, key)| key.signing_type().is_some());
+        names.extend(signing.map(|(name, _)| name.as_str()));
         names
     }
 

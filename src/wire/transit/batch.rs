@@ -60,7 +60,9 @@ pub enum BatchResult {
     Plaintext(SecretBytes),
     /// An HMAC with its prefix.
     Hmac(SecretString),
-    /// Whether an HMAC is correct.
+    /// A key version, and a signature of that version with its prefix.
+    Signature(u32, String),
+    /// Whether an HMAC or a signature is correct.
     Valid(bool),
     /// The error message for an invalid item.
     Error(String),
@@ -76,7 +78,9 @@ impl BatchResult {
             Self::Plaintext(plaintext) => plaintext.expose().len(),
             Self::Hmac(text) => text.expose().len(),
             Self::Valid(_) => 0,
-            Self::Error(text) | Self::DecryptionError(text) => text.len(),
+            Self::Signature(_, text) | Self::Error(text) | Self::DecryptionError(text) => {
+                text.len()
+            }
         }
     }
 }
@@ -88,7 +92,9 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
         let value = match result {
             BatchResult::Ciphertext(_, ciphertext) => encoded_length(ciphertext),
             BatchResult::Plaintext(plaintext) => encoded_length(plaintext.expose()),
-            BatchResult::Hmac(_) | BatchResult::Valid(_) => result.bytes(),
+            BatchResult::Hmac(_) | BatchResult::Signature(..) | BatchResult::Valid(_) => {
+                result.bytes()
+            }
             BatchResult::Error(error) | BatchResult::DecryptionError(error) => quote(error).len(),
         };
         RESULT_BYTES + value + quote(reference).len()
@@ -114,6 +120,9 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
                 }
                 BatchResult::Hmac(hmac) => {
                     let _ = write!(text, r#""hmac":"{}""#, hmac.expose());
+                }
+                BatchResult::Signature(version, signature) => {
+                    let _ = write!(text, r#""key_version":{version},"signature":"{signature}""#);
                 }
                 BatchResult::Valid(is_valid) => {
                     let _ = write!(text, r#""valid":{is_valid}"#);

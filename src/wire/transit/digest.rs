@@ -19,10 +19,7 @@ const HMAC_FAULTS: [&str; 4] = [
 
 /// Fields that would change the result, and that this server can't honour, with their error messages.
 const UNSUPPORTED_FIELDS: [(&str, &str); 3] = [
-    (
-        "signature",
-        "signatures are not supported; only an HMAC can be verified",
-    ),
+    ("signature", "provide one of 'signature' or 'hmac'"),
     (
         "context",
         "context is not supported here; add it to the input",
@@ -119,7 +116,7 @@ fn read_item_field<'de, A: MapAccess<'de>>(
 }
 
 /// Reads the name of an algorithm or format, and shortens it, because an error message repeats it. `None` stands for `null`.
-fn short_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
+pub(super) fn short_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
     const BYTES_MAX: usize = 64;
     let text = object::nullable_text(map)?;
     Ok(text

@@ -34,6 +34,9 @@ pub const IMPORT_BACKUP_QUERY: &str = "vault=import";
 /// Query of `/v1/key/import/` for a [`BackupRequest`] that only compares the backup with the existing key.
 pub const COMPARE_BACKUP_QUERY: &str = "vault=compare";
 
+/// Like [`COMPARE_BACKUP_QUERY`], for a signing key. Older servers reject it, because they could not import the key.
+pub const COMPARE_SIGNING_BACKUP_QUERY: &str = "vault=compare-signing";
+
 /// Request body with the backup of a transit key.
 #[derive(Default)]
 pub struct BackupRequest {
@@ -41,6 +44,8 @@ pub struct BackupRequest {
     pub backup: Option<SecretString>,
     /// Whether a key with convergent encryption may be imported.
     pub allow_convergent: bool,
+    /// Whether an RSA key may be imported, although it won't decrypt.
+    pub allow_sign_only: bool,
     /// Whether the source protects the key from deletion. Used only in a comparison without a backup.
     pub is_protected: bool,
     /// Whether the source has versions that it no longer decrypts with. Used only in a comparison without a backup.
@@ -59,7 +64,10 @@ impl BackupRequest {
 
     /// Encodes the request body. The caller must wipe it.
     pub fn encode(&self) -> Vec<u8> {
-        let start = format!(r#"{{"allow_convergent":{}"#, self.allow_convergent);
+        let start = format!(
+            r#"{{"allow_convergent":{},"allow_sign_only":{}"#,
+            self.allow_convergent, self.allow_sign_only
+        );
         match &self.backup {
             Some(backup) => [&start, r#","backup":""#, backup.expose(), r#""}"#]
                 .concat()
@@ -79,6 +87,8 @@ impl<'de> Members<'de> for BackupRequest {
             self.backup = Some(SecretString::new(object::text(map)?));
         } else if is_field(name, "allow_convergent") {
             self.allow_convergent = weak::boolean(&map.next_value()?) == Some(true);
+        } else if is_field(name, "allow_sign_only") {
+            self.allow_sign_only = weak::boolean(&map.next_value()?) == Some(true);
         } else if is_field(name, "protected") {
             self.is_protected = weak::boolean(&map.next_value()?) == Some(true);
         } else if is_field(name, "retired_versions") {

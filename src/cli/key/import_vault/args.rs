@@ -24,6 +24,9 @@ pub(crate) struct ImportVaultArgs {
     /// Also copy convergent keys, although their new ciphertexts will not be convergent
     #[arg(long)]
     pub(super) allow_convergent: bool,
+    /// Also copy RSA keys, although they will only sign and verify, and no longer decrypt
+    #[arg(long)]
+    pub(super) allow_sign_only: bool,
     /// Show what would be copied and what cannot, without changing any key
     #[arg(long)]
     pub(super) dry_run: bool,

@@ -1,9 +1,11 @@
-//! Copies one key from a transit engine, and proves that the copy decrypts.
+//! Copies one key from a transit engine, and proves that the copy decrypts, or has the same public keys.
 
 use keswick_base::name::is_valid_key_name;
 use keswick_client::{Client, ClientError};
+use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::vault::{
-    BackupError, IMPORTED_VERSIONS_MAX, VaultBackup, VaultCipher, VaultKey,
+    AcceptedLosses, BackupError, IMPORTED_VERSIONS_MAX, VaultBackup, VaultCipher, VaultKey,
+    VaultVersions, check_signing_key,
 };
 use keswick_http_client::RemoteError;
 use keswick_providers::vault::{TransitKeyInfo, TransitSource};
@@ -58,9 +60,47 @@ pub(super) struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Copies the key `name`, or compares it with its earlier copy. Returns the result for the report.
-    pub(super) async fn copy(&self, name: &str) -> Result<&'static str, CopyError> {
+    /// Copies the key `name`, or compares it with its earlier copy. Returns the result for the report, and what the key
+    /// can do only at the source.
+    pub(super) async fn copy(&self, name: &str) -> Result<(&'static str, &'static str), CopyError> {
         let info = self.check_settings(name).await?;
+        let losses = match SigningKeyType::parse(&info.kind) {
+            Some(key_type) if key_type.is_rsa() => {
+                "it only signs and verifies here; its ciphertexts and HMACs do not move"
+            }
+            Some(_) => "it only signs and verifies here; its HMACs do not move",
+            None => "",
+        };
+        Ok((self.copy_checked(name, info).await?, losses))
+    }
+
+    fn accepted_losses(&self) -> AcceptedLosses {
+        AcceptedLosses {
+            convergence: self.args.allow_convergent,
+            rsa_decryption: self.args.allow_sign_only,
+        }
+    }
+
+    async fn copy_checked(
+        &self,
+        name: &str,
+        info: TransitKeyInfo,
+    ) -> Result<&'static str, CopyError> {
+        let signs = SigningKeyType::parse(&info.kind).is_some();
+        let is_copied = async |request: &BackupRequest| match self
+            .cluster
+            .compare_backup(name, request, signs)
+            .await
+        {
+            // Such a server may still import the encryption keys.
+            Err(error) if signs && matches!(error.status(), Some(406 | 501)) => {
+                Err(CopyError::Key(match error.status() {
+                    Some(406) => "the server is too old to import signing keys".to_owned(),
+                    _ => format!("cluster: {error}"),
+                }))
+            }
+            compared => Ok(compared?),
+        };
         if !info.allows_backup() {
             // Look for obstacles in the cluster before the step that can't be undone. An earlier copy would have left the key
             // exportable, so an imported key with this name is another key.
@@ -69,7 +109,7 @@ impl Copier<'_> {
                 has_retired_versions: info.has_retired_versions(),
                 ..BackupRequest::default()
             };
-            if self.cluster.compare_backup(name, &settings).await? {
+            if is_copied(&settings).await? {
                 return Err(CopyError::Key(
                     "cluster: another imported key has this name".to_owned(),
                 ));
@@ -86,13 +126,15 @@ impl Copier<'_> {
             self.source.allow_backup(name).await?;
         }
         let backup = VaultBackup::parse(self.source.backup(name).await?.expose())?;
-        let key = backup.to_key(self.args.allow_convergent)?;
+        let key = backup.to_key(self.accepted_losses())?;
+        check_public_keys(&key, &info)?;
         let request = BackupRequest {
             backup: Some(backup.to_text()?),
             allow_convergent: self.args.allow_convergent,
+            allow_sign_only: self.args.allow_sign_only,
             ..BackupRequest::default()
         };
-        let exists = self.cluster.compare_backup(name, &request).await?;
+        let exists = is_copied(&request).await?;
         if self.args.dry_run {
             return Ok(if exists {
                 "already copied"
@@ -104,11 +146,14 @@ impl Copier<'_> {
         if !exists {
             match self.cluster.import_backup(name, &request).await {
                 // A retry of this request, or an interrupted run, may have created the key in the meantime.
-                Err(error)
-                    if error.is_api(400, KEY_EXISTS)
-                        && self.cluster.compare_backup(name, &request).await? => {}
+                Err(error) if error.is_api(400, KEY_EXISTS) && is_copied(&request).await? => {}
                 imported => imported?,
             }
+        }
+        if signs && !is_copied(&request).await? {
+            return Err(CopyError::Key(
+                "the key was removed from the cluster during the copy".to_owned(),
+            ));
         }
         for (version, ciphertext) in ciphertexts {
             let problem = match self
@@ -136,12 +181,20 @@ impl Copier<'_> {
             ));
         }
         let info = self.source.info(name).await?;
-        if !VaultCipher::ALL
+        if let Some(key_type) = SigningKeyType::parse(&info.kind) {
+            check_signing_key(
+                key_type,
+                info.derived,
+                info.kept_versions(),
+                self.accepted_losses(),
+            )?;
+        } else if !VaultCipher::ALL
             .iter()
             .any(|cipher| cipher.as_str() == info.kind)
         {
-            Err(BackupError::Type(info.kind).into())
-        } else if info.soft_deleted {
+            return Err(BackupError::Type(info.kind).into());
+        }
+        if info.soft_deleted {
             Err(BackupError::Unsupported("that is soft-deleted").into())
         } else if info.latest_version > IMPORTED_VERSIONS_MAX {
             Err(BackupError::TooManyVersions.into())
@@ -165,7 +218,10 @@ impl Copier<'_> {
         info: &TransitKeyInfo,
     ) -> Result<Vec<(u32, Vec<u8>)>, CopyError> {
         let mut ciphertexts = Vec::new();
-        for (&number, version) in key.versions.range(key.first_usable..) {
+        let VaultVersions::Encryption(format, versions) = &key.versions else {
+            return Ok(ciphertexts);
+        };
+        for (&number, version) in versions.range(key.first_usable..) {
             if number >= info.min_encryption_version {
                 ciphertexts.push((
                     number,
@@ -177,8 +233,7 @@ impl Copier<'_> {
             }
             // The source refuses to encrypt with this version.
             let ciphertext =
-                key.format
-                    .seal_test_message(version.key.bytes(), TEST_MESSAGE, TEST_MESSAGE);
+                format.seal_test_message(version.key.bytes(), TEST_MESSAGE, TEST_MESSAGE);
             let ciphertext = ciphertext
                 .ok_or_else(|| CopyError::Key("failed to encrypt a test message".to_owned()))?;
             self.source
@@ -188,4 +243,20 @@ impl Copier<'_> {
         }
         Ok(ciphertexts)
     }
+}
+
+/// Checks that the private keys in the backup of a signing key have the public keys that the source shows to its clients.
+fn check_public_keys(key: &VaultKey, info: &TransitKeyInfo) -> Result<(), CopyError> {
+    let VaultVersions::Signing(versions) = &key.versions else {
+        return Ok(());
+    };
+    for (&number, version) in versions.range(key.first_usable..) {
+        if info.public_key(number).map(str::trim) != Some(version.public_key.to_vault_text().trim())
+        {
+            return Err(CopyError::Key(format!(
+                "source: version {number} of the backup does not have the public key that the source shows"
+            )));
+        }
+    }
+    Ok(())
 }

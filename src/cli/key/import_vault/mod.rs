@@ -69,7 +69,7 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
     let (output, mut counts) = (Output::detect(), BTreeMap::<_, usize>::new());
     while let Some((index, (name, copied))) = copies.next().await {
         let (result, reason) = match copied {
-            Ok(result) => (result, String::new()),
+            Ok((result, losses)) => (result, losses.to_owned()),
             Err(CopyError::Key(reason)) => (FAILED, reason),
             Err(CopyError::Server(reason)) => {
                 return Err(Failure::Refused(format!(

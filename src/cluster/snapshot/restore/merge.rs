@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keswick_access::audit::{OwnChange, OwnChangeRecorder};
+use keswick_base::limits::BATCH_BYTES_MAX;
 use keswick_raft::{ClusterError, ProposeError, request_id};
 use keswick_state_machine::{Outcome, Proposal, Rejection, RestoreId, State};
 
@@ -197,7 +198,13 @@ impl RestoreCoordinator {
             }
             steps.extend(plan.steps.into_iter().map(|step| (name, step)));
         }
-        for steps in steps.chunks(RESEAL_BATCH) {
+        // A step with a signing key can have 40 KB, and all steps of a chunk share one log entry.
+        let largest = steps
+            .iter()
+            .map(|(_, step)| step.op.size_hint())
+            .max()
+            .unwrap_or(1);
+        for steps in steps.chunks((BATCH_BYTES_MAX / largest).clamp(1, RESEAL_BATCH)) {
             let proposals = steps.iter().map(|(_, step)| {
                 Ok(Proposal {
                     request_id: step.request_id.map_or_else(request_id, Ok)?,

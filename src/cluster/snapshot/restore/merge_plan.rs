@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::KEY_REMOVED_MAX;
 use keswick_base::secret::SecretBytes;
-use keswick_crypto::key_version::KeyVersion;
+use keswick_crypto::any_key::AnyVersion;
 use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_state_machine::level::{KEY_MERGES_LEVEL, REMOVED_KEY_RULES_LEVEL};
 use keswick_state_machine::{
@@ -551,10 +551,13 @@ impl Planner<'_> {
     fn has_same_first_version(&self, key: &WholeKey, own: &WholeKey) -> Result<bool, SealError> {
         let first = self.first_value(self.snapshot, key)?;
         let own_first = self.first_value(self.cluster, own)?;
-        // Erasing the first version replaces its secret with a random one, but keeps its HMAC key. Two imports of one
+        // Erasing the first version replaces its secret but keeps its HMAC key or public key. Two imports of one
         // key from Vault can differ in their creator.
         Ok(first == own_first
-            || ((is_first_erased(key) || is_first_erased(own) || key.record.is_imported())
+            || ((is_first_erased(key)
+                || is_first_erased(own)
+                || key.record.is_imported()
+                || key.record.signing_type().is_some())
                 && (key.id() == own.id() || has_same_origin(&first, &own_first))))
     }
 
@@ -628,13 +631,11 @@ fn is_first_erased(key: &WholeKey) -> bool {
     first.is_some_and(|first| first.stage == VersionStage::Erased)
 }
 
-/// Returns whether two first versions have the same HMAC key and, if they are from Vault, the same imported versions.
+/// Returns whether two first versions are valid, and belong to the same key.
 fn has_same_origin(value: &SecretBytes, other: &SecretBytes) -> bool {
-    let decode = |value: &SecretBytes| KeyVersion::decode(value.expose()).ok();
+    let decode = |value: &SecretBytes| AnyVersion::decode(value.expose()).ok();
     let versions = decode(value).zip(decode(other));
-    versions.is_some_and(|(one, other)| {
-        one.has_same_hmac_key(&other) && one.key.vault_format() == other.key.vault_format()
-    })
+    versions.is_some_and(|(one, other)| one.has_same_origin(&other))
 }
 
 #[cfg(test)]

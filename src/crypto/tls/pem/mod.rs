@@ -211,6 +211,11 @@ pub fn encode_certificate(der: &[u8]) -> String {
     block::encode(CERTIFICATE, "", der)
 }
 
+/// Encodes a SubjectPublicKeyInfo as PEM.
+pub fn encode_public_key(der: &[u8]) -> String {
+    block::encode("PUBLIC KEY", "", der)
+}
+
 /// Encodes a PKCS#8 private key as PEM.
 pub fn encode_private_key(pkcs8: &[u8]) -> SecretString {
     SecretString::new(block::encode(PRIVATE_KEY, "", pkcs8))

@@ -133,7 +133,7 @@ impl KeyCache {
     ) -> LoadResult {
         let generation = current.generation();
         let stored = self.shared.gateway.get_from(current, name, wanted);
-        match stored.await?.decode() {
+        match stored.await?.decode_any() {
             Ok(key) => Ok(Arc::new(CachedKey::new(key, generation))),
             Err(error) => Err(LoadError::Corrupt(Arc::new(error))),
         }

@@ -73,7 +73,7 @@ async fn a_loaded_key_is_a_hit() {
     assert!(!is_cached(&cache, "key"));
     let key = cache.load(name("key")).await.expect("a key");
     assert_eq!(key.key().first().created_by, "me");
-    let creator = cache.with_cached(name("key"), |key| key.key().first().created_by.clone());
+    let creator = cache.with_cached(name("key"), |key| key.key().first().created_by.to_owned());
     assert_eq!(creator.as_deref(), Some("me"));
     cache.load(name("key")).await.expect("a key");
     assert_eq!(store.calls(Operation::Get), 1);
@@ -281,7 +281,7 @@ async fn no_request_joins_a_load_that_began_before_a_change() {
     assert!(matches!(gone, Err(LoadError::NotFound)));
     let again = again.await.expect("no panic").expect("a key");
     assert_eq!(again.key().first().created_by, "you");
-    let cached = cache.with_cached(name("key"), |key| key.key().first().created_by.clone());
+    let cached = cache.with_cached(name("key"), |key| key.key().first().created_by.to_owned());
     assert_eq!(cached.as_deref(), Some("you"), "only the last one is kept");
     assert_eq!(cache.lock_loads().in_progress(), 0);
 }
@@ -430,7 +430,7 @@ async fn the_new_version_is_used_immediately_after_a_rotation() {
     );
     assert!(!is_cached(&cache, "key"));
     let key = cache.load(name("key")).await.expect("a key");
-    assert_eq!(key.key().active_version(), 2);
+    assert_eq!(key.key().highest_version(), 2);
 }
 
 /// A ciphertext that names a later version must not cause repeated keystore calls.

@@ -1,6 +1,7 @@
 //! Tests of merge plans. They apply the plans directly to states, without a running cluster.
 
 use keswick_crypto::aws_secret_record::{Salts, name_of};
+use keswick_crypto::key_version::KeyVersion;
 use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
 use keswick_state_machine::{
     Command, KeyRecord, Level, Outcome, Proposal, Rejection, SealedVersion, SettingChange,

@@ -1,0 +1,84 @@
+//! Chooses the permission for a request to `verify`. Its body has either an HMAC or a signature, and each needs its own right.
+//!
+//! The body is therefore read before the request is authorized. A large body is kept only for a client with one of the rights.
+
+use keswick_access::Peer;
+use keswick_base::limits::INLINE_BODY_BYTES_MAX;
+use keswick_keys::{Operation, offload_if_large};
+use keswick_wire::transit::{VerifiedFields, parse_verified_fields};
+
+use super::error::no_route;
+use super::route::{PathArguments, TransitOperation, TransitRoute, transit_route};
+use crate::context::Api;
+use crate::limits::TRANSIT_BODY_BYTES_MAX;
+use crate::message::incoming::{Body, BodyReceiver, ReceivedBody, RequestHead};
+use crate::message::reply::Reply;
+use crate::request::dispatch::{body_timeout, dispatch};
+use crate::request::routed_request::RoutedRequest;
+use crate::route::index_of;
+
+/// Responds to a request to `verify`. `hmac` is its route in case that the body has no signature.
+pub(super) async fn respond(
+    api: &Api,
+    hmac: TransitRoute<'_>,
+    arguments: PathArguments,
+    head: &RequestHead<'_>,
+    peer: &Peer,
+    receiver: &mut impl BodyReceiver,
+) -> Reply {
+    let name = hmac
+        .path
+        .strip_prefix(Operation::Hmac.path())
+        .unwrap_or_default();
+    let signature = transit_route(TransitOperation::VerifySignature(arguments), name);
+    let Some((hmac_index, signature_index)) =
+        index_of(hmac.operation).zip(index_of(signature.operation))
+    else {
+        return no_route(head.path);
+    };
+    let allows = |route: &TransitRoute<'_>| {
+        peer.identity
+            .as_ref()
+            .is_ok_and(|client| api.authorizer.authorize(client, &route.path).is_ok())
+    };
+    let declared = usize::try_from(head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+    let keeps_body = match &peer.identity {
+        Err(_) => false,
+        Ok(_) if declared <= INLINE_BODY_BYTES_MAX || allows(&hmac) || allows(&signature) => true,
+        // This node may not have applied a new right yet.
+        Ok(client) => api.guard().still_allows(client, &signature.path).await,
+    };
+    if !keeps_body {
+        let mut request = RoutedRequest::new(api, head, peer, hmac_index, hmac.path);
+        return dispatch(api, hmac.call, &mut request, receiver).await;
+    }
+    let timeout = body_timeout(api.routes.load().settings(hmac_index).timeout);
+    let (body, fields) = match receiver
+        .receive(declared.min(TRANSIT_BODY_BYTES_MAX), timeout)
+        .await
+    {
+        Body::Complete(bytes) => {
+            let (length, parse) = (bytes.len(), move || {
+                (Body::Complete(bytes.clone()), parse_verified_fields(&bytes))
+            });
+            offload_if_large(length, parse)
+                .await
+                .unwrap_or((Body::Overloaded, VerifiedFields::default()))
+        }
+        body => (body, VerifiedFields::default()),
+    };
+    // A body without either field is invalid. Report that instead of a missing right.
+    let (index, route) =
+        match fields.has_signature || (!fields.has_hmac && !allows(&hmac) && allows(&signature)) {
+            true => (signature_index, signature),
+            false => (hmac_index, hmac),
+        };
+    let mut request = RoutedRequest::new(api, head, peer, index, route.path);
+    dispatch(
+        api,
+        route.call,
+        &mut request,
+        &mut ReceivedBody { body, receiver },
+    )
+    .await
+}

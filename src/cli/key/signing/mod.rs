@@ -1,0 +1,278 @@
+//! The `kes key` subcommands for signing keys: `sign`, `verify` and `public`.
+
+pub(super) mod args;
+
+use std::io::{BufReader, Cursor, Read};
+use std::path::Path;
+
+use keswick_base::os::input_file;
+use keswick_base::text::{base64, decoding};
+use keswick_client::Client;
+use keswick_crypto::hash::HashAlgorithm;
+use keswick_crypto::signing::SigningKeyType;
+use keswick_crypto::tls::pem;
+use keswick_wire::signing::{SignatureRequest, VersionPublicKey, parse_sign_response};
+use keswick_wire::transit::parse_signature;
+use serde_json::json;
+
+use self::args::{KeyPublicArgs, KeySignArgs, KeyVerifyArgs, SignatureArgs};
+use super::encryption::message;
+use crate::args::positional::Arguments;
+use crate::failure::{Failure, OrFailure};
+use crate::terminal::output::{Output, print_note, quote};
+use crate::{connect, files};
+
+/// Longest message for the key types that need all of it. In base64, it fits into a request together with a signature.
+const MESSAGE_BYTES_MAX: usize = 700 << 10;
+
+pub(super) async fn sign(KeySignArgs { out, common: args }: &KeySignArgs) -> Result<(), Failure> {
+    let (name, input) = open_input("kes key sign", args)?;
+    let context = format!("failed to sign with {}: ", quote(name));
+    let client = connect::connect(&args.call.keys.connection)?.client;
+    let (key_type, _) = describe(&client, name, &context).await?;
+    let request = build_request(args, key_type, input, None)?;
+    let signed = client.sign(name, &request).await.or_failure(&context)?;
+    match out {
+        Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(&signed.signature),
+        Some(path) => Ok(files::write_public(path, &signed.signature)?),
+        None => Output::detect().print_json(&signed, false),
+    }
+}
+
+pub(super) async fn verify(
+    KeyVerifyArgs {
+        signature,
+        common: args,
+    }: &KeyVerifyArgs,
+) -> Result<(), Failure> {
+    const COMMAND: &str = "kes key verify";
+    let (name, input) = open_input(COMMAND, args)?;
+    let file = signature
+        .as_deref()
+        .ok_or_else(|| Failure::usage(COMMAND, "no signature specified; use --signature"))?;
+    if input_file::is_standard_input(file)
+        && args
+            .input
+            .file
+            .as_deref()
+            .is_some_and(input_file::is_standard_input)
+    {
+        return Err(Failure::usage(
+            COMMAND,
+            "only one of --in and --signature can be standard input",
+        ));
+    }
+    let signature = SignatureFile::parse(files::read_input(file)?.expose());
+    let context = format!("failed to verify with {}: ", quote(name));
+    let client = connect::connect(&args.call.keys.connection)?.client;
+    let (key_type, public_keys) = describe(&client, name, &context).await?;
+    let mut request = SignatureRequest {
+        signature: signature.bytes,
+        salt_length: Some("auto".to_owned()),
+        ..build_request(args, key_type, input, signature.default_hash)?
+    };
+    let (versions, tried) = match args.key_version.or(signature.version) {
+        Some(version) => (vec![version], format!("version {version}")),
+        None => (
+            Vec::from_iter(public_keys.iter().rev().map(|key| key.version)),
+            "any enabled version".to_owned(),
+        ),
+    };
+    let output = Output::detect();
+    for version in versions {
+        request.version = Some(version);
+        if client.verify(name, &request).await.or_failure(&context)? {
+            return match args.call.json {
+                true => output.print_json(&json!({ "valid": true, "version": version }), false),
+                false => output.print(&format!(
+                    "The signature is valid for version {version} of {}\n",
+                    quote(name)
+                )),
+            };
+        }
+    }
+    if args.call.json {
+        output.print_json(&json!({ "valid": false }), false)?;
+    }
+    let mut options = request
+        .hash_algorithm
+        .map(|hash| format!(", with --hash {hash}"))
+        .unwrap_or_default();
+    if key_type.is_rsa() {
+        options += &format!(" --padding {}", args.padding.as_deref().unwrap_or("pss"));
+    }
+    Err(Failure::Refused(format!(
+        "the signature is not valid for {tried} of {}{options}",
+        quote(name)
+    )))
+}
+
+pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
+    let mut arguments = Arguments::new("kes key public", &args.call.keys.rest);
+    let name = arguments.required("key name")?;
+    arguments.finish()?;
+    let context = format!("failed to get the public key of {}: ", quote(name));
+    let client = connect::connect(&args.call.keys.connection)?.client;
+    let (key_type, public_keys) = describe(&client, name, &context).await?;
+    let key = public_keys
+        .iter()
+        .rfind(|key| args.key_version.is_none_or(|wanted| wanted == key.version));
+    let key = key.ok_or_else(|| {
+        Failure::Refused(format!(
+            "{context}the version does not exist or is not enabled; see 'kes key info'"
+        ))
+    })?;
+    let (output, text) = (Output::detect(), pem::encode_public_key(&key.der));
+    match args.call.json {
+        true => output.print_json(
+            &json!({ "type": key_type.as_str(), "version": key.version, "public_key": text }),
+            false,
+        ),
+        false => output.print(&text),
+    }
+}
+
+/// Explains the consequences of a rotation if `name` is a signing key, and the client may describe it.
+pub(super) async fn note_rotation(client: &Client, name: &str) {
+    if describe(client, name, "").await.is_ok() {
+        print_note(&format!(
+            "each version of {} has its own public key, which verifiers need: see 'kes key public'. Clients of the AWS KMS API keep \
+             using version 1",
+            quote(name)
+        ));
+    }
+}
+
+/// Returns the type of the signing key `name`, and the public keys of its enabled versions.
+async fn describe(
+    client: &Client,
+    name: &str,
+    context: &str,
+) -> Result<(SigningKeyType, Vec<VersionPublicKey>), Failure> {
+    let key = client
+        .describe_key_with_versions(name)
+        .await
+        .or_failure(context)?;
+    match SigningKeyType::parse(&key.algorithm) {
+        // Every signing key has an enabled version, but an older edge server drops the public keys.
+        Some(_) if key.public_keys.is_empty() => Err(Failure::Refused(format!(
+            "{context}the server is too old for signing keys"
+        ))),
+        Some(key_type) => Ok((key_type, key.public_keys)),
+        None => Err(Failure::Refused(format!(
+            "{context}it is an encryption key; 'kes key create --type' creates a signing key"
+        ))),
+    }
+}
+
+/// Returns the key name, and the file of `--in` or else the last argument.
+fn open_input<'a>(
+    command: &str,
+    args: &'a SignatureArgs,
+) -> Result<(&'a str, Box<dyn Read>), Failure> {
+    let mut arguments = Arguments::new(command, &args.call.keys.rest);
+    let name = arguments.required("key name")?;
+    let Some(path) = &args.input.file else {
+        // A signature of a file's name would seem to verify the file, whatever its content is.
+        if args
+            .call
+            .keys
+            .rest
+            .get(1)
+            .is_some_and(|text| Path::new(text).is_file())
+        {
+            return Err(Failure::usage(
+                command,
+                "the message is the name of a file; for the content of that file, use --in",
+            ));
+        }
+        return Ok((
+            name,
+            Box::new(Cursor::new(message(&mut arguments, &args.input)?)),
+        ));
+    };
+    arguments.finish()?;
+    Ok((
+        name,
+        Box::new(input_file::open(path).map_err(files::failed("open", path))?),
+    ))
+}
+
+/// Builds a request with the digest of `input`, or with all of it if the key needs that. `default_hash` overrides the key's.
+fn build_request(
+    args: &SignatureArgs,
+    key_type: SigningKeyType,
+    input: impl Read,
+    default_hash: Option<HashAlgorithm>,
+) -> Result<SignatureRequest, Failure> {
+    let unfit = |problem: &str| {
+        Err(Failure::Refused(format!(
+            "keys of the type {} {problem}",
+            key_type.as_str()
+        )))
+    };
+    if args.padding.is_some() && !key_type.is_rsa() {
+        return unfit("take no --padding");
+    }
+    let unreadable = files::failed("read", args.input.file.as_deref().unwrap_or(Path::new("-")));
+    let hash = key_type
+        .default_hash()
+        .map(|own| args.hash.or(default_hash).unwrap_or(own));
+    let mut message = Vec::new();
+    if let Some(hash) = hash {
+        message = hash
+            .digest_stream(BufReader::with_capacity(1 << 16, input))
+            .map_err(unreadable)?;
+    } else if args.hash.is_some() {
+        return unfit("take no --hash");
+    } else if input
+        .take(MESSAGE_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut message)
+        .map_err(unreadable)?
+        > MESSAGE_BYTES_MAX
+    {
+        return unfit(
+            "sign at most 700 KiB; sign a file with checksums instead, or use an ECDSA or RSA key",
+        );
+    }
+    Ok(SignatureRequest {
+        message,
+        version: args.key_version,
+        prehashed: hash.is_some(),
+        hash_algorithm: hash.map(|hash| hash.as_str().to_owned()),
+        signature_algorithm: args.padding.clone(),
+        ..SignatureRequest::default()
+    })
+}
+
+/// A signature, and what its file says about it.
+struct SignatureFile {
+    bytes: Vec<u8>,
+    version: Option<u32>,
+    /// The default hash function of the API that has made the signature, if it is not that of the key.
+    default_hash: Option<HashAlgorithm>,
+}
+
+impl SignatureFile {
+    fn parse(content: &[u8]) -> Self {
+        let text = decoding::utf8(content);
+        let text = text.trim_ascii();
+        let (bytes, version, default_hash) =
+            match (parse_sign_response(text), parse_signature(text)) {
+                (Ok(signed), _) => (signed.signature, Some(signed.version), None),
+                (_, Ok(Some((version, bytes)))) => {
+                    (bytes, Some(version), Some(HashAlgorithm::Sha256))
+                }
+                _ => (
+                    base64::decode(text).unwrap_or_else(|_| content.to_vec()),
+                    None,
+                    None,
+                ),
+            };
+        Self {
+            bytes,
+            version,
+            default_hash,
+        }
+    }
+}

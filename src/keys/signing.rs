@@ -1,0 +1,213 @@
+//! Operations that use a signing key: sign and verify.
+
+use std::sync::Arc;
+
+use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_crypto::any_key::AnyKey;
+use keswick_crypto::hash::HashAlgorithm;
+use keswick_crypto::signing::{
+    AwsAlgorithm, RsaPadding, SaltLength, SignatureError, SignatureOptions, SigningKeyType,
+    VersionedSigningKey,
+};
+use keswick_keystore::signing::SIGNING_THREADS;
+use keswick_wire::signing::{SignResponse, SignatureRequest};
+
+use crate::cache::CachedKey;
+use crate::encryption::NO_VERSION;
+use crate::error::KeyError;
+use crate::handle::Keys;
+use crate::operation::{KeyRequest, Sign, Verify};
+use crate::permission::Permission;
+
+/// Longest message that a P-256 or Ed25519 key handles on the request's thread. Passing so little work to another thread
+/// would take about as long as doing it.
+const INLINE_MESSAGE_BYTES_MAX: usize = 4096;
+
+/// Signs or verifies. Returns the number of the version that was used, and the result.
+type Work<T> = fn(
+    &VersionedSigningKey,
+    &SignatureRequest,
+    SignatureOptions,
+) -> Result<(u32, T), SignatureError>;
+
+impl Keys {
+    /// Signs with the key named in `permission`.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`] if the key or its version is missing or disabled, the request doesn't fit the key, or the queue is full.
+    pub async fn sign(
+        &self,
+        permission: Permission<'_, Sign>,
+        Sign(request): Sign,
+    ) -> Result<SignResponse, KeyError> {
+        let options = signature_options(&request)?;
+        if let Some(central) = self.gateway().central() {
+            let name = OwnedKeyName::from(permission.target);
+            let call = async move { central.sign(name.as_str(), &request).await };
+            return self
+                .use_on_central(Sign::OPERATION, permission.target, call)
+                .await;
+        }
+        let sign: Work<_> =
+            |key, request, options| key.sign(request.version, &request.message, options);
+        let (version, signature) = self
+            .use_signing_key(permission, request, options, sign)
+            .await?;
+        Ok(SignResponse { signature, version })
+    }
+
+    /// Returns whether a signature is valid for the key named in `permission`.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`Self::sign`].
+    pub async fn verify(
+        &self,
+        permission: Permission<'_, Verify>,
+        Verify(request): Verify,
+    ) -> Result<bool, KeyError> {
+        let options = signature_options(&request)?;
+        if let Some(central) = self.gateway().central() {
+            let name = OwnedKeyName::from(permission.target);
+            let call = async move { central.verify(name.as_str(), &request).await };
+            return self
+                .use_on_central(Verify::OPERATION, permission.target, call)
+                .await;
+        }
+        let verify: Work<_> = |key, request, options| {
+            let version = request.version.ok_or(SignatureError::UnknownVersion)?;
+            Ok((
+                version,
+                key.verify(version, &request.message, &request.signature, options)?,
+            ))
+        };
+        match self
+            .use_signing_key(permission, request, options, verify)
+            .await
+        {
+            Err(KeyError::Signature(SignatureError::Mismatch)) => Ok(false),
+            verified => verified.map(|_| true),
+        }
+    }
+
+    /// Runs `work` with the cached key. Clients take a rejection as final, so it is confirmed with the latest state of the key.
+    async fn use_signing_key<'p, R: KeyRequest<Target<'p> = KeyName<'p>>, T: Send + 'static>(
+        &self,
+        permission: Permission<'p, R>,
+        request: SignatureRequest,
+        options: SignatureOptions,
+        work: Work<T>,
+    ) -> Result<(u32, T), KeyError> {
+        let (name, request) = (permission.target, Arc::new(request));
+        let mut cached = match self.cache.with_cached(name, Arc::clone) {
+            Some(cached) => cached,
+            None => {
+                self.key_without_quorum(permission.request, R::OPERATION, name)
+                    .transpose()?;
+                Box::pin(self.cache.load(name)).await?
+            }
+        };
+        let (version, output) = match run(&cached, &request, options, work).await {
+            Ok(done) => done,
+            Err(KeyError::Overloaded) => return Err(KeyError::Overloaded),
+            Err(_) => {
+                cached = Box::pin(self.cache.load_version(name, NO_VERSION)).await?;
+                let done = run(&cached, &request, options, work).await;
+                done.map_err(|error| self.unless_incomplete(error))?
+            }
+        };
+        // A higher version belongs to a removed key that was added to this key.
+        self.record_use(
+            R::OPERATION,
+            name,
+            &cached,
+            version.min(cached.key().highest_version()),
+        );
+        Ok((version, output))
+    }
+}
+
+/// Runs `work` on the signing threads, unless it is quick.
+async fn run<T: Send + 'static>(
+    cached: &Arc<CachedKey>,
+    request: &Arc<SignatureRequest>,
+    options: SignatureOptions,
+    work: Work<T>,
+) -> Result<(u32, T), KeyError> {
+    let key = enabled_signing_key(cached.key())?;
+    if matches!(
+        key.key_type(),
+        SigningKeyType::P256 | SigningKeyType::Ed25519
+    ) && request.message.len() <= INLINE_MESSAGE_BYTES_MAX
+    {
+        return work(key, request, options).map_err(KeyError::Signature);
+    }
+    let (cached, request) = (Arc::clone(cached), Arc::clone(request));
+    let job = move || {
+        work(enabled_signing_key(cached.key())?, &request, options).map_err(KeyError::Signature)
+    };
+    SIGNING_THREADS.run(job).await.ok_or(KeyError::Overloaded)?
+}
+
+fn enabled_signing_key(key: &AnyKey) -> Result<&VersionedSigningKey, KeyError> {
+    match key {
+        AnyKey::Signing(key) if key.is_disabled => Err(KeyError::Disabled),
+        AnyKey::Signing(key) => Ok(key),
+        AnyKey::Encryption(_) => Err(KeyError::WrongPurpose(key.first().algorithm.to_owned())),
+    }
+}
+
+/// Parses the options of `request`.
+///
+/// # Errors
+///
+/// [`KeyError::Signature`] if an option is invalid for every type of key.
+pub fn signature_options(request: &SignatureRequest) -> Result<SignatureOptions, KeyError> {
+    fn option<T>(
+        text: Option<&str>,
+        parse: fn(&str) -> Option<T>,
+        message: &'static str,
+    ) -> Result<Option<T>, KeyError> {
+        text.map(|text| {
+            parse(text).ok_or(KeyError::Signature(SignatureError::InvalidInput(message)))
+        })
+        .transpose()
+    }
+    let salt_length = |name: &str| match &*name.to_ascii_lowercase() {
+        "auto" | "0" => Some(SaltLength::Auto),
+        "hash" | "-1" => Some(SaltLength::Hash),
+        number => number.parse().ok().map(SaltLength::Bytes),
+    };
+    let is_jws = |name: &str| matches!(name, "asn1" | "jws").then_some(name == "jws");
+    Ok(SignatureOptions {
+        hash: option(
+            request.hash_algorithm.as_deref(),
+            HashAlgorithm::parse,
+            "invalid hash algorithm; use sha2- or sha3- with 224, 256, 384 or 512",
+        )?,
+        is_prehashed: request.prehashed,
+        padding: match request.signature_algorithm.as_deref() {
+            None | Some("pss") => RsaPadding::Pss,
+            Some("pkcs1v15") => RsaPadding::Pkcs1,
+            Some(_) => RsaPadding::Unknown,
+        },
+        salt_length: option(
+            request.salt_length.as_deref(),
+            salt_length,
+            "invalid salt length; use auto or hash",
+        )?
+        .unwrap_or_default(),
+        is_jws: option(
+            request.marshaling_algorithm.as_deref(),
+            is_jws,
+            "invalid marshaling type; use asn1 or jws",
+        )?
+        .unwrap_or_default(),
+        aws_algorithm: option(
+            request.aws_algorithm.as_deref(),
+            AwsAlgorithm::parse,
+            "this SigningAlgorithm is not supported",
+        )?,
+    })
+}

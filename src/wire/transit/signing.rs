@@ -1,0 +1,199 @@
+//! Request and response bodies of `sign` and of `verify` with a signature in the Vault transit API.
+
+use std::fmt::{Display, Write as _};
+
+use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
+use keswick_base::text::base64;
+use serde::de::MapAccess;
+use serde_json::value::RawValue;
+
+use super::digest::short_text;
+use super::{BatchItem, PREFIX, TransitRequest, encode_envelope, parse_versioned, weak};
+use crate::object::{self, Members, is_field};
+use crate::request::InvalidBody;
+use crate::signing::SignatureRequest;
+
+/// Error messages for a malformed signature.
+const SIGNATURE_FAULTS: [&str; 4] = [
+    "invalid signature: no prefix",
+    "invalid signature: wrong number of fields",
+    "invalid signature: version number could not be decoded",
+    "invalid base64 signature value",
+];
+
+/// Request body of `sign` and `verify`.
+#[derive(Default)]
+pub struct SigningRequest {
+    /// The `input` as the plaintext, the `signature` as the ciphertext, the key version and the batch.
+    pub data: TransitRequest,
+    /// The options that the client has chosen, in the form of the KES API.
+    pub options: SignatureRequest,
+    /// The field `algorithm`, which is the former name of `hash_algorithm`.
+    pub algorithm: Option<String>,
+    /// Whether the request or one of its items also has an `hmac`.
+    pub has_hmac: bool,
+}
+
+/// Parses the request body of `sign` or `verify`. An empty body counts as an empty object.
+///
+/// # Errors
+///
+/// [`InvalidBody`] if the body is not a JSON object, or has a field of the wrong type.
+pub fn parse_signing_request(body: &[u8]) -> Result<SigningRequest, InvalidBody> {
+    if body.is_empty() {
+        return Ok(SigningRequest::default());
+    }
+    let request: SigningRequest = object::parse(body).map_err(|_| InvalidBody)?;
+    request.data.check_references(body).map(|()| request)
+}
+
+impl<'de> Members<'de> for SigningRequest {
+    fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
+        let text =
+            |map: &mut A| Ok::<_, A::Error>(short_text(map)?.filter(|text| !text.is_empty()));
+        if is_field(name, "batch_input") {
+            let items: Option<Vec<Item>> = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
+            self.has_hmac |= items.iter().flatten().any(|item| item.has_hmac);
+            self.data.batch =
+                items.map(|items| Vec::from_iter(items.into_iter().map(|item| item.item)));
+        } else if is_field(name, "hash_algorithm") {
+            self.options.hash_algorithm = text(map)?;
+        } else if is_field(name, "algorithm") {
+            self.algorithm = text(map)?;
+        } else if is_field(name, "signature_algorithm") {
+            self.options.signature_algorithm = text(map)?;
+        } else if is_field(name, "marshaling_algorithm") {
+            self.options.marshaling_algorithm = text(map)?;
+        } else if is_field(name, "salt_length") {
+            self.options.salt_length = scalar_text(map)?;
+        } else if is_field(name, "prehashed") {
+            match weak::boolean(&scalar_text(map)?.unwrap_or_default().into()) {
+                Some(is_prehashed) => self.options.prehashed = is_prehashed,
+                None => self.data.fault = Some("prehashed must be true or false"),
+            }
+        } else if is_field(name, "signature_context") {
+            if text(map)?.is_some() {
+                self.data.fault = Some("signature_context is not supported");
+            }
+        } else {
+            return read_item_field(&mut self.data, &mut self.has_hmac, name, map);
+        }
+        Ok(true)
+    }
+}
+
+/// Reads a number, a boolean or a string as shortened text. `None` stands for `null` and the empty string.
+fn scalar_text<'de, A: MapAccess<'de>>(map: &mut A) -> Result<Option<String>, A::Error> {
+    Ok(match map.next_value::<&RawValue>()?.get() {
+        "null" | "\"\"" => None,
+        json => Some(json.trim_matches('"').chars().take(64).collect()),
+    })
+}
+
+/// One item of `batch_input`.
+#[derive(Default)]
+struct Item {
+    item: BatchItem,
+    has_hmac: bool,
+}
+
+impl<'de> Members<'de> for Item {
+    fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
+        match is_field(name, "reference") {
+            true => self.item.read(name, map),
+            false => read_item_field(&mut self.item.request, &mut self.has_hmac, name, map),
+        }
+    }
+}
+
+/// Reads a field that both a request and an item of a batch can have. Returns `false` for other fields.
+fn read_item_field<'de, A: MapAccess<'de>>(
+    item: &mut TransitRequest,
+    has_hmac: &mut bool,
+    name: &[u8],
+    map: &mut A,
+) -> Result<bool, A::Error> {
+    if is_field(name, "input") {
+        item.set_plaintext(&object::raw_text(map)?, "unable to decode input as base64");
+    } else if is_field(name, "signature") {
+        match parse_signature(&object::raw_text(map)?) {
+            Ok(signature) => item.ciphertext = signature,
+            Err(fault) => item.fault = item.fault.or(Some(fault)),
+        }
+    } else if is_field(name, "hmac") {
+        *has_hmac |= !object::raw_text(map)?.is_empty();
+    } else if is_field(name, "key_version") {
+        item.key_version = map.next_value()?;
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+/// Reverses [`signature_text`], in either of its encodings. Returns `None` if `text` is empty.
+///
+/// # Errors
+///
+/// Vault's message for a malformed signature.
+pub fn parse_signature(text: &[u8]) -> Result<Option<(u32, Vec<u8>)>, &'static str> {
+    parse_versioned(text, SIGNATURE_FAULTS, |text| {
+        base64::decode(text)
+            .ok()
+            .or_else(|| base64::decode_url(text))
+    })
+}
+
+/// Returns a signature with its prefix. `is_jws` selects the base64 of a JWT.
+pub fn signature_text(version: u32, signature: &[u8], is_jws: bool) -> String {
+    let encode = if is_jws {
+        base64::encode_url
+    } else {
+        base64::encode
+    };
+    format!("{PREFIX}{version}:{}", encode(signature))
+}
+
+/// Encodes a response with the result of [`signature_text`]. `request` is the request ID.
+pub fn signature_response(request: &impl Display, version: u32, signature: &str) -> Vec<u8> {
+    encode_envelope(request, signature.len() + 48, |text| {
+        // Writing to a String cannot fail.
+        let _ = write!(
+            text,
+            r#"{{"key_version":{version},"signature":"{signature}"}}"#
+        );
+    })
+}
+
+/// What a request to `verify`, or any of its items, asks to verify.
+#[derive(Clone, Copy, Default)]
+pub struct VerifiedFields {
+    /// Whether there is a `signature`.
+    pub has_signature: bool,
+    /// Whether there is an `hmac`.
+    pub has_hmac: bool,
+}
+
+/// Finds out what `body` asks to verify, without decoding it. An invalid body asks for nothing.
+pub fn parse_verified_fields(body: &[u8]) -> VerifiedFields {
+    object::parse(body).unwrap_or_default()
+}
+
+impl<'de> Members<'de> for VerifiedFields {
+    fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
+        if is_field(name, "batch_input") {
+            for item in
+                object::objects::<Self, _>(map, TRANSIT_BATCH_ITEMS_MAX)?.unwrap_or_default()
+            {
+                self.has_signature |= item.has_signature;
+                self.has_hmac |= item.has_hmac;
+            }
+        } else if is_field(name, "signature") {
+            self.has_signature |= !object::raw_text(map)?.is_empty();
+        } else if is_field(name, "hmac") {
+            self.has_hmac |= !object::raw_text(map)?.is_empty();
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+}
