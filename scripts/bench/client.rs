@@ -22,8 +22,8 @@ use tokio_rustls::client::TlsStream;
 use crate::Failure;
 use crate::operation::EncodedRequest;
 
-/// Maximum size of a response.
-const RESPONSE_BYTES_MAX: usize = 16 << 10;
+/// Initial size of the buffer for responses.
+const BUFFER_BYTES: usize = 16 << 10;
 
 /// Lifetime of the certificates, longer than any benchmark.
 const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
@@ -113,7 +113,7 @@ impl Target {
     pub(crate) async fn connect_http1(&self) -> Result<Http1, Failure> {
         Ok(Http1 {
             stream: self.connect(&self.http1, b"http/1.1").await?,
-            buffer: vec![0; RESPONSE_BYTES_MAX],
+            buffer: vec![0; BUFFER_BYTES],
         })
     }
 
@@ -179,11 +179,10 @@ impl Http1 {
         let mut filled = 0;
         let mut head: Option<Head> = None;
         loop {
-            let free = self.buffer.get_mut(filled..).unwrap_or_default();
-            if free.is_empty() {
-                return Err("the answer is too long".into());
+            if filled == self.buffer.len() {
+                self.buffer.resize(2 * filled, 0);
             }
-            let read = self.stream.read(free).await?;
+            let read = self.stream.read(&mut self.buffer[filled..]).await?;
             if read == 0 {
                 return Err("the server closed the connection".into());
             }
@@ -193,6 +192,15 @@ impl Http1 {
                 head = Head::parse(received)?;
             }
             match &head {
+                // JSON contains no line breaks of this kind, so this can only be the last chunk.
+                Some(head) if head.is_chunked && received.ends_with(b"\r\n0\r\n\r\n") => {
+                    let body = join_chunks(&mut self.buffer[head.bytes..filled])?;
+                    return Ok(Reply {
+                        status: head.status,
+                        body,
+                    });
+                }
+                Some(head) if head.is_chunked => {}
                 Some(head) if filled > head.end() => {
                     return Err("the server sent more than an answer".into());
                 }
@@ -212,12 +220,25 @@ impl Http1 {
     }
 }
 
+/// Removes the framing from a complete chunked body, and returns its content.
+fn join_chunks(body: &mut [u8]) -> Result<&[u8], Failure> {
+    let (mut read, mut written) = (0, 0);
+    while let Some(digits) = memchr::memchr(b'\r', &body[read..]) {
+        let length = usize::from_str_radix(std::str::from_utf8(&body[read..read + digits])?, 16)?;
+        let start = read + digits + 2;
+        body.copy_within(start..start + length, written);
+        (read, written) = (start + length + 2, written + length);
+    }
+    Ok(&body[..written])
+}
+
 /// The parsed head of a response.
 struct Head {
     status: u16,
     /// Length of the head itself.
     bytes: usize,
     body_bytes: usize,
+    is_chunked: bool,
 }
 
 impl Head {
@@ -236,10 +257,13 @@ impl Head {
             name.eq_ignore_ascii_case("content-length")
                 .then(|| value.trim())
         });
+        let is_chunked = length.is_none() && text.contains(": chunked");
         Ok(Some(Self {
             status,
+            is_chunked,
             bytes: at + END.len(),
             body_bytes: match (status, length) {
+                _ if is_chunked => 0,
                 (204, _) => 0,
                 (_, length) => length.ok_or("the answer has no length")?.parse()?,
             },

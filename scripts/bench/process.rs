@@ -80,10 +80,10 @@ impl Server {
         drop(self);
     }
 
-    /// Sends SIGTERM to the process.
-    pub(crate) fn terminate(&self) -> Result<(), Failure> {
+    /// Sends a signal to the process.
+    pub(crate) fn signal(&self, signal: Signal) -> Result<(), Failure> {
         let process = rustix::process::Pid::from_child(&self.child);
-        Ok(rustix::process::kill_process(process, Signal::TERM)?)
+        Ok(rustix::process::kill_process(process, signal)?)
     }
 
     /// Blocks until the process exits. Returns an error unless it exits successfully.

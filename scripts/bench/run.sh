@@ -4,13 +4,13 @@
 #     scripts/bench/run.sh [--all] [--rounds N] [--seconds S] [--shapes LIST] [--audit] [--traces]
 #                      [--plain | --against PROGRAM] [--check]
 #     scripts/bench/run.sh cluster [--rounds N] [--seconds S] [--failovers N] [--keys N]
-#     scripts/bench/run.sh openbao [--rounds N] [--seconds S] [--failovers N] [--against PROGRAM] [--chart FILE]
+#     scripts/bench/run.sh openbao [--rounds N] [--seconds S] [--failovers N] [--against PROGRAM] [--chart FILE | --only LIST]
 #     scripts/bench/run.sh soak [--minutes N]
 #
 # The first form takes about six minutes after the build; `--seconds 1 --rounds 3` gives a rough result in 90 s.
 # `--against PROGRAM` compares with another build of the server instead, to show the cost of a change.
 # `cluster` measures a three-node cluster on this machine (about three minutes).
-# `openbao` compares that cluster with three OpenBao nodes, which also use Raft (about four minutes).
+# `openbao` compares that cluster with three OpenBao nodes, which also use Raft (about ten minutes).
 # `soak` puts a cluster under load for 15 minutes. It fails if a node's resource usage grows, a request fails, the
 # leader changes or an error is logged.
 set -euo pipefail

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::report::median;
 
 /// A quantity that is measured for each cluster.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(super) enum Figure {
     OneClient,
     ManyClients,
@@ -14,6 +14,15 @@ pub(super) enum Figure {
     CreateCpu,
     DecryptCpu,
     TransitCpu,
+    AuditedCpu,
+    BatchCpu,
+    LargeEncryptCpu,
+    LargeDecryptCpu,
+    P256Cpu,
+    Ed25519Cpu,
+    RsaCpu,
+    Latency,
+    LatencyBesideRsa,
     Pause,
 }
 
@@ -43,6 +52,15 @@ impl Figure {
             Self::CreateCpu => "CPU time of all nodes per created key, 64 clients, µs",
             Self::DecryptCpu => "CPU time per decryption by the KES API, µs",
             Self::TransitCpu => "CPU time per decryption by Vault transit, µs",
+            Self::AuditedCpu => "CPU time per decryption by Vault transit with an audit log, µs",
+            Self::BatchCpu => "CPU time per batch of 400 decryptions, µs",
+            Self::LargeEncryptCpu => "CPU time to encrypt 256 KiB, µs",
+            Self::LargeDecryptCpu => "CPU time to decrypt 256 KiB, µs",
+            Self::P256Cpu => "CPU time per signature with P-256, µs",
+            Self::Ed25519Cpu => "CPU time per signature with Ed25519, µs",
+            Self::RsaCpu => "CPU time per signature with RSA-2048, µs",
+            Self::Latency => "p99 of decryptions, µs",
+            Self::LatencyBesideRsa => "p99 of decryptions while RSA-4096 keys are generated, µs",
             Self::Pause => "time without writes after kill -9 of the leader, ms",
         }
     }
@@ -90,6 +108,10 @@ pub(super) fn print_table(clusters: &[ClusterResults]) {
     for figure in ours.rounds.keys().copied() {
         print!("| {} | {} |", figure.title(), ours.cell(figure));
         for other in others {
+            if !other.rounds.contains_key(&figure) {
+                print!(" | |");
+                continue;
+            }
             let ratio = ours.median(figure) / other.median(figure);
             print!(" {} | {ratio:.2} |", other.cell(figure));
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -23,6 +24,8 @@ pub(super) enum LeaderTermination {
     Killed,
     /// SIGTERM, which makes the leader transfer leadership.
     Stopped,
+    /// SIGSTOP. The connections stay open, as when a machine loses power.
+    Frozen,
 }
 
 /// Request timeout, after which a client tries another node.
@@ -60,6 +63,7 @@ pub(super) async fn measure(
     let what = match ending {
         LeaderTermination::Killed => "leader killed (-9)",
         LeaderTermination::Stopped => "leader stopped (SIGTERM)",
+        LeaderTermination::Frozen => "leader frozen (SIGSTOP)",
     };
     let worst = gaps.iter().copied().fold(0.0, f64::max);
     let median = median(gaps);
@@ -91,12 +95,17 @@ async fn measure_leader_loss(
     let server = nodes.take(leader)?;
     let ended = Instant::now();
     let stopping = match ending {
+        // The process is killed at the end of this function.
+        LeaderTermination::Frozen => {
+            server.signal(Signal::STOP)?;
+            None
+        }
         LeaderTermination::Killed => {
             server.kill();
             None
         }
         LeaderTermination::Stopped => {
-            server.terminate()?;
+            server.signal(Signal::TERM)?;
             Some(tokio::task::spawn_blocking(move || server.wait()))
         }
     };

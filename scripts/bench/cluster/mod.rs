@@ -32,7 +32,7 @@ pub(crate) struct Args {
     /// Rounds of creates and of reads; the figures are medians.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// How often the leader is killed, and how often it is stopped.
+    /// How often the leader is killed, stopped and frozen.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=200))]
     failovers: u32,
     /// How many keys are many.
@@ -59,7 +59,11 @@ async fn run(args: &Args, nodes: &mut Nodes, jwt: &str) -> Result<(), Failure> {
     login::measure(nodes, jwt, args.rounds, args.seconds).await?;
     println!("\n| gap in writes, ms | runs | median | worst | reads | failed reads |");
     println!("|---|--:|--:|--:|--:|--:|");
-    for ending in [LeaderTermination::Killed, LeaderTermination::Stopped] {
+    for ending in [
+        LeaderTermination::Killed,
+        LeaderTermination::Stopped,
+        LeaderTermination::Frozen,
+    ] {
         gaps::measure(nodes, ending, args.failovers).await?;
     }
     println!();

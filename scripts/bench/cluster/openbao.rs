@@ -1,14 +1,15 @@
 //! Compares a Keswick cluster with an OpenBao cluster, measuring them alternately.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum as _};
+use serde_json::json;
 
 use super::comparison::{self, ClusterResults, Figure};
-use super::creates::{CreateRequestBuilder, StopCondition, create, kes_create_requests};
+use super::creates::{CreateRequestBuilder, StopCondition, create, kes_create_requests, new_name};
 use super::floor;
 use super::gaps::{STEADY_LOAD_DURATION, longest_gap, until_resumed, writer};
 use super::nodes::{COUNT, Nodes};
@@ -17,7 +18,8 @@ use super::transit;
 use crate::client::Target;
 use crate::operation::{EncodedRequest, Operation, OperationPayloads};
 use crate::process::Pid;
-use crate::round::RequestSlots;
+use crate::round::{RequestSlots, Round};
+use crate::servers::durable_audit;
 use crate::shape::Shape;
 use crate::{Failure, ProgramPaths};
 
@@ -46,6 +48,9 @@ pub(crate) struct Args {
     /// Draw the main figures of Keswick and OpenBao into this SVG file.
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
+    /// Measure only these figures, for instance to profile them, or because the other program cannot sign.
+    #[arg(long, value_delimiter = ',', conflicts_with = "chart")]
+    only: Vec<Figure>,
 }
 
 /// One of the compared clusters.
@@ -54,44 +59,52 @@ enum Cluster {
     OpenBao(OpenBao),
 }
 
-/// Requests that decrypt a data key, one per API. Each is sent on 16 connections.
-struct DecryptRequests {
-    /// Request for the KES API. For OpenBao, which lacks that API, this is the transit request.
-    kes: Arc<EncodedRequest>,
-    transit: Arc<EncodedRequest>,
+/// A measured program.
+struct Contender {
+    cluster: Cluster,
+    /// A second cluster, which has an audit log. `None` for OpenBao.
+    audited: Option<Cluster>,
+    /// A decryption by the KES API. `None` for OpenBao.
+    kes_decryption: Option<Arc<EncodedRequest>>,
 }
 
 pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), Failure> {
-    let (directory, other_directory) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let directory = tempfile::tempdir()?;
     floor::measure(directory.path())?;
-    let transit = |_| "transit:\n  enabled: true\n".to_owned();
-    let ours = Nodes::start(directory.path(), &programs.kes, transit).await?;
-    let theirs = OpenBao::start(directory.path(), &args.openbao)?;
-    let mut clusters = vec![
-        ("Keswick", Cluster::Ours(ours)),
-        ("OpenBao", Cluster::OpenBao(theirs)),
+    let theirs = Cluster::OpenBao(OpenBao::start(directory.path(), &args.openbao)?);
+    let mut contenders = vec![
+        Contender::start(&directory.path().join("ours"), &programs.kes).await?,
+        Contender {
+            cluster: theirs,
+            audited: None,
+            kes_decryption: None,
+        },
     ];
     if let Some(program) = &args.against {
-        let other = Nodes::start(other_directory.path(), program, transit).await?;
-        clusters.push(("other build", Cluster::Ours(other)));
+        contenders.push(Contender::start(&directory.path().join("other"), program).await?);
     }
-    let (mut loads, mut results) = (Vec::new(), Vec::new());
-    for (name, cluster) in &clusters {
-        loads.push(cluster.decryptions().await?);
-        results.push(ClusterResults::new(name));
-    }
+    let mut results = Vec::from(["Keswick", "OpenBao", "other build"].map(ClusterResults::new));
+    results.truncate(contenders.len());
+    let figures = if args.only.is_empty() {
+        Figure::value_variants()
+    } else {
+        &args.only
+    };
     for number in 0..args.rounds.max(args.failovers) {
-        for turn in 0..clusters.len() {
-            let which = (number as usize + turn) % clusters.len();
-            let (cluster, results) = (&mut clusters[which].1, &mut results[which]);
-            if number < args.rounds {
-                cluster.measure_creates(args.seconds, results).await?;
-                cluster
-                    .measure_decryptions(&loads[which], args.seconds, results)
-                    .await?;
-            }
-            if number < args.failovers {
-                results.record(Figure::Pause, cluster.measure_failover_gap().await?);
+        let is_due = |figure: &&Figure| {
+            number
+                < if **figure == Figure::Pause {
+                    args.failovers
+                } else {
+                    args.rounds
+                }
+        };
+        for &figure in figures.iter().filter(is_due) {
+            for turn in 0..contenders.len() {
+                let which = (number as usize + turn) % contenders.len();
+                if let Some(value) = contenders[which].measure(figure, args.seconds).await? {
+                    results[which].record(figure, value);
+                }
             }
         }
     }
@@ -102,48 +115,129 @@ pub(crate) async fn measure(args: &Args, programs: &ProgramPaths) -> Result<(), 
     Ok(())
 }
 
-impl Cluster {
-    async fn measure_creates(
-        &self,
-        length: Duration,
-        results: &mut ClusterResults,
-    ) -> Result<(), Failure> {
-        let (leader, requests) = (self.leader().await?, self.create_requests());
-        let run = |node: usize, clients| {
-            let until = StopCondition::Time(Instant::now() + length);
-            create(&self.targets()[node], clients, until, &requests)
-        };
-        results.record(Figure::OneClient, run(leader, 1).await?.rate);
-        let before = self.cpu()?;
-        let many = run(leader, MANY).await?;
-        let spent = self.cpu()? - before;
-        results.record(Figure::CreateCpu, spent as f64 / many.count as f64);
-        results.record(Figure::ManyClients, many.rate);
-        let follower = (leader + 1) % COUNT;
-        results.record(Figure::OneClientAtFollower, run(follower, 1).await?.rate);
-        results.record(
-            Figure::ManyClientsAtFollower,
-            run(follower, MANY).await?.rate,
-        );
-        Ok(())
+impl Contender {
+    async fn start(directory: &Path, program: &Path) -> Result<Self, Failure> {
+        const TRANSIT: &str = "transit:\n  enabled: true\n";
+        let audited = directory.join("audited");
+        std::fs::create_dir_all(&audited)?;
+        let with_audit = |node| durable_audit(&audited.join(format!("{node}.jsonl"))) + TRANSIT;
+        let audited = Nodes::start(&audited, program, with_audit).await?;
+        let nodes = Nodes::start(directory, program, |_| TRANSIT.to_owned()).await?;
+        OperationPayloads::prepare(&mut audited.targets[0].connect_http1().await?).await?;
+        let requests =
+            OperationPayloads::prepare(&mut nodes.targets[0].connect_http1().await?).await?;
+        Ok(Self {
+            cluster: Cluster::Ours(nodes),
+            audited: Some(Cluster::Ours(audited)),
+            kes_decryption: Some(requests.encoded_request(Operation::Decrypt)?),
+        })
     }
 
-    async fn measure_decryptions(
+    /// Measures one round of `figure`. Returns `None` if the figure doesn't apply to this program.
+    async fn measure(&mut self, figure: Figure, length: Duration) -> Result<Option<f64>, Failure> {
+        let cluster = &self.cluster;
+        let (leader, requests) = (cluster.leader().await?, cluster.create_requests());
+        let creates = |node: usize, clients| {
+            create(
+                &cluster.targets()[node % COUNT],
+                clients,
+                StopCondition::Time(Instant::now() + length),
+                &requests,
+            )
+        };
+        Ok(Some(match (figure, &self.audited, &self.kes_decryption) {
+            (Figure::OneClient, ..) => creates(leader, 1).await?.rate,
+            (Figure::ManyClients, ..) => creates(leader, MANY).await?.rate,
+            (Figure::OneClientAtFollower, ..) => creates(leader + 1, 1).await?.rate,
+            (Figure::ManyClientsAtFollower, ..) => creates(leader + 1, MANY).await?.rate,
+            (Figure::CreateCpu, ..) => {
+                let (before, created) = (cluster.cpu()?, creates(leader, MANY).await?.count);
+                (cluster.cpu()? - before) as f64 / created as f64
+            }
+            (Figure::DecryptCpu, _, Some(request)) => {
+                cluster.round(request, length).await?.cpu_microseconds
+            }
+            (Figure::AuditedCpu, Some(audited), _) => {
+                audited
+                    .transit_round(Figure::TransitCpu, length)
+                    .await?
+                    .cpu_microseconds
+            }
+            (Figure::DecryptCpu | Figure::AuditedCpu, ..) => return Ok(None),
+            (Figure::Latency, ..) => {
+                cluster
+                    .transit_round(Figure::TransitCpu, length)
+                    .await?
+                    .p99_milliseconds
+                    * 1e3
+            }
+            (Figure::LatencyBesideRsa, ..) => {
+                cluster
+                    .round_beside_rsa_generation(length)
+                    .await?
+                    .p99_milliseconds
+                    * 1e3
+            }
+            (Figure::Pause, ..) => self.cluster.measure_failover_gap().await?,
+            _ => {
+                cluster
+                    .transit_round(figure, length)
+                    .await?
+                    .cpu_microseconds
+            }
+        }))
+    }
+}
+
+impl Cluster {
+    /// Sends `request` to the leader for `length`.
+    async fn round(
         &self,
-        requests: &DecryptRequests,
+        request: &Arc<EncodedRequest>,
         length: Duration,
-        results: &mut ClusterResults,
-    ) -> Result<(), Failure> {
+    ) -> Result<Round, Failure> {
         let leader = self.leader().await?;
         let mut slots = RequestSlots::open(SHAPE, &self.targets()[leader]).await?;
-        for (request, figure) in [
-            (&requests.kes, Figure::DecryptCpu),
-            (&requests.transit, Figure::TransitCpu),
-        ] {
-            let round = slots.run(request, self.pid(leader)?, length).await?;
-            results.record(figure, round.cpu_microseconds);
+        slots.run(request, self.pid(leader)?, length).await
+    }
+
+    async fn transit_round(&self, figure: Figure, length: Duration) -> Result<Round, Failure> {
+        let mut connection = self.targets()[self.leader().await?].connect_http1().await?;
+        let request = transit::measured_request(&mut connection, self.token(), figure).await?;
+        self.round(&request.ok_or("this figure has no request")?, length)
+            .await
+    }
+
+    /// Measures decryptions while another client creates one RSA-4096 key after the other.
+    async fn round_beside_rsa_generation(&self, length: Duration) -> Result<Round, Failure> {
+        let mut connection = self.targets()[self.leader().await?].connect_http1().await?;
+        let is_over = AtomicBool::new(false);
+        let generate = async {
+            while !is_over.load(Ordering::Relaxed) {
+                let path = format!("keys/{}", new_name());
+                connection
+                    .send(&transit::put(
+                        self.token(),
+                        &path,
+                        &json!({ "type": "rsa-4096" }),
+                    ))
+                    .await?;
+            }
+            Ok(())
+        };
+        let decrypt = async {
+            let round = self.transit_round(Figure::TransitCpu, length).await;
+            is_over.store(true, Ordering::Relaxed);
+            round
+        };
+        Ok(tokio::try_join!(generate, decrypt)?.1)
+    }
+
+    fn token(&self) -> &str {
+        match self {
+            Self::Ours(nodes) => nodes.admin_key.expose(),
+            Self::OpenBao(nodes) => &nodes.servers[0].token,
         }
-        Ok(())
     }
 
     fn targets(&self) -> &[Target] {
@@ -157,26 +251,6 @@ impl Cluster {
         match self {
             Self::Ours(_) => kes_create_requests(),
             Self::OpenBao(nodes) => nodes.create_requests(),
-        }
-    }
-
-    async fn decryptions(&self) -> Result<DecryptRequests, Failure> {
-        match self {
-            Self::Ours(nodes) => {
-                let leader = nodes.until_healthy().await?;
-                let mut connection = nodes.targets[leader].connect_http1().await?;
-                let requests = OperationPayloads::prepare(&mut connection).await?;
-                Ok(DecryptRequests {
-                    kes: requests.encoded_request(Operation::Decrypt)?,
-                    transit: transit::decrypt_request(&mut connection, nodes.admin_key.expose())
-                        .await?,
-                })
-            }
-            Self::OpenBao(nodes) => {
-                let transit = nodes.decrypt_request().await?;
-                let kes = Arc::clone(&transit);
-                Ok(DecryptRequests { kes, transit })
-            }
         }
     }
 

@@ -9,9 +9,8 @@ use serde_json::json;
 
 use super::creates::{CreateRequestBuilder, new_name};
 use super::nodes::COUNT;
-use super::transit::{self, request};
+use super::transit::request;
 use crate::client::{Credentials, Target};
-use crate::operation::EncodedRequest;
 use crate::{Failure, KEY_NAME};
 
 /// The nodes of the OpenBao cluster. One of them may be down.
@@ -44,6 +43,7 @@ impl OpenBao {
             });
         }
         servers[0].put("sys/mounts/transit", &json!({ "type": "transit" }));
+        servers[0].put(&format!("transit/keys/{KEY_NAME}"), &json!({}));
         servers[0].wait_for_voters(COUNT);
         Ok(Self { targets, servers })
     }
@@ -59,14 +59,6 @@ impl OpenBao {
                 &json!({}),
             )
         })
-    }
-
-    /// Creates a key, and returns a request that decrypts a data key with it.
-    pub(super) async fn decrypt_request(&self) -> Result<Arc<EncodedRequest>, Failure> {
-        let leader = self.leader();
-        self.servers[leader].put(&format!("transit/keys/{KEY_NAME}"), &json!({}));
-        let mut connection = self.targets[leader].connect_http1().await?;
-        transit::decrypt_request(&mut connection, &self.servers[leader].token).await
     }
 
     /// Waits for a leader and returns its index.

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keswick_base::text::base64;
 use serde_json::{Value, json};
 
+use super::comparison::Figure;
 use crate::client::Http1;
 use crate::operation::EncodedRequest;
 use crate::{Failure, KEY_NAME};
@@ -17,32 +19,78 @@ pub(super) async fn decrypt_request(
     server: &mut Http1,
     token: &str,
 ) -> Result<Arc<EncodedRequest>, Failure> {
-    // 32 zero bytes in base64.
-    let plaintext = format!("{}=", "A".repeat(43));
-    let plaintext = json!({ "plaintext": plaintext, "context": CONTEXT });
-    let encrypt = request(
+    let (_, ciphertext) = encrypt(server, token, 32).await?;
+    Ok(put(token, &format!("decrypt/{KEY_NAME}"), &ciphertext))
+}
+
+/// Returns the transit request whose CPU time is `figure`, or `None` for other figures. Creates the key of a signature.
+pub(super) async fn measured_request(
+    server: &mut Http1,
+    token: &str,
+    figure: Figure,
+) -> Result<Option<Arc<EncodedRequest>>, Failure> {
+    const LARGE_BYTES: usize = 256 << 10;
+    let decrypt = |body: &Value| put(token, &format!("decrypt/{KEY_NAME}"), body);
+    Ok(Some(match figure {
+        Figure::TransitCpu => decrypt_request(server, token).await?,
+        Figure::BatchCpu => {
+            decrypt(&json!({ "batch_input": vec![encrypt(server, token, 32).await?.1; 400] }))
+        }
+        Figure::LargeEncryptCpu => encrypt(server, token, LARGE_BYTES).await?.0,
+        Figure::LargeDecryptCpu => decrypt(&encrypt(server, token, LARGE_BYTES).await?.1),
+        Figure::P256Cpu => sign_request(server, token, "ecdsa-p256").await?,
+        Figure::Ed25519Cpu => sign_request(server, token, "ed25519").await?,
+        Figure::RsaCpu => sign_request(server, token, "rsa-2048").await?,
+        _ => return Ok(None),
+    }))
+}
+
+async fn sign_request(
+    server: &mut Http1,
+    token: &str,
+    key_type: &str,
+) -> Result<Arc<EncodedRequest>, Failure> {
+    server
+        .send(&put(
+            token,
+            &format!("keys/{key_type}"),
+            &json!({ "type": key_type }),
+        ))
+        .await?;
+    Ok(put(
         token,
-        "PUT",
-        &format!("transit/encrypt/{KEY_NAME}"),
-        &plaintext,
+        &format!("sign/{key_type}"),
+        &json!({ "input": CONTEXT }),
+    ))
+}
+
+/// Encrypts a plaintext of `bytes`. Returns that request, and the body of a request that decrypts the result.
+async fn encrypt(
+    server: &mut Http1,
+    token: &str,
+    bytes: usize,
+) -> Result<(Arc<EncodedRequest>, Value), Failure> {
+    let plaintext = base64::encode(&Vec::from_iter((0..=u8::MAX).cycle().take(bytes)));
+    let request = put(
+        token,
+        &format!("encrypt/{KEY_NAME}"),
+        &json!({ "plaintext": plaintext, "context": CONTEXT }),
     );
-    let reply = server.exchange(&encrypt).await?;
+    let reply = server.exchange(&request.http1).await?;
     reply.expect_ok()?;
     let encrypted: Value = serde_json::from_slice(reply.body)?;
-    let ciphertext = &encrypted["data"]["ciphertext"];
-    let ciphertext = json!({ "ciphertext": ciphertext, "context": CONTEXT });
-    let decrypt = request(
-        token,
-        "PUT",
-        &format!("transit/decrypt/{KEY_NAME}"),
-        &ciphertext,
-    );
-    server.exchange(&decrypt).await?.expect_ok()?;
-    Ok(Arc::new(EncodedRequest {
-        http1: decrypt,
+    Ok((
+        request,
+        json!({ "ciphertext": encrypted["data"]["ciphertext"], "context": CONTEXT }),
+    ))
+}
+
+pub(super) fn put(token: &str, path: &str, body: &Value) -> Arc<EncodedRequest> {
+    Arc::new(EncodedRequest {
+        http1: request(token, "PUT", &format!("transit/{path}"), body),
         http2: http::Request::new(()),
         body: Bytes::new(),
-    }))
+    })
 }
 
 pub(super) fn request(token: &str, method: &str, path: &str, body: &Value) -> Vec<u8> {
