@@ -116,6 +116,16 @@ const UNSAFE: &[&str] = &[
     "cluster-tests/simulation/world/c_library.rs",
 ];
 
+/// The only places below `src/` that may depend on the operating system, apart from tests.
+const SYSTEM_SPECIFIC: &[&str] = &[
+    "base/os/mod.rs",
+    "base/os/linux.rs",
+    "base/os/macos.rs",
+    "base/testing/",
+    // The name of a C function differs, and `base` has no `unsafe` code.
+    "storage/db/engine_sync.rs",
+];
+
 /// Directories that the simulation runs. They must take their time from tokio, and leave threads to the executor of the
 /// storage.
 const SIMULATED: &[&str] = &["state_machine/", "storage/", "raft/", "cluster/"];
@@ -196,6 +206,36 @@ impl Source {
         })
     }
 
+    /// Reports code that depends on the operating system, unless this place may have such code.
+    fn report_system_specific(&mut self, span: Span) {
+        if self.test_depth == 0 && !self.below_src.is_empty() && !self.lies_in(SYSTEM_SPECIFIC) {
+            self.violation(
+                span,
+                "what differs between systems belongs in `base::os::system`",
+            );
+        }
+    }
+
+    /// Checks `tokens` for conditions on the target system, and for paths that only Linux has.
+    fn check_portability(&mut self, tokens: TokenStream) {
+        for token in tokens {
+            let is_specific = match &token {
+                TokenTree::Ident(name) => name == "target_os" || name == "target_vendor",
+                TokenTree::Literal(text) => ["\"/proc/", "\"/proc\"", "\"/sys/fs/"]
+                    .iter()
+                    .any(|path| text.to_string().contains(path)),
+                TokenTree::Group(group) => {
+                    self.check_portability(group.stream());
+                    false
+                }
+                TokenTree::Punct(_) => false,
+            };
+            if is_specific {
+                self.report_system_specific(token.span());
+            }
+        }
+    }
+
     /// Checks one path as written in a `use`, an expression, a type or a macro.
     fn check_path(&mut self, segments: &[String], span: Span) {
         self.check_layer(segments, span);
@@ -222,6 +262,9 @@ impl Source {
             );
         }
         let tail: Vec<&str> = segments.iter().rev().take(2).map(String::as_str).collect();
+        if tail == ["OS", "consts"] {
+            self.report_system_specific(span);
+        }
         let reads_environment = matches!(tail[..], ["var" | "var_os" | "vars" | "vars_os", "env"]);
         if reads_environment && !self.below_src.is_empty() && !self.lies_in(ENVIRONMENT) {
             let places = ENVIRONMENT.join(", ");
@@ -425,7 +468,17 @@ impl<'ast> Visit<'ast> for Source {
         syn::visit::visit_path(self, path);
     }
 
+    fn visit_lit_str(&mut self, text: &'ast syn::LitStr) {
+        self.check_portability(TokenTree::from(text.token()).into());
+    }
+
+    fn visit_meta_list(&mut self, list: &'ast syn::MetaList) {
+        self.check_portability(list.tokens.clone());
+        syn::visit::visit_meta_list(self, list);
+    }
+
     fn visit_macro(&mut self, item: &'ast syn::Macro) {
+        self.check_portability(item.tokens.clone());
         self.visit_tokens(item.tokens.clone());
         syn::visit::visit_macro(self, item);
     }
@@ -687,6 +740,28 @@ fn violations_are_found() {
             0,
         ),
         ("src/base/a.rs", "use std::fmt;", 1),
+        (
+            "src/cli/a.rs",
+            "//! x\n#[cfg(not(target_os = \"linux\"))]\nfn f() {}",
+            1,
+        ),
+        (
+            "src/cli/a.rs",
+            "//! x\nfn f() { cfg!(target_os = \"macos\"); }",
+            1,
+        ),
+        ("src/cli/a.rs", "//! x\nuse std::env::consts::OS;", 1),
+        (
+            "src/cli/a.rs",
+            "//! x\nfn f() { format!(\"/proc/{a}\"); }",
+            1,
+        ),
+        ("src/base/os/a.rs", "//! x\nfn f() { g(\"/proc/a\"); }", 1),
+        (
+            "src/base/os/linux.rs",
+            "//! x\nfn f() { g(\"/proc/a\"); }",
+            0,
+        ),
         ("src/cli/a.rs", "//! x\nfn f(WholeKey { a, .. }: K) {}", 1),
         ("src/cli/a.rs", "//! x\nfn f() { RemovedKey { ..a }; }", 1),
         (

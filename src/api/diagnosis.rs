@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 
 use keswick_access::audit::AuditLog;
 use keswick_base::clock::Timestamp;
+use keswick_base::os::system;
 use keswick_base::phase::Phase;
 use keswick_base::text::printable::truncate;
 use keswick_base::version::VERSION;
 use keswick_cluster::ClusterAdmin;
-use keswick_telemetry::memory_limit::memory_limit;
 use keswick_telemetry::metrics::Format;
-use keswick_telemetry::process::ProcessStats;
 use keswick_wire::diagnosis::{BundleFiles, NodeReport, ReportScope, Survey, Usage};
 use keswick_wire::go_json::to_go_json;
 use rustix::process::{Resource, getrlimit};
@@ -87,7 +86,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
             ..NodeReport::default()
         };
     }
-    let (config, process) = (api.config.load(), ProcessStats::read());
+    let (config, process) = (api.config.load(), system::process_stats());
     let (mut clients, more_clients) = api.client_problems().summaries(Instant::now());
     for summary in &mut clients {
         key_problems::update_summary(api, summary);
@@ -106,14 +105,14 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         uptime: Duration::from_secs_f64(api.uptime.seconds()).as_secs(),
         not_ready: not_ready(api),
         certificate_expires: api.metrics.certificate_expiry(),
-        memory: Usage {
+        memory: process.map_or_else(Usage::default, |process| Usage {
             used: process.heap_bytes,
-            limit: memory_limit(),
-        },
-        open_files: Usage {
+            limit: system::memory_limit(),
+        }),
+        open_files: process.map_or_else(Usage::default, |process| Usage {
             used: process.open_files,
             limit: getrlimit(Resource::Nofile).current,
-        },
+        }),
         paused_seconds,
         keystore: has_external_keystore(api).then(|| keystore_status(&api.gateway.view())),
         cache: cache_status(&api.cache),

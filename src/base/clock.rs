@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use jiff::tz::TimeZone;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
 use tokio::time::Instant;
+
+use crate::os::system;
 
 /// A point in time with nanosecond precision, as used in stored keys and in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
@@ -164,7 +166,7 @@ impl Clock for BootClock {
     ///
     /// Hot path: needs no system call.
     fn elapsed(&self) -> Duration {
-        let time = clock_gettime(ClockId::Boottime);
+        let time = clock_gettime(system::BOOT_CLOCK);
         let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
         Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or(0))
     }

@@ -1,5 +1,6 @@
 //! Lets a command clean up before a signal ends it.
 
+use keswick_base::os::system;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::failure::Failure;
@@ -17,7 +18,7 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
         listen(SignalKind::terminate())?,
     );
     // A handler would end the protection of `nohup`.
-    let hangup = (!may_ignore_hangup()).then(|| listen(SignalKind::hangup()));
+    let hangup = (!system::may_ignore_hangup()).then(|| listen(SignalKind::hangup()));
     let hangup = hangup.transpose()?;
     Ok(async move {
         tokio::select! {
@@ -26,13 +27,4 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
             Some(()) = async move { hangup?.recv().await } => {}
         }
     })
-}
-
-/// Returns whether this process ignores SIGHUP, or can't tell.
-fn may_ignore_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    // The lowest bit stands for SIGHUP.
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_none_or(|mask| mask & 1 == 1)
 }

@@ -1,6 +1,7 @@
 //! `kes --version`, and the version information that the server's banner also shows.
 
 use keswick_base::clock::Timestamp;
+use keswick_base::os::system;
 use keswick_base::version::{COMMIT, VERSION};
 
 use super::failure::Failure;
@@ -13,7 +14,7 @@ pub(crate) fn platform() -> String {
         "aarch64" => "arm64",
         arch => arch,
     };
-    format!("{}/{arch}", std::env::consts::OS)
+    format!("{}/{arch}", system::NAME)
 }
 
 /// Returns the rows of the version output. Each row has a label, a value and a remark.

@@ -494,10 +494,15 @@ fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
 
 /// Returns whether `error` means that the file system doesn't support hard links, as opposed to a single link failing.
 fn is_link_unsupported(error: Errno) -> bool {
-    matches!(
-        error,
-        Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS | Errno::MLINK
-    )
+    // `NOTSUP` and `OPNOTSUPP` are different errors on macOS.
+    [
+        Errno::PERM,
+        Errno::NOTSUP,
+        Errno::OPNOTSUPP,
+        Errno::NOSYS,
+        Errno::MLINK,
+    ]
+    .contains(&error)
 }
 
 /// Reads all of `file`. Returns `None` if it exceeds the maximum size of a stored value.

@@ -11,6 +11,7 @@ use keswick_access::audit::{
 };
 use keswick_base::limits::SHUTDOWN_GRACE;
 use keswick_base::os::atomic_file::parent_of;
+use keswick_base::os::system;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_config::Config;
 use keswick_telemetry::console::Console;
@@ -29,10 +30,7 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
     let audit = config.audit.clone()?;
     let node = match &config.cluster {
         Some(cluster) => cluster.name.clone(),
-        None => {
-            let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
-            name.map_or_else(|_| "localhost".to_owned(), |name| name.trim().to_owned())
-        }
+        None => system::kernel_host_name().unwrap_or_else(|| "localhost".to_owned()),
     };
     let mut file = audit.file;
     file.neighbor = config

@@ -79,6 +79,9 @@ pub enum DbError {
 /// Reason why the storage can't be opened. The message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
+    /// The database is not safe on this operating system.
+    #[error("{0}")]
+    UnsupportedSystem(&'static str),
     /// The data directory cannot be used.
     #[error(transparent)]
     Dir(#[from] DirError),

@@ -70,7 +70,7 @@ pub trait DiskHooks: Send + Sync + 'static {
     /// Returns an ID that changes whenever the machine is restarted, or `None` if the system provides none. As long as
     /// the ID is the same, the files have all writes, even those that were not synced.
     fn boot_id(&self) -> Option<String> {
-        std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
+        keswick_base::os::system::boot_id()
     }
 
     /// Called when `step` is done and the next one has not begun.

@@ -145,6 +145,10 @@ impl Storage {
             engine,
             executor,
         } = environment;
+        // Refuse before anything is written: opening may rebuild the database.
+        if let Some(refusal) = keswick_base::os::system::CLUSTER_REFUSAL {
+            return Err(OpenError::UnsupportedSystem(refusal));
+        }
         let dir = DataDir::open(path)?;
         let node_id = dir.node_id();
         let OpenedDb {

@@ -8,7 +8,6 @@ pub mod error_log;
 pub mod keystore;
 pub mod levels;
 mod limits;
-pub mod memory_limit;
 pub mod metrics;
 pub mod otlp;
 mod pauses;

@@ -25,13 +25,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keswick_base::clock::Timestamp;
+use keswick_base::os::process_stats::ProcessStats;
+use keswick_base::os::system;
 use keswick_base::phase::Phase;
 use keswick_base::version::VERSION;
 
 use crate::audit::AuditMetrics;
 use crate::keystore::KeystoreStats;
 use crate::pauses::Pauses;
-use crate::process::{ProcessStats, Uptime, processors, usable_processors};
+use crate::process::{Uptime, add_process_metrics, processors, usable_processors};
 use crate::traces::SpanCounters;
 pub use cluster::{ClusterStats, ROLES, SnapshotStats, StorageStats};
 pub(crate) use counter::Counter;
@@ -221,9 +223,9 @@ impl Metrics {
 
     /// Returns the current values of all metrics.
     pub fn snapshot(&self, figures: &NodeStats) -> MetricsSnapshot {
-        let process = ProcessStats::read();
+        let process = system::process_stats();
         let mut families = MetricFamilyBuilder::default();
-        self.add_minio_kes_metrics(&mut families, figures, &process);
+        self.add_minio_kes_metrics(&mut families, figures, process.as_ref());
         if let Some(audit) = self.audit.get() {
             audit.add_to(&mut families);
         }
@@ -293,7 +295,9 @@ impl Metrics {
                 }
             },
         );
-        process.add_to(&mut families);
+        if let Some(process) = &process {
+            add_process_metrics(process, &mut families);
+        }
         self.pauses.add_to(&mut families);
         families.gauge(
             "kes_clock_seconds",
@@ -322,7 +326,7 @@ impl Metrics {
         &self,
         families: &mut MetricFamilyBuilder,
         figures: &NodeStats,
-        process: &ProcessStats,
+        process: Option<&ProcessStats>,
     ) {
         families.gauge(
             "kes_http_request_active",
@@ -359,22 +363,24 @@ impl Metrics {
             "The time the server has been up and running in seconds.",
             (self.uptime.seconds() * 100.0).round() / 100.0,
         );
-        // The allocator doesn't count objects.
-        families.gauge(
-            "kes_system_mem_heap_objects",
-            "The number of objects that are currently allocated on the heap memory.",
-            0.0,
-        );
-        families.gauge(
-            "kes_system_mem_heap_used",
-            "The number of bytes that are currently allocated on the heap memory.",
-            process.heap_bytes as f64,
-        );
-        families.gauge(
-            "kes_system_mem_stack_used",
-            "The bytes of stack memory obtained from the OS.",
-            process.stack_bytes as f64,
-        );
+        if let Some(process) = process {
+            // The allocator doesn't count objects.
+            families.gauge(
+                "kes_system_mem_heap_objects",
+                "The number of objects that are currently allocated on the heap memory.",
+                0.0,
+            );
+            families.gauge(
+                "kes_system_mem_heap_used",
+                "The number of bytes that are currently allocated on the heap memory.",
+                process.heap_bytes as f64,
+            );
+            families.gauge(
+                "kes_system_mem_stack_used",
+                "The bytes of stack memory obtained from the OS.",
+                process.stack_bytes as f64,
+            );
+        }
         families.gauge(
             "kes_system_num_cpu",
             "The number of logical CPUs available on the system. It may be larger than the number of usable CPUs.",
@@ -385,11 +391,13 @@ impl Metrics {
             "The number of logical CPUs usable by the server. It may be smaller than the number of available CPUs.",
             usable_processors() as f64,
         );
-        families.gauge(
-            "kes_system_num_threads",
-            "The number of concurrent co-routines/threads that currently exists.",
-            process.threads as f64,
-        );
+        if let Some(process) = process {
+            families.gauge(
+                "kes_system_num_threads",
+                "The number of concurrent co-routines/threads that currently exists.",
+                process.threads as f64,
+            );
+        }
     }
 
     /// Adds a sample for each of the status `codes` that has occurred.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keswick_base::clock::Timestamp;
+use keswick_base::os::system;
 use keswick_base::phase::Phase;
 use keswick_base::version::{COMMIT, VERSION};
 use keswick_cluster::ClusterAdmin;
@@ -11,7 +12,7 @@ use keswick_keys::KeyError;
 use keswick_keys::gateway::StoreCall;
 use keswick_keystore::StoreError;
 use keswick_telemetry::metrics::Format;
-use keswick_telemetry::process::{ProcessStats, processors, usable_processors};
+use keswick_telemetry::process::{processors, usable_processors};
 use keswick_wire::go_json::to_go_json;
 use keswick_wire::status::{ApiRoute, NodeStatus, StatusResponse, VersionResponse};
 
@@ -83,10 +84,11 @@ fn not_ready(api: &Api, error: StoreError) -> ApiError {
 /// Responds with the server status. Unauthorized clients get only the MinIO KES fields, which don't reveal where keys
 /// are stored.
 pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
-    let figures = ProcessStats::read();
+    // The response always has the memory fields. Zero means that the usage is unknown.
+    let figures = system::process_stats().unwrap_or_default();
     let mut status = StatusResponse {
         version: VERSION.to_owned(),
-        os: os().to_owned(),
+        os: system::NAME.to_owned(),
         arch: arch().to_owned(),
         uptime: whole_seconds(api.uptime.seconds()),
         num_cpu: processors() as u64,
@@ -211,14 +213,6 @@ fn whole_seconds(seconds: f64) -> u64 {
 
 fn rounded_millis(latency: Duration) -> u64 {
     u64::try_from((latency.as_micros() + 500) / 1000).unwrap_or(u64::MAX)
-}
-
-/// Returns the operating system as Go names it.
-fn os() -> &'static str {
-    match std::env::consts::OS {
-        "macos" => "darwin",
-        other => other,
-    }
 }
 
 /// Returns the processor architecture as Go names it.

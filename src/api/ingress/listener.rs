@@ -12,6 +12,7 @@ use std::time::Instant;
 use actix_server::Server;
 use actix_service::{Service, ServiceFactory};
 use keswick_base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
+use keswick_base::os::system;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::tls::error_text::cause_text;
 use keswick_telemetry::metrics::{HandshakeOutcome, Metrics};
@@ -62,11 +63,9 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     }
     socket.set_nonblocking(true)?;
     match socket.bind(&address.into()) {
-        #[cfg(target_os = "linux")]
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
-            match address {
-                SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
-                SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
+            if !system::allow_missing_address(&socket, address)? {
+                return Err(error);
             }
             socket.bind(&address.into())?;
             tracing::warn!(

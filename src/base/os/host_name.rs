@@ -1,11 +1,10 @@
 //! The name of this machine.
 
+use super::system;
+
 /// Returns the host name of this machine or container, or an empty string if it can't be read.
 pub fn host_name() -> String {
-    // A systemd service with `ProcSubset=pid` sees only the second file.
-    let files = ["/proc/sys/kernel/hostname", "/etc/hostname"];
-    let mut names = files
-        .iter()
-        .filter_map(|file| std::fs::read_to_string(file).ok());
-    names.next().unwrap_or_default().trim().to_owned()
+    // A systemd service with `ProcSubset=pid` can read only the file.
+    let name = system::kernel_host_name().or_else(|| std::fs::read_to_string("/etc/hostname").ok());
+    name.unwrap_or_default().trim().to_owned()
 }

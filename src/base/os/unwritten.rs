@@ -10,7 +10,7 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use rustix::fs::{Advice, fadvise};
+use super::system;
 
 /// Chunk size for comparing a file's cached content with the disk. It is far larger than a folio (an aligned block of
 /// the page cache), because the kernel evicts only whole folios.
@@ -19,16 +19,15 @@ const PART_BYTES: usize = 4 << 20;
 /// Rewrites the parts of the file at `path` that differ between the page cache and the disk, and syncs the file.
 /// Blocks, and reads the whole file from the disk. No other thread or process may write to the file during the call.
 ///
-/// Pages that another process has mapped stay in the page cache, so they can't be compared with the disk.
+/// Pages that another process has mapped stay in the page cache, so they can't be compared with the disk. On macOS,
+/// all pages stay, so the file is only synced.
 ///
 /// # Errors
 ///
 /// The operating system's error if the file can't be opened, written or synced.
 pub fn rewrite_lost_pages(path: &Path) -> io::Result<()> {
     let bytes = rewrite_lost_pages_with(path, |file, offset| {
-        let length = NonZeroU64::new(PART_BYTES as u64);
-        // Ignore the error: the file remains usable if the file system can't drop cached pages.
-        let _ = fadvise(file, offset, length, Advice::DontNeed);
+        system::drop_cached_pages(file, offset, NonZeroU64::new(PART_BYTES as u64));
     })?;
     if bytes > 0 {
         tracing::warn!(

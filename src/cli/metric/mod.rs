@@ -11,7 +11,7 @@ use super::args::{MetricArgs, duration};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style};
-use super::terminal::units::size;
+use super::terminal::units::{size, usage};
 
 const OK: Style = Style::rgb(0x0000_fe00).bold();
 const CLIENT_ERROR: Style = Style::rgb(0x00fe_de00).bold();
@@ -213,10 +213,10 @@ fn table(output: &Output, sample: &Sample, frequency: f64) -> String {
         shares.concat(),
         output.paint(Style::HEADING, system),
         duration::format(sample.kes_system_up_time),
-        size(sample.kes_system_mem_heap_used),
-        size(sample.kes_system_mem_stack_used),
+        usage(sample.kes_system_mem_heap_used, size),
+        usage(sample.kes_system_mem_stack_used, size),
         sample.kes_system_num_cpu_used,
-        sample.kes_system_num_threads,
+        usage(sample.kes_system_num_threads, |count| count.to_string()),
     )
 }
 
@@ -288,7 +288,7 @@ something_else 5
         );
         assert_eq!(
             lines[6],
-            "                22s           1.9MB              0B          0              0"
+            "                22s           1.9MB         unknown          0        unknown"
         );
     }
 }

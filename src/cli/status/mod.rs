@@ -15,7 +15,7 @@ use super::args::{Check, StatusArgs, duration};
 use super::connect;
 use super::failure::{Failure, OrFailure};
 use super::terminal::output::{Output, Style};
-use super::terminal::units::{size, uptime};
+use super::terminal::units::{size, uptime, usage};
 use super::terminal::watch::watch;
 use super::wait::{NotYet, wait_until};
 
@@ -245,8 +245,8 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
         row("OS", &status.os),
         row("CPUs", &format!("{} {}", status.num_cpu_used, status.arch)),
         format!("  {}  \n", output.paint(Style::FAINT, "Memory")),
-        row("· Heap", &size(status.mem_heap_used)),
-        row("· Stack", &size(status.mem_stack_used)),
+        row("· Heap", &usage(status.mem_heap_used, size)),
+        row("· Stack", &usage(status.mem_stack_used, size)),
     ]
     .concat();
     if !status.phase.is_empty() {

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keswick_base::limits::CACHED_KEYS_MAX;
+use keswick_base::os::system;
 use rustix::fs::{AtFlags, Stat, fstat, statat};
 use rustix::io::Errno;
 
@@ -69,10 +70,7 @@ impl Directory {
         let Ok(found) = fstat(&self.opened) else {
             return false;
         };
-        let now = Some((
-            found.st_mtime,
-            i64::try_from(found.st_mtime_nsec).unwrap_or_default(),
-        ));
+        let now = Some(stamp_of(&found).written);
         let files: Vec<(String, FileIdentity)> = {
             let mut state = self.stamps.state();
             let before = state.changed;
@@ -112,10 +110,7 @@ impl Directory {
 fn stamp_of(found: &Stat) -> FileIdentity {
     FileIdentity {
         inode: found.st_ino,
-        written: (
-            found.st_mtime,
-            i64::try_from(found.st_mtime_nsec).unwrap_or_default(),
-        ),
+        written: (found.st_mtime, system::modified_nanos(found)),
     }
 }
 

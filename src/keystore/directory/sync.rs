@@ -4,8 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
+use keswick_base::os::system;
 use rustix::fd::AsFd;
-use rustix::fs::{Mode, OFlags, fsync};
+use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, retry_on_intr};
 
 /// Coordinates the fsync calls on one directory.
@@ -92,7 +93,7 @@ impl DirectorySyncer {
 
 /// Fsyncs a directory.
 pub(super) fn sync_directory(directory: impl AsFd) -> Result<(), Errno> {
-    retry_on_intr(|| fsync(directory.as_fd()))
+    retry_on_intr(|| system::sync_to_disk(directory.as_fd()))
 }
 
 /// Returns whether `error` means that the file system doesn't support fsync on directories, as with some read-only file

@@ -10,6 +10,7 @@ use keswick_api::ingress::tls::TlsState;
 use keswick_api::{AwsSettings, ConfigSummary, PortApis, RouteSettingsTable};
 use keswick_base::clock::Timestamp;
 use keswick_base::name::is_valid_name;
+use keswick_base::os::system;
 use keswick_cluster::{InMemoryKeyStore, KeyLifecycleSettings};
 use keswick_config::env::process_variable;
 use keswick_config::telemetry::telemetry_from_environment;
@@ -102,12 +103,18 @@ impl NonKeystoreConfig {
     ///
     /// # Errors
     ///
-    /// [`NodeError`] if the TLS files, policies, logins, predefined key names or cluster settings are invalid.
+    /// [`NodeError`] if the TLS files, policies, logins, predefined key names or cluster settings are invalid, or
+    /// if this system can't run the configured cluster node.
     pub(crate) fn of(
         config: &Config,
         tls: &TlsSettings,
         started_at: Timestamp,
     ) -> Result<Self, NodeError> {
+        if config.cluster.is_some()
+            && let Some(refusal) = system::CLUSTER_REFUSAL
+        {
+            return Err(NodeError::Cluster(refusal.to_owned()));
+        }
         let tls = tls.load()?;
         let policies = policies::from_config(config, started_at)?;
         for name in &config.keys {
@@ -116,6 +123,7 @@ impl NonKeystoreConfig {
             }
         }
         let mut warnings = config.warnings.clone();
+        warnings.extend(system::SERVER_WARNING.map(str::to_owned));
         warnings.extend_from_slice(&config.telemetry.warnings);
         warnings.extend(policies::unmatched_rule_warnings(&policies));
         warnings.extend(skipped_pem_warnings(config));

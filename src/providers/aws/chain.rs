@@ -18,9 +18,10 @@ use aws_credential_types::Credentials;
 use aws_credential_types::provider::ProvideCredentials as _;
 use aws_credential_types::provider::error::CredentialsError;
 use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
+use keswick_base::os::system;
 use keswick_base::text::decoding;
 use keswick_http_client::{Cause, RemoteError};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
@@ -66,11 +67,11 @@ async fn within<T>(
     if let Ok(found) = timeout(limit, &mut lookup).await {
         return found;
     }
-    let children = std::fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
-    for child in children
-        .split_whitespace()
-        .filter_map(|id| Pid::from_raw(id.parse().ok()?))
-    {
+    let children = system::children_of_thread().unwrap_or_else(|| {
+        tracing::warn!("the lookup of AWS credentials timed out; if a `credential_process` hangs, stop it by hand");
+        Vec::new()
+    });
+    for child in children {
         // Ignore the error: the process has just exited.
         let _ = kill_process(child, Signal::KILL);
     }

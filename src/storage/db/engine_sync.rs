@@ -30,6 +30,7 @@ static DATA_FILES: Mutex<Vec<Weak<DataFile>>> = Mutex::new(Vec::new());
 
 unsafe extern "C" {
     safe fn fdatasync(file: c_int) -> c_int;
+    #[cfg_attr(target_os = "macos", link_name = "__error")]
     safe fn __errno_location() -> *mut c_int;
 }
 
@@ -136,7 +137,7 @@ fn sync_descriptor(file: BorrowedFd<'_>) -> Result<(), c_int> {
 }
 
 /// Returns whether sled has called this module's `sync_file_range`. If this is still `false` after a write, the linker
-/// didn't use the override.
+/// didn't use the override, or the system is not Linux.
 pub(super) fn is_called() -> bool {
     IS_CALLED.load(Ordering::Relaxed)
 }

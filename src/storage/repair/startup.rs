@@ -155,7 +155,9 @@ fn rebuild(
         | OpenError::Untrustworthy { reason, .. }
         | OpenError::Unknown { reason, .. } => (reason, false),
         OpenError::Newer { reason, .. } => (reason, true),
-        OpenError::Dir(_) | OpenError::Io { .. } => return Err(error),
+        OpenError::UnsupportedSystem(_) | OpenError::Dir(_) | OpenError::Io { .. } => {
+            return Err(error);
+        }
     };
     let mut data = IntactData::collect(dir, witness, boot_id);
     if on_loss == OnDataLoss::Continue && data.missing().is_some() {

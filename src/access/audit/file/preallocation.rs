@@ -7,8 +7,8 @@ use std::path::Path;
 
 use keswick_base::limits::DISK_FREE_BYTES_MIN;
 use keswick_base::os::free_space::free_bytes;
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
-use rustix::io::Errno;
+use keswick_base::os::system;
+use rustix::fs::fstatvfs;
 
 use crate::audit::settings::Mode;
 
@@ -50,12 +50,8 @@ impl Preallocation {
             let message = format!("only {free} bytes free on its disk, {needed} required");
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
-        if mode == Mode::Required {
-            match fallocate(file, FallocateFlags::KEEP_SIZE, used, piece) {
-                Ok(()) => {}
-                Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => return Ok(false),
-                Err(error) => return Err(error.into()),
-            }
+        if mode == Mode::Required && !system::preallocate(file, used, piece)? {
+            return Ok(false);
         }
         self.end = used.saturating_add(piece);
         Ok(mode == Mode::Required)

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 
 use keswick_base::os::atomic_file::sync_directory;
 use keswick_base::os::free_space::free_bytes;
+use keswick_base::os::system;
 use keswick_crypto::at_rest::Keyring;
 use keswick_keystore::bucket::ObjectEncryption;
 use keswick_state_machine::State;
@@ -45,9 +46,8 @@ impl SnapshotDirectory {
         let mut output = self.create(name)?;
         write_snapshot(state, Keyring::clone(&seals.keyring()), &mut output)?;
         output.file.sync_all()?;
-        // Drop the cached pages, so that the verification reads the disk. Ignore the error: this is only advice.
-        #[cfg(target_os = "linux")]
-        let _ = rustix::fs::fadvise(&output.file, 0, None, rustix::fs::Advice::DontNeed);
+        // Drop the cached pages, so that the verification reads the disk.
+        system::drop_cached_pages(&output.file, 0, None);
         check_read_back(self.open(name, seals)?.0, state)
     }
 

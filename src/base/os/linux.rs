@@ -1,0 +1,298 @@
+//! The functions and settings that are specific to Linux.
+
+use std::fs::File;
+use std::io;
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::fs::{Advice, FallocateFlags, Stat, fadvise, fallocate, fsync};
+use rustix::io::Errno;
+use rustix::mm::{MlockAllFlags, mlockall};
+use rustix::process::{
+    DumpableBehavior, Pid, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
+};
+use rustix::time::ClockId;
+use socket2::Socket;
+
+use super::process_stats::ProcessStats;
+
+/// Name of the system, as Go spells it.
+pub const NAME: &str = "linux";
+
+/// Error message for cluster nodes, or `None` if they can run on this system.
+pub const CLUSTER_REFUSAL: Option<&str> = None;
+
+/// Warning for servers with a configuration file, or `None` if this system has all their protections.
+pub const SERVER_WARNING: Option<&str> = None;
+
+/// Advice on how to keep keys out of swap.
+pub const SWAP_REMEDY: &str = "allow locking with 'LimitMEMLOCK=infinity' (systemd) or '--ulimit memlock=-1' (Docker), \
+                               or disable swap";
+
+/// Monotonic clock that keeps running while the machine is suspended.
+pub const BOOT_CLOCK: ClockId = ClockId::Boottime;
+
+/// The `nice` value of background threads.
+const BACKGROUND_NICENESS: i32 = 10;
+
+/// Ticks per second of the CPU times in `/proc` (`USER_HZ`). This is independent of the kernel's internal tick rate.
+const TICKS_PER_SECOND: u32 = 100;
+
+/// Prevents other processes of the same user from tracing this process and reading its memory.
+pub fn forbid_tracing() {
+    // Ignore the error: a sandbox may forbid this call.
+    let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
+}
+
+/// Locks all memory, but only if the memlock limit doesn't apply to this process. Under a limit, a later allocation
+/// would fail and abort the process. Returns whether memory is locked.
+///
+/// Being root or having `CAP_IPC_LOCK` proves nothing, because the limit still applies in a user namespace. A finite
+/// limit is therefore briefly set to zero, so that locking succeeds only if the process is exempt.
+pub fn lock_memory() -> bool {
+    let unlimited = Rlimit {
+        current: None,
+        maximum: None,
+    };
+    // Ignore the error: if the limit can't be raised, the old one stays.
+    let _ = setrlimit(Resource::Memlock, unlimited);
+    let limit = getrlimit(Resource::Memlock);
+    let nothing = Rlimit {
+        current: Some(0),
+        ..limit
+    };
+    if limit.current.is_some() && setrlimit(Resource::Memlock, nothing).is_err() {
+        return false;
+    }
+    // ONFAULT locks pages when they are first used, rather than all memory reserved for thread stacks.
+    let all = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
+    let is_locked = mlockall(all).is_ok();
+    let _ = setrlimit(Resource::Memlock, limit);
+    is_locked
+}
+
+/// Returns whether the machine is known to have swap.
+pub fn has_swap() -> bool {
+    lists_swap_area(&std::fs::read_to_string("/proc/swaps").unwrap_or_default())
+}
+
+fn lists_swap_area(swaps: &str) -> bool {
+    // The first line is a heading.
+    swaps.lines().nth(1).is_some()
+}
+
+/// Returns the value to which a process may raise its `limit` on open files, or `None` for no limit.
+pub fn open_files_max(limit: Rlimit) -> Option<u64> {
+    limit.maximum
+}
+
+/// Lowers the CPU priority of the calling thread only.
+pub fn lower_thread_priority() {
+    // Ignore the error: the thread then runs at normal priority.
+    let _ = rustix::process::nice(BACKGROUND_NICENESS);
+}
+
+/// Returns whether this process ignores SIGHUP, or can't tell.
+pub fn may_ignore_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // The lowest bit stands for SIGHUP.
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_none_or(|mask| mask & 1 == 1)
+}
+
+/// Returns the processes that the calling thread has started, or `None` on a system that has no such list.
+pub fn children_of_thread() -> Option<Vec<Pid>> {
+    let children = std::fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
+    let ids = children.split_whitespace();
+    Some(
+        ids.filter_map(|id| Pid::from_raw(id.parse().ok()?))
+            .collect(),
+    )
+}
+
+/// Makes a file or directory durable, which includes flushing the drive's cache.
+///
+/// # Errors
+///
+/// The operating system's error if the data can't be written.
+pub fn sync_to_disk(file: BorrowedFd<'_>) -> Result<(), Errno> {
+    fsync(file)
+}
+
+/// Reserves disk space for `bytes` at `offset` without changing the file's length. Returns `false` if the file system
+/// doesn't support preallocation.
+///
+/// # Errors
+///
+/// The operating system's error, for example if the disk is full.
+pub fn preallocate(file: &File, offset: u64, bytes: u64) -> io::Result<bool> {
+    match fallocate(file, FallocateFlags::KEEP_SIZE, offset, bytes) {
+        Ok(()) => Ok(true),
+        Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Evicts a synced range of `file` from the page cache, so that the next read comes from the disk. If `bytes` is `None`,
+/// the range extends to the end of the file.
+pub fn drop_cached_pages(file: &File, offset: u64, bytes: Option<NonZeroU64>) {
+    // Ignore the error: the file remains usable if the file system can't drop cached pages.
+    let _ = fadvise(file, offset, bytes, Advice::DontNeed);
+}
+
+/// Returns the nanoseconds within the second of a file's modification time.
+pub fn modified_nanos(file: &Stat) -> i64 {
+    i64::try_from(file.st_mtime_nsec).unwrap_or_default()
+}
+
+/// Lets `socket` bind `address` although the host doesn't have that address yet. Returns whether the system supports this.
+///
+/// # Errors
+///
+/// The operating system's error if it rejects the socket option.
+pub fn allow_missing_address(socket: &Socket, address: SocketAddr) -> io::Result<bool> {
+    match address {
+        SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
+        SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
+    }
+    Ok(true)
+}
+
+/// Returns the host name that the kernel reports, or `None` if it can't be read.
+pub fn kernel_host_name() -> Option<String> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    Some(name.trim().to_owned())
+}
+
+/// Returns an ID that changes whenever the machine is restarted, or `None` if it can't be read.
+pub fn boot_id() -> Option<String> {
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
+}
+
+/// Returns the number of logical CPUs of the machine, or `None` if it is unknown.
+pub fn processors() -> Option<usize> {
+    std::fs::read_to_string("/proc/cpuinfo")
+        .map(|text| {
+            text.lines()
+                .filter(|line| line.starts_with("processor"))
+                .count()
+        })
+        .ok()
+        .filter(|count| *count > 0)
+}
+
+/// Returns the resource usage of this process, or `None` on a system where it isn't measured. Unreadable values are zero.
+pub fn process_stats() -> Option<ProcessStats> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let field = |name: &str| {
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+            .and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok())
+            .unwrap_or(0)
+    };
+    Some(ProcessStats {
+        heap_bytes: field("RssAnon") * 1024,
+        stack_bytes: field("VmStk") * 1024,
+        threads: field("Threads"),
+        open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),
+        processor_time: processor_time(
+            &std::fs::read_to_string("/proc/self/stat").unwrap_or_default(),
+        ),
+    })
+}
+
+/// Returns the sum of `utime` and `stime` from the content of `/proc/self/stat`, see proc(5).
+fn processor_time(stat: &str) -> Duration {
+    // The second field is the process name in parentheses, which may contain any character.
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let ticks = after_name.split_whitespace().skip(11).take(2);
+    let ticks = ticks.filter_map(|field| field.parse::<u64>().ok()).sum();
+    Duration::from_secs(ticks) / TICKS_PER_SECOND
+}
+
+/// Returns the lowest memory limit of the machine and of this process's control groups in bytes, or `None` if no
+/// limit is known.
+pub fn memory_limit() -> Option<u64> {
+    lowest_limit(|path| std::fs::read_to_string(path).unwrap_or_default())
+}
+
+/// Finds the lowest limit. `read` returns the content of a file, which is empty if the file can't be read.
+fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
+    let groups = read(Path::new("/proc/self/cgroup"));
+    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"));
+    let root = Path::new("/sys/fs/cgroup");
+    let version_2 = Path::new(own.unwrap_or_default())
+        .ancestors()
+        .map(|group| root.join(group).join("memory.max"));
+    let files = version_2.chain([root.join("memory/memory.limit_in_bytes")]);
+    let of_groups = files.filter_map(|file| read(&file).trim().parse().ok());
+    let of_machine = read(Path::new("/proc/meminfo")).lines().find_map(|line| {
+        let kib = line.strip_prefix("MemTotal:")?.split_whitespace().next()?;
+        kib.parse::<u64>().ok()?.checked_mul(1024)
+    });
+    of_groups.chain(of_machine).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::tasks::background;
+
+    #[test]
+    fn the_heading_is_not_a_swap_area() {
+        const HEADING: &str = "Filename\tType\tSize\tUsed\tPriority\n";
+        assert!(lists_swap_area(&format!(
+            "{HEADING}/dev/vda2\tpartition\t1048572\t0\t-2\n"
+        )));
+        assert!(!lists_swap_area(HEADING));
+        assert!(!lists_swap_area(""));
+    }
+
+    #[test]
+    fn only_the_background_thread_has_low_priority() {
+        const NICEST: i32 = 19;
+        let niceness = || rustix::process::getpriority_process(None).expect("a priority");
+        let before = niceness();
+        let (tell, told) = mpsc::channel();
+        background::spawn("test", move || tell.send(niceness()).expect("told")).expect("a thread");
+        assert_eq!(told.recv(), Ok((before + BACKGROUND_NICENESS).min(NICEST)));
+        assert_eq!(niceness(), before);
+    }
+
+    #[test]
+    fn cpu_time_does_not_overflow_after_497_days() {
+        let stat = "7 (a) b) S 1 7 7 0 -1 0 0 0 0 0 5000000000 100 0 0";
+        assert_eq!(processor_time(stat), Duration::from_secs(50_000_001));
+    }
+
+    #[test]
+    fn process_stats_are_plausible() {
+        let figures = process_stats().expect("statistics");
+        assert!(figures.threads >= 1);
+        assert!(figures.heap_bytes > 0);
+        assert!(figures.open_files >= 3);
+        while process_stats().expect("statistics").processor_time == figures.processor_time {}
+        assert!(processors() >= Some(1));
+    }
+
+    #[test]
+    fn the_limit_of_a_parent_group_applies() {
+        for (of_parent, expected) in [("1000\n", 1000), ("max\n", 4096)] {
+            let read = |path: &Path| match path.to_str().expect("text") {
+                "/proc/self/cgroup" => "0::/pods/kes\n",
+                "/proc/meminfo" => "MemTotal:       4 kB\n",
+                "/sys/fs/cgroup/pods/kes/memory.max" => "max\n",
+                "/sys/fs/cgroup/pods/memory.max" => of_parent,
+                _ => "",
+            };
+            assert_eq!(lowest_limit(|path| read(path).to_owned()), Some(expected));
+        }
+    }
+}
