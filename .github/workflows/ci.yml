@@ -35,3 +35,16 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       # As root, because the script installs packages and some tests mount file systems.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
+      - run: cargo clippy --locked -p keswick --bin kes -- -D warnings
+      - run: cluster-tests/rigs/packages/quick-start.sh

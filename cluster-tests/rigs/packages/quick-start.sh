@@ -1,0 +1,58 @@
+#!/usr/bin/env bash
+# Follows "One server without Docker" of the README: cluster-tests/rigs/packages/quick-start.sh [ARCHIVE]
+#
+# With the ARCHIVE of a release, its program replaces `cargo run`. Needs jq. On macOS, which has Bash 3.2 and no namespaces,
+# the script needs a free port 7373, and leaves its temporary folder behind.
+set -euo pipefail
+root=$(cd "$(dirname "$0")/../../.." && pwd)
+# The README expects the program in `target`.
+unset CARGO_TARGET_DIR
+if [ "$(uname)" = Linux ] && [ -z "${KES_ISOLATED:-}" ]; then
+    [ $# != 0 ] || cargo fetch --locked --manifest-path "$root/Cargo.toml"
+    exec "$root/scripts/testing/isolate.sh" --loopback --caches "$0" "$@"
+fi
+work=$(mktemp -d) server=''
+stop() {
+    [ -z "$server" ] || kill "$server" 2>/dev/null || true
+    wait
+    [ ! -f "$work/server.log" ] || cat "$work/server.log"
+    [ "$(uname)" != Linux ] || rm -rf "$work"
+}
+trap stop EXIT
+# shellcheck source=cluster-tests/rigs/common/checks.sh
+. "$root/cluster-tests/rigs/common/checks.sh"
+# shellcheck source=cluster-tests/rigs/common/manual-blocks.sh
+. "$root/cluster-tests/rigs/common/manual-blocks.sh"
+
+start=$(commands "$root/README.md" "One server without Docker" sh 1)
+use=$(commands "$root/README.md" "One server without Docker" sh 2)
+if [ $# = 0 ]; then
+    cd "$root"
+else
+    mkdir -p "$work/target/debug"
+    tar -xf "$1" -C "$work/target/debug" --strip-components 1
+    cd "$work"
+    start="target/debug/kes ${start#* -- }"
+fi
+export TMPDIR=$work
+
+step "$start"
+bash -c "exec $start" >"$work/server.log" 2>&1 &
+server=$!
+has_started() { [ -s "$work/kes-dev-apikey.txt" ]; }
+has_exited() { ! kill -0 "$server" 2>/dev/null; }
+has_started_or_exited() { has_started || has_exited; }
+# The time includes the build.
+retry 2400 has_started_or_exited
+has_started || fail "the server did not start"
+
+step "a data key, and its decryption"
+output=$(bash -euo pipefail -c "$use")
+echo "$output"
+jq -es 'map(.plaintext | strings) | length == 2 and .[0] == .[1]' <<<"$output" >/dev/null || fail "the plaintexts differ"
+
+step "Ctrl-C"
+kill -INT "$server"
+wait_for has_exited
+wait "$server" || fail "the server has exited with $?"
+server=''
