@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
-# Builds a release of the commit that is checked out: scripts/release.sh [FOLDER]
+# Builds a release for Linux from the commit that is checked out: scripts/release.sh [FOLDER]
 #
 # Writes the program, .deb and .rpm packages, a container image, SBOMs, release notes and checksums to FOLDER (default
 # target/dist). The build is reproducible: the same commit and rustc give the same files in any checkout.
 #
 # Needs rustup, Go, Python with `venv`, and Debian or Ubuntu, because apt downloads the image's C library. All other
 # tools are downloaded in pinned versions. ARCHS=amd64 builds for a single architecture, which must be this machine's.
+# MAINTAINER='NAME <ADDRESS>' sets the maintainer of the packages (default: the author of the commit).
 set -euo pipefail
 dist=${1:+$(realpath -m "$1")}
 # Resolve symbolic links, so that $PWD matches the paths that the compilers see.
 cd -P "$(dirname "$0")/.."
+. scripts/release/common.sh
 
 # Pinned packages for the image's C library and CA certificates. When Debian replaces a version, apt no longer finds the
 # old one: update the version here.
@@ -22,15 +24,11 @@ declare -A cpus=([amd64]=x86_64 [arm64]=aarch64)
 triples=()
 for arch in "${archs[@]}"; do triples+=("${cpus[$arch]}-unknown-linux-gnu"); done
 
-step() { printf '\n== %s (after %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
-fail() { echo "$*" >&2; exit 1; }
-
-[ -z "$(git status --porcelain)" ] || fail "there are changes without a commit: a release is built from a commit"
+require_commit
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 dist=${dist:-$target/dist}
 # The contents of the output folder are deleted, so it must be empty or hold an earlier release.
 [ -z "$(ls -A "$dist" 2>/dev/null)" ] || [ -e "$dist/RELEASE-NOTES.md" ] || fail "there is something else in $dist"
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH LC_ALL=C TZ=UTC
 umask 022
@@ -80,18 +78,10 @@ program() { echo "$target/${cpus[$1]}-unknown-linux-gnu/release/kes"; }
 
 step "files"
 "$isolate" --write "$dist" find "$dist" -mindepth 1 -delete
-mkdir -p "$dist" "$work"/files/{man,completions,doc} "$work/debian"
+mkdir -p "$dist" "$work/debian"
 files=$work/files
-kes=$(program "$(dpkg --print-architecture)")
-"$kes" man "$files/man"
-gzip -9n "$files"/man/*
-"$kes" completion bash >"$files/completions/kes.bash"
-"$kes" completion zsh >"$files/completions/_kes"
-"$kes" completion fish >"$files/completions/kes.fish"
-cp scripts/packages/{kes.service,config.yml} LICENSE "$files"
-cp -r src/docs/{*.md,*/} scripts/grafana/keswick.json scripts/prometheus/*.yml "$files/doc"
-cargo metadata --locked --format-version 1 --filter-platform x86_64-unknown-linux-gnu |
-    scripts/packages/licences.py >"$files/doc/third-party-licences.txt"
+write_documentation "$(program "$(dpkg --print-architecture)")" x86_64-unknown-linux-gnu "$files"
+cp scripts/packages/{kes.service,config.yml} "$files"
 # Make the permissions independent of the umask of the checkout.
 chmod -R u=rwX,go=rX "$files"
 
@@ -107,7 +97,7 @@ git log --no-merges --format='* %s' "${last:+$last..}HEAD" >"$work/changes"
     cat "$work/changes"
 } >"$dist/RELEASE-NOTES.md"
 
-MAINTAINER=$(git log -1 --format='%an <%ae>')
+MAINTAINER=${MAINTAINER:-$(git log -1 --format='%an <%ae>')}
 {
     echo "keswick ($version-1) unstable; urgency=medium"
     echo
@@ -172,6 +162,4 @@ scripts/packages/image.py "$dist/keswick-$version-image.tar" "$SOURCE_DATE_EPOCH
     "docker.io/library/keswick:$version" "${images[@]}"
 
 step "checksums"
-cd "$dist"
-sha256sum -- * | tee "$work/checksums"
-mv "$work/checksums" SHA256SUMS
+checksums "$dist" | tee "$dist/SHA256SUMS"

@@ -28,7 +28,7 @@ systemd-analyze verify "$work/unit/kes.service"
 systemd-analyze security --offline=true --threshold=20 --no-pager scripts/packages/kes.service | tail -1
 
 step "libraries: glibc 2.17 at most"
-for archive in "$dist"/*.tar.gz; do
+for archive in "$dist"/*-linux-*.tar.gz; do
     tar -xf "$archive" -C "$work"
     program=$work/$(basename "$archive" .tar.gz)/kes
     newest=$(readelf --version-info "$program" | grep -o 'GLIBC_[0-9.]*' | sort -uV | tail -1)

@@ -1,0 +1,94 @@
+# Turns a tag into a signed draft release. scripts/README.md describes the steps and the settings.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+  # These runs make no draft. They detect that Debian has replaced a pinned package.
+  schedule:
+    - cron: "43 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  # The version of scripts/Dockerfile.
+  RUSTUP_TOOLCHAIN: "1.95"
+
+jobs:
+  linux:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The release notes list the commits since the previous tag.
+          fetch-depth: 0
+      - if: github.event_name == 'push'
+        run: scripts/release/check-tag.sh "$GITHUB_REF_NAME"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: >-
+          sudo apt-get update && sudo apt-get install -y --no-install-recommends debian-archive-keyring debootstrap
+          docker-registry lintian minisign podman python3-venv qemu-user-static rpm ruby skopeo systemd-container
+      # As root, because the scripts create mount namespaces.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/release.sh
+        env:
+          MAINTAINER: ${{ vars.MAINTAINER }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: linux
+          path: target/dist
+          if-no-files-found: error
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cluster-tests/rigs/packages/check.sh target/dist
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cluster-tests/rigs/packages/check-publishing.sh target/dist
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: scripts/release/macos.sh target/dist
+      - run: cluster-tests/rigs/packages/quick-start.sh target/dist/*.tar.gz
+      - uses: actions/upload-artifact@v4
+        with:
+          name: macos
+          path: target/dist
+          if-no-files-found: error
+
+  # Only this job has the secret key. It builds nothing, so no dependency's build script can read the key.
+  draft:
+    if: github.event_name == 'push'
+    needs: [linux, macos]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    environment: release
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          path: target/dist
+          merge-multiple: true
+      - run: sudo apt-get update && sudo apt-get install -y minisign
+      - run: scripts/release/sign.sh target/dist
+        env:
+          MINISIGN_SECRET_KEY: ${{ secrets.MINISIGN_SECRET_KEY }}
+          MINISIGN_PASSWORD: ${{ secrets.MINISIGN_PASSWORD }}
+          MINISIGN_PUBLIC_KEY: ${{ vars.MINISIGN_PUBLIC_KEY }}
+      - run: >-
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Keswick ${GITHUB_REF_NAME#v}"
+          --notes-file target/dist/RELEASE-NOTES.md target/dist/*
+        env:
+          GH_TOKEN: ${{ github.token }}

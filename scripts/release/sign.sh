@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Adds the archive for macOS to the checksums of a release, and signs them: scripts/release/sign.sh FOLDER
+#
+# FOLDER has the output of scripts/release.sh and of macos.sh. Needs minisign, MINISIGN_SECRET_KEY, MINISIGN_PUBLIC_KEY and,
+# if the secret key is encrypted, MINISIGN_PASSWORD. scripts/README.md describes these variables.
+set -euo pipefail
+dist=$(realpath "${1:?usage: $0 FOLDER}")
+cd "$(dirname "$0")/../.."
+. scripts/release/common.sh
+
+require_variables MINISIGN_SECRET_KEY MINISIGN_PUBLIC_KEY
+[ -f "$dist/keswick-$version-image.tar" ] || fail "$dist has no release of version $version: run scripts/release.sh"
+[ -f "$dist/$macos_name.tar.gz" ] || fail "$dist lacks $macos_name.tar.gz: run scripts/release/macos.sh on a Mac"
+
+sums=$(checksums "$dist")
+without_macos() { awk -v archive="$macos_name.tar.gz" '$2 != archive'; }
+diff <(without_macos <"$dist/SHA256SUMS") <(without_macos <<<"$sums") >&2 ||
+    fail "the files in $dist differ from those that scripts/release.sh has built"
+echo "$sums" >"$dist/SHA256SUMS"
+
+# Pass the key and its password through pipes, so that they appear neither on the disk nor in the list of processes.
+minisign -S -s <(printf '%s\n' "$MINISIGN_SECRET_KEY") -t "Keswick $version" -m "$dist/SHA256SUMS" \
+    < <(printf '%s\n' "${MINISIGN_PASSWORD:-}") || fail "can't sign: check MINISIGN_SECRET_KEY and MINISIGN_PASSWORD"
+verify_release "$dist"
+echo "signed $dist/SHA256SUMS"
