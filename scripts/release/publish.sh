@@ -28,7 +28,7 @@ printf %s "$REGISTRY_PASSWORD" | skopeo login --username "$REGISTRY_USER" --pass
 git clone --quiet --depth 1 "$GITHUB_SERVER_URL/$HOMEBREW_TAP" "$work/tap"
 
 step "image"
-skopeo copy --all --preserve-digests "oci-archive:$dist/keswick-$version-image.tar" "docker://$image:$version"
+skopeo --tmpdir "$work" copy --all --preserve-digests "oci-archive:$dist/keswick-$version-image.tar" "docker://$image:$version"
 
 step "chart"
 cp -r scripts/helm/keswick "$work/chart"

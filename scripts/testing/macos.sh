@@ -45,7 +45,7 @@ framework CoreFoundation core-foundation-sys
 zig=$(python -c 'import ziglang; print(ziglang.__path__[0])')
 for name in System c m iconv; do cp "$zig/lib/libc/darwin/libSystem.tbd" "$sdk/lib/lib$name.tbd"; done
 
-# Zig's linker fails on the stand-ins without a message.
+# Zig's linker fails on the stand-ins without a message. The compiler's warning about the missing SDK is expected.
 cargo-zigbuild rustc --locked --target "$triple" -p keswick --bin kes -- -C linker=rust-lld -L "$sdk/lib" -L "framework=$sdk"
 scripts/testing/isolate.sh --caches cargo clean --quiet --locked -p keswick --target "$triple"
 echo "kes links for $triple"

@@ -16,8 +16,7 @@ export HELM
 work=$(mktemp -d) registry=''
 trap '[ -z "$registry" ] || kill "$registry"; rm -rf "$work"' EXIT
 dist=$work/dist archive=keswick-$version-linux-amd64.tar.gz
-mkdir "$dist"
-cp "$built"/{keswick*,RELEASE-NOTES.md,SHA256SUMS} "$dist"
+cp -r "$built" "$dist"
 rm -f "$dist/$macos_name.tar.gz"
 
 step "tags"
@@ -100,7 +99,7 @@ sign
 publish
 image=$REGISTRY/owner/name:$version formula=$work/tap/Formula/keswick.rb
 skopeo inspect --raw --authfile "$work/auth.json" "docker://$image" >"$work/index.json"
-skopeo inspect --raw "oci-archive:$dist/keswick-$version-image.tar" | cmp - "$work/index.json"
+skopeo --tmpdir "$work" inspect --raw "oci-archive:$dist/keswick-$version-image.tar" | cmp - "$work/index.json"
 HELM_CACHE_HOME=$work/cache prints "image: \"$image\"" "$HELM" template keswick "oci://$REGISTRY/owner/charts/keswick" \
     --version "$version" --kube-version 1.37 --registry-config "$work/auth.json"
 ruby -c "$formula"

@@ -24,8 +24,8 @@ trap stop EXIT
 # shellcheck source=cluster-tests/rigs/common/manual-blocks.sh
 . "$root/cluster-tests/rigs/common/manual-blocks.sh"
 
-start=$(commands "$root/README.md" "One server without Docker" sh 1)
-use=$(commands "$root/README.md" "One server without Docker" sh 2)
+start=$(cd "$root" && commands README.md "One server without Docker" sh 1)
+use=$(cd "$root" && commands README.md "One server without Docker" sh 2)
 if [ $# = 0 ]; then
     cd "$root"
 else
