@@ -473,7 +473,7 @@ async fn warn_about_voters(client: &Client) -> String {
         print_labeled_error(
             "WARNING:",
             "the cluster has two voters now: while one of them is unreachable, nothing can be changed, and \
-             one that is lost cannot be removed; add a third with 'kes cluster join', or remove one with \
+             one that is lost cannot be removed; add a third with 'kes cluster add' or 'join', or remove one with \
              'kes cluster remove' while both are running",
         );
     }

@@ -236,8 +236,9 @@ fn save_id_step(nodes: &[PlannedNode], directory: &str) -> String {
 /// Returns what was written, and the next commands. `directory` is quoted for a shell.
 fn instructions(nodes: &[PlannedNode], directory: &str) -> String {
     format!(
-        "Created {directory}. Copy the whole directory to a safe place, and again after each change: a restore needs it.\n\
-         Keep it secret, above all these files:\n\n    \
+        "Created {directory}. Copy it to a safe place, and again after each change: a restore needs it.\n\
+         Leave out the nodes' folders 'data' and 'snapshots', and store snapshots apart from the root key.\n\
+         Keep the copy secret, above all these files:\n\n    \
          {directory}/node1/root.key   encrypts all keys and snapshots; without it, they are lost\n    \
          {directory}/admin.apikey     permits everything\n    \
          {directory}/authority.key    signs the certificates that clients trust; no node or client needs it\n\n{}3. {}",
