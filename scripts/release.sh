@@ -85,7 +85,7 @@ cp scripts/packages/{kes.service,config.yml} "$files"
 # Make the permissions independent of the umask of the checkout.
 chmod -R u=rwX,go=rX "$files"
 
-last=$(git describe --tags --abbrev=0 HEAD^ 2>/dev/null || true)
+last=$(git describe --tags --abbrev=0 --match 'v*.*.*' --exclude 'v*[!0-9.]*' HEAD^ 2>/dev/null || true)
 git log --no-merges --format='* %s' "${last:+$last..}HEAD" >"$work/changes"
 {
     echo "# Keswick $version"

@@ -25,8 +25,15 @@ jobs:
       - run: gh release download "$GITHUB_REF_NAME" --dir target/dist
         env:
           GH_TOKEN: ${{ github.token }}
+      # A draft keeps its files when its tag is moved.
+      - run: |
+          if ! grep -q "^Commit $(git rev-parse HEAD) " target/dist/RELEASE-NOTES.md; then
+            echo "::error::The files of this release were not built from the commit of $GITHUB_REF_NAME."
+            exit 1
+          fi
       # As root, because the script creates a mount namespace.
       - run: |
+          : "${GH_TOKEN:?the secret HOMEBREW_TAP_TOKEN is not set: see scripts/README.md}"
           gh auth setup-git
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/release/publish.sh "$GITHUB_REF_NAME" target/dist
         env:

@@ -87,8 +87,13 @@ jobs:
           MINISIGN_SECRET_KEY: ${{ secrets.MINISIGN_SECRET_KEY }}
           MINISIGN_PASSWORD: ${{ secrets.MINISIGN_PASSWORD }}
           MINISIGN_PUBLIC_KEY: ${{ vars.MINISIGN_PUBLIC_KEY }}
-      - run: >-
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Keswick ${GITHUB_REF_NAME#v}"
-          --notes-file target/dist/RELEASE-NOTES.md target/dist/*
+      # GitHub accepts several drafts for one tag, and they look alike.
+      - run: |
+          if gh release view "$GITHUB_REF_NAME" >/dev/null; then
+            echo "::error::$GITHUB_REF_NAME already has a release or a draft. To replace it, delete it and run this job again."
+            exit 1
+          fi
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Keswick ${GITHUB_REF_NAME#v}" \
+            --notes-file target/dist/RELEASE-NOTES.md target/dist/*
         env:
           GH_TOKEN: ${{ github.token }}
