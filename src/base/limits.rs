@@ -7,7 +7,12 @@ use std::time::Duration;
 pub const TRANSIT_BATCH_ITEMS_MAX: usize = 10_000;
 
 /// Bodies up to this size are processed on the connection's thread, larger ones on the blocking pool.
-pub const INLINE_BODY_BYTES_MAX: usize = 64 << 10;
+///
+/// Decoding or encrypting this much takes a fraction of a millisecond. For less, switching threads adds up to half of the cost.
+pub const INLINE_BODY_BYTES_MAX: usize = 512 << 10;
+
+/// Bodies up to this size are cheap to keep in memory.
+pub const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Timeout for a TLS handshake.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@
 use std::array;
 use std::fmt;
 
-use aes_gcm::Aes256Gcm;
+use aes_gcm::AesGcm;
 use aes_gcm::aead::{AeadInOut, KeyInit};
 use chacha20::R20;
 use chacha20poly1305::ChaCha20Poly1305;
@@ -28,6 +28,9 @@ pub const RANDOM_BYTES: usize = IV_BYTES + NONCE_BYTES;
 pub(crate) const IV_BYTES: usize = 16;
 pub(crate) const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
+
+/// AES-256-GCM without the round keys for decryption. GCM never uses them, and each ciphertext needs a new key schedule.
+type Aes256Gcm = AesGcm<aes::Aes256Enc, aes_gcm::aead::consts::U12>;
 
 /// Encryption algorithm of a secret key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -34,7 +34,14 @@ pub(super) async fn measured_request(
     Ok(Some(match figure {
         Figure::TransitCpu => decrypt_request(server, token).await?,
         Figure::BatchCpu => {
-            decrypt(&json!({ "batch_input": vec![encrypt(server, token, 32).await?.1; 400] }))
+            // Without contexts, because OpenBao limits the number of strings in a request.
+            let request = put(
+                token,
+                &format!("encrypt/{KEY_NAME}"),
+                &json!({ "plaintext": base64::encode(&[7; 32]) }),
+            );
+            let item = json!({ "ciphertext": ciphertext(server, &request).await? });
+            decrypt(&json!({ "batch_input": vec![item; 400] }))
         }
         Figure::LargeEncryptCpu => encrypt(server, token, LARGE_BYTES).await?.0,
         Figure::LargeDecryptCpu => decrypt(&encrypt(server, token, LARGE_BYTES).await?.1),
@@ -76,13 +83,14 @@ async fn encrypt(
         &format!("encrypt/{KEY_NAME}"),
         &json!({ "plaintext": plaintext, "context": CONTEXT }),
     );
+    let body = json!({ "ciphertext": ciphertext(server, &request).await?, "context": CONTEXT });
+    Ok((request, body))
+}
+
+async fn ciphertext(server: &mut Http1, request: &EncodedRequest) -> Result<Value, Failure> {
     let reply = server.exchange(&request.http1).await?;
     reply.expect_ok()?;
-    let encrypted: Value = serde_json::from_slice(reply.body)?;
-    Ok((
-        request,
-        json!({ "ciphertext": encrypted["data"]["ciphertext"], "context": CONTEXT }),
-    ))
+    Ok(serde_json::from_slice::<Value>(reply.body)?["data"]["ciphertext"].take())
 }
 
 pub(super) fn put(token: &str, path: &str, body: &Value) -> Arc<EncodedRequest> {

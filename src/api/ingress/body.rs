@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use keswick_base::limits::INLINE_BODY_BYTES_MAX;
+use keswick_base::limits::SMALL_BODY_BYTES_MAX;
 
 use super::memory::{Reservation, TINY_BODY_BYTES_MAX};
 use crate::request::deadline::with_lazy_timeout;
@@ -121,7 +121,7 @@ async fn receive_all(
             return Body::TooLarge;
         }
         // Reserve all of a large body early. Otherwise concurrent bodies could all be rejected halfway.
-        let expected = match has_length && total > INLINE_BODY_BYTES_MAX {
+        let expected = match has_length && total > SMALL_BODY_BYTES_MAX {
             true => keep,
             false => total,
         };
@@ -239,7 +239,7 @@ mod tests {
 
     #[tokio::test]
     async fn bodies_share_a_budget_and_a_rejected_body_is_drained() {
-        static LARGE: [u8; INLINE_BODY_BYTES_MAX + 1] = [0; INLINE_BODY_BYTES_MAX + 1];
+        static LARGE: [u8; SMALL_BODY_BYTES_MAX + 1] = [0; SMALL_BODY_BYTES_MAX + 1];
         static VALUES: [u8; 8000] = [b','; 8000];
         for start in [&LARGE[..], &VALUES] {
             let (memory, mut held) = (MemoryBudget::new(), Vec::new());

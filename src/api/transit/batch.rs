@@ -1,7 +1,7 @@
 //! Serves Vault transit requests with `batch_input`, which have one result for each item.
 
 use keswick_access::audit::Detail;
-use keswick_base::limits::{INLINE_BODY_BYTES_MAX, TRANSIT_BATCH_ITEMS_MAX};
+use keswick_base::limits::TRANSIT_BATCH_ITEMS_MAX;
 use keswick_crypto::signing::SignatureError;
 use keswick_keys::{KeyError, offload_if_large};
 use keswick_keystore::StoreError;
@@ -18,6 +18,9 @@ use crate::request::routed_request::RoutedRequest;
 
 /// Number of bytes that take about as long to encrypt as the fixed work for one item.
 const ITEM_COST_BYTES: usize = 1024;
+
+/// Amount of work after which a batch lets other tasks run.
+const YIELD_AFTER_BYTES: usize = 64 << 10;
 
 /// Calls `run`, which carries out `call`, for each item of the batch in `body`, and responds with all results.
 ///
@@ -50,7 +53,7 @@ pub(super) async fn respond(
         bytes += ITEM_COST_BYTES + result.bytes() + item.reference.len();
         results.push((result, item.reference));
         // With a cached key, `run` never waits. Let the other connections of this thread continue.
-        if bytes - yielded_at > INLINE_BODY_BYTES_MAX {
+        if bytes - yielded_at > YIELD_AFTER_BYTES {
             yielded_at = bytes;
             tokio::task::yield_now().await;
         }

@@ -3,7 +3,7 @@
 //! The body is therefore read before the request is authorized. A large body is kept only for a client with one of the rights.
 
 use keswick_access::Peer;
-use keswick_base::limits::INLINE_BODY_BYTES_MAX;
+use keswick_base::limits::SMALL_BODY_BYTES_MAX;
 use keswick_keys::{Operation, offload_if_large};
 use keswick_wire::transit::{VerifiedFields, parse_verified_fields};
 
@@ -44,7 +44,7 @@ pub(super) async fn respond(
     let declared = usize::try_from(head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
     let keeps_body = match &peer.identity {
         Err(_) => false,
-        Ok(_) if declared <= INLINE_BODY_BYTES_MAX || allows(&hmac) || allows(&signature) => true,
+        Ok(_) if declared <= SMALL_BODY_BYTES_MAX || allows(&hmac) || allows(&signature) => true,
         // This node may not have applied a new right yet.
         Ok(client) => api.guard().still_allows(client, &signature.path).await,
     };

@@ -1,5 +1,6 @@
 //! Items and results of Vault transit requests with `batch_input`.
 
+use std::borrow::Cow;
 use std::fmt::{Display, Write as _};
 
 use keswick_base::secret::{SecretBytes, SecretString};
@@ -87,7 +88,11 @@ impl BatchResult {
 
 /// Encodes a response with one result and its reference for each item. `request` is the request ID.
 pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)]) -> Vec<u8> {
-    let quote = |text: &str| Value::from(text).to_string();
+    // Most references are empty, and need no allocation.
+    let quote = |text: &str| match text {
+        "" => Cow::Borrowed(r#""""#),
+        text => Value::from(text).to_string().into(),
+    };
     let bytes = results.iter().map(|(result, reference)| {
         let value = match result {
             BatchResult::Ciphertext(_, ciphertext) => encoded_length(ciphertext),
@@ -134,7 +139,7 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
                     let _ = write!(text, r#""plaintext":"","error":{}"#, quote(error));
                 }
             }
-            let _ = write!(text, r#","reference":{}}}"#, quote(reference));
+            text.extend([r#","reference":"#, &quote(reference), "}"]);
         }
         text.push_str("]}");
     })
