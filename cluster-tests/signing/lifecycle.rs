@@ -28,8 +28,7 @@ async fn versions_and_removed_keys_keep_their_type() {
     let (node, port) = (&cluster.nodes[0], cluster.nodes[0].port);
     node.kes_ok("key create --type ecdsa-p384 k");
     let first = sign(port, "k").await;
-    let note = node.kes(&["key", "rotate", "-k", "k"]).stderr;
-    assert!(String::from_utf8_lossy(&note).contains("keep using version 1"));
+    node.kes_ok("key rotate k");
     let second = sign(port, "k").await;
     assert!(is_valid(port, "k", &first).await);
     node.until_printed("key info --json k", r#""sign""#);
@@ -45,7 +44,7 @@ async fn versions_and_removed_keys_keep_their_type() {
     );
     assert_fails(post(port, "sign/k", &second).await, "key is disabled");
     run_key_commands(node, &["enable k", "rm --force k", "create k"]);
-    assert_refused(node, "key restore --add k", "another type");
+    assert_refused(node, "key restore --add k", "cannot be combined");
     assert_refused(
         node,
         "key create --if-missing --type ed25519 k",
@@ -65,8 +64,31 @@ async fn versions_and_removed_keys_keep_their_type() {
         ],
     );
     assert!(!is_valid(port, "moved", &second).await);
-    node.kes_ok("key restore --add moved");
-    assert!(is_valid(port, "moved", &second).await);
+    assert_refused(node, "key restore moved", "Remove that one");
+    assert_refused(node, "key restore --add moved", "cannot be combined");
+    node.kes_ok("key restore --as trusted moved");
+    assert!(is_valid(port, "trusted", &second).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_warn_if_clients_cannot_use_a_key() {
+    let cluster = start().await;
+    let node = &cluster.nodes[0];
+    run_key_commands(node, &["create plain", "create --type ed25519 k"]);
+    for (line, warning) in [
+        ("access grant a --keys k", "needs '--preset sign'"),
+        ("access grant b --keys plain --preset sign", "cannot sign"),
+        ("key rotate k", "keep using version 1"),
+        ("key public k", "signs with version 1"),
+        ("key version disable k 1", "need version 1"),
+    ] {
+        let output = node.kes(&Vec::from_iter(line.split(' ').chain(["-k"])));
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && text.contains(warning),
+            "{line}: {text}"
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -427,9 +427,9 @@ async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatur
         post(node.port, "sign/ed25519", &with(&input, "key_version", 2)).await,
         "too old",
     );
-    node.kes_ok("key restore --add ed25519");
+    node.kes_ok("key restore --as earlier ed25519");
     assert_eq!(
-        post(node.port, "verify/ed25519", &oldest).await,
+        post(node.port, "verify/earlier", &oldest).await,
         Ok(json!({"valid": true}))
     );
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use keswick_access::authz::policy::Policy;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::{Client, ClientError};
+use keswick_crypto::signing::SigningKeyType;
 use keswick_wire::error::{IDENTITY_NOT_FOUND, POLICY_NOT_FOUND};
 use keswick_wire::policy::{Patterns, PolicyResponse};
 use keswick_wire::policy_request::WritePolicyRequest;
@@ -69,6 +70,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     }
     changes.extend(written?);
     wanted.warn_if_default_key_is_denied();
+    wanted.warn_of_wrong_purposes(&client).await;
     let roles = login_roles_of(&client, name).await;
     if !roles.is_empty() {
         let label = if has_rules { "NOTE:" } else { "WARNING:" };
@@ -169,6 +171,37 @@ impl Wanted {
                  change {DEFAULT_KEY} in 'env'"
                 ),
             );
+        }
+    }
+
+    /// Warns if the rules allow encrypting with a signing key, or signing with an encryption key. Skips patterns and missing keys.
+    async fn warn_of_wrong_purposes(&self, client: &Client) {
+        let purposes = [
+            (
+                "/v1/key/generate/",
+                false,
+                "a signing key, which needs '--preset sign'",
+            ),
+            (
+                "/v1/key/sign/",
+                true,
+                "an encryption key, which cannot sign",
+            ),
+        ];
+        for (route, signs, problem) in purposes {
+            let names = self
+                .rules
+                .allow
+                .0
+                .iter()
+                .filter_map(|rule| rule.strip_prefix(route));
+            for name in names.filter(|name| !name.contains('*')) {
+                if let Ok(key) = client.describe_key_with_versions(name).await
+                    && SigningKeyType::parse(&key.algorithm).is_some() != signs
+                {
+                    print_labeled_error("WARNING:", &format!("{} is {problem}", quote(name)));
+                }
+            }
         }
     }
 }

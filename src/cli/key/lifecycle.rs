@@ -4,10 +4,12 @@
 use keswick_base::clock::Timestamp;
 use keswick_base::text::printable::escape_for_display;
 use keswick_client::Client;
+use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_wire::error::{KEY_EXISTS, KEY_NOT_FOUND};
 use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, RestoreOrPurgeRequest};
 use serde_json::json;
 
+use super::signing::{is_signing_key, note_rotation};
 use crate::args::positional::Arguments;
 use crate::args::{
     KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs, KeyRotateArgs, KeyVersionCommand, ListArgs,
@@ -16,7 +18,8 @@ use crate::args::{
 use crate::connect;
 use crate::failure::{Failure, OrFailure};
 use crate::terminal::output::{
-    Output, is_interactive_session, print_confirmation, print_labeled_error, print_stderr, quote,
+    Output, is_interactive_session, print_confirmation, print_labeled_error, print_note,
+    print_stderr, quote,
 };
 use crate::terminal::progress::with_progress;
 use crate::terminal::question::prompt_yes_no;
@@ -39,7 +42,7 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
             let version = with_progress("Rotating the key", &client, client.rotate_key(name))
                 .await
                 .or_failure(&context)?;
-            super::signing::note_rotation(&client, name).await;
+            note_rotation(&client, name).await;
             match args.json {
                 true => output.print_json(&json!({ "name": name, "version": version }), false)?,
                 false => {
@@ -51,7 +54,7 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
         let scheduled = client.schedule_rotation(name, every).await;
         scheduled.or_failure(&context)?;
         if every > 0 {
-            super::signing::note_rotation(&client, name).await;
+            note_rotation(&client, name).await;
         }
         if args.json {
             output.print_json(&json!({ "name": name, "every_hours": every }), false)?;
@@ -138,6 +141,15 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
             return Ok(());
         }
     };
+    if verb == "disable"
+        && number == FIRST_VERSION
+        && changed.is_ok()
+        && is_signing_key(&client, name).await
+    {
+        print_note(
+            "clients of the AWS KMS API can no longer use this signing key, because they need version 1",
+        );
+    }
     match changed {
         Err(error) if error.is_api(404, KEY_NOT_FOUND) => Err(Failure::Refused(format!(
             "{context}there is no such key, or it has no such version"
@@ -313,9 +325,15 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
     };
     match client.restore_key(name, &request).await {
         Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
+            let advice = match is_signing_key(&client, name).await {
+                true => "Remove that one, and restore the other with --id, or use",
+                false => {
+                    "Use --add to have that one decrypt what the removed key has encrypted, --add --hmac to also get the former \
+                     HMACs back (AWS KMS clients need them), or"
+                }
+            };
             Err(Failure::Refused(format!(
-                "{context}there is another key of this name. Use --add to have that one decrypt what the removed key has \
-             encrypted, --add --hmac to also get the former HMACs back (AWS KMS clients need them), or --as to restore the removed key under another name"
+                "{context}there is another key of this name. {advice} --as to restore the removed key under another name"
             )))
         }
         restored => {
@@ -331,7 +349,7 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
                     .await
                     .is_ok_and(|key| key.imported.is_some())
             {
-                crate::terminal::output::print_note(
+                print_note(
                     "the imported key alone decides whether 'context' is required or ignored, and only one of the two keys \
                      verifies HMACs; see 'Conflicts' in deploy/from-vault.md",
                 );

@@ -163,7 +163,7 @@ impl<R: Replica> RaftKeyStore<R> {
             RestoreMode::AddToKey { gives_hmac } => {
                 let to = self.current_key_id(&name).await?;
                 self.raft
-                    .with_state(|state| check_same_type(state, &name, id, to))?;
+                    .with_state(|state| check_both_encrypt(state, &name, id, to))?;
                 let add = Op::AddRemovedKey {
                     name,
                     key: id,
@@ -265,8 +265,9 @@ impl<R: Replica> RaftKeyStore<R> {
     }
 }
 
-/// Checks that the key `removed` has the type of the key `current`, so that it can become part of that key.
-fn check_same_type(
+/// Checks that the key `removed` can become part of the key `current`. A signing key cannot: it would never sign again, although
+/// verifiers may trust only its public key.
+fn check_both_encrypt(
     state: &State,
     name: &str,
     removed: RequestId,
@@ -276,10 +277,12 @@ fn check_same_type(
     let (current, removed) = current
         .zip(state.removed_record(name, removed))
         .ok_or(StoreError::NotFound)?;
-    match current.signing_type() == removed.key.signing_type() {
-        true => Ok(()),
-        false => Err(StoreError::Refused(
-            "the removed key has another type than the current key; restore it under another name with --as".to_owned(),
+    match current.signing_type().or(removed.key.signing_type()) {
+        None => Ok(()),
+        Some(_) => Err(StoreError::Refused(
+            "a signing key cannot be combined with another key; restore the removed key under another name with --as, or remove \
+             the current key and restore the other with --id"
+                .to_owned(),
         )),
     }
 }

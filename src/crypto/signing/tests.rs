@@ -101,12 +101,12 @@ fn only_auto_accepts_both_salt_lengths() {
 fn new_versions_and_added_keys_verify_but_do_not_sign() {
     let (key_type, options) = (SigningKeyType::Ed25519, SignatureOptions::default());
     let (first, second) = (stored_version(key_type), stored_version(key_type));
-    let mut old = VersionedSigningKey::new(first.clone(), VersionUse::SignAndVerify);
+    let mut old = VersionedSigningKey::new(first, VersionUse::SignAndVerify);
     old.add(3, Some(second.clone()), VersionUse::SignAndVerify);
     let [of_first, of_second] =
         [1, 3].map(|number| old.sign(Some(number), b"x", options).unwrap().1);
 
-    let mut key = VersionedSigningKey::new(first, VersionUse::Nothing);
+    let mut key = VersionedSigningKey::new(stored_version(key_type), VersionUse::Nothing);
     key.add(2, Some(stored_version(key_type)), VersionUse::SignAndVerify);
     key.add(4, Some(second), VersionUse::Verify);
     key.added.push(old);

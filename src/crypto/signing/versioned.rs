@@ -15,7 +15,7 @@ pub struct VersionedSigningKey {
     /// The first version without its private key.
     first: SigningKeyVersion,
     versions: BTreeMap<u32, Box<Version>>,
-    /// Removed keys of the same name that were added to this key. They verify, but never sign.
+    /// Copies of this key that were rotated separately, and that a merge has added. They verify, but never sign.
     pub added: Vec<Self>,
     /// Whether the whole key is disabled.
     pub is_disabled: bool,
@@ -149,22 +149,26 @@ impl VersionedSigningKey {
         options: SignatureOptions,
     ) -> Result<(), SignatureError> {
         let options = options.resolve(self.key_type(), input)?;
-        let is_disabled = |version: &&Version| version.allowed == VersionUse::Nothing;
-        // An added key may be an earlier import of the same key. Its copy of a disabled version must not verify.
-        let own = self.versions.get(&number).map(Box::as_ref);
-        let withdrawn = own.filter(is_disabled).and_then(Version::public_key);
+        let is_disabled = |version: &Version| version.allowed == VersionUse::Nothing;
+        // Disabling a version also stops added versions of that number, which cannot be disabled on their own.
+        if self
+            .versions
+            .get(&number)
+            .is_some_and(|own| is_disabled(own))
+        {
+            return Err(SignatureError::DisabledVersion);
+        }
         let usable = self
             .versions_numbered(number)
             .filter(|version| !is_disabled(version));
         for key in usable.filter_map(Version::public_key) {
-            if Some(key) != withdrawn && key.verifies(input, signature, options)? {
+            if key.verifies(input, signature, options)? {
                 return Ok(());
             }
         }
-        Err(match own {
-            Some(version) if is_disabled(&version) => SignatureError::DisabledVersion,
-            _ if self.has_version(number) => SignatureError::Mismatch,
-            _ => SignatureError::UnknownVersion,
+        Err(match self.has_version(number) {
+            true => SignatureError::Mismatch,
+            false => SignatureError::UnknownVersion,
         })
     }
 }

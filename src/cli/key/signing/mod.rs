@@ -11,6 +11,7 @@ use keswick_client::Client;
 use keswick_crypto::hash::HashAlgorithm;
 use keswick_crypto::signing::SigningKeyType;
 use keswick_crypto::tls::pem;
+use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_wire::signing::{SignatureRequest, VersionPublicKey, parse_sign_response};
 use keswick_wire::transit::parse_signature;
 use serde_json::json;
@@ -122,6 +123,12 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
             "{context}the version does not exist or is not enabled; see 'kes key info'"
         ))
     })?;
+    if args.key_version.is_none() && key.version != FIRST_VERSION {
+        print_note(&format!(
+            "this is version {}; the AWS KMS API signs with version 1",
+            key.version
+        ));
+    }
     let (output, text) = (Output::detect(), pem::encode_public_key(&key.der));
     match args.call.json {
         true => output.print_json(
@@ -132,9 +139,14 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
     }
 }
 
-/// Explains the consequences of a rotation if `name` is a signing key, and the client may describe it.
+/// Returns whether `name` is a signing key that the client may describe.
+pub(super) async fn is_signing_key(client: &Client, name: &str) -> bool {
+    describe(client, name, "").await.is_ok()
+}
+
+/// Explains the consequences of a rotation if `name` is a signing key.
 pub(super) async fn note_rotation(client: &Client, name: &str) {
-    if describe(client, name, "").await.is_ok() {
+    if is_signing_key(client, name).await {
         print_note(&format!(
             "each version of {} has its own public key, which verifiers need: see 'kes key public'. Clients of the AWS KMS API keep \
              using version 1",
