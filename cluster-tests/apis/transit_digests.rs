@@ -114,7 +114,7 @@ async fn a_parameter_that_cannot_be_honoured_is_rejected() {
             "verify/first",
             "signature",
             json!("vault:v1:aGk="),
-            "signatures are not supported",
+            "provide one of 'signature' or 'hmac'",
         ),
         (
             "hash",

@@ -238,7 +238,7 @@ mod tests {
             ("kes cluster join --l", &["--learner"]),
             (
                 "kes key create -",
-                &["--if-missing", "--server", "--insecure", "--json"],
+                &["--if-missing", "--type", "--server", "--insecure", "--json"],
             ),
             ("kes status --check ", &["live", "ready"]),
             ("kes key ls --color n", &["never"]),

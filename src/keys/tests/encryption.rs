@@ -1,5 +1,6 @@
 //! Tests of operations that use a key.
 
+use keswick_base::limits::INLINE_BODY_BYTES_MAX;
 use keswick_crypto::key_version::encoded_test_key;
 use keswick_keystore::KeyStore as _;
 
@@ -74,7 +75,7 @@ async fn hmacs_use_the_stored_hmac_key_and_fail_for_legacy_keys() {
 #[tokio::test]
 async fn data_is_large_if_text_and_context_are_large_together() {
     let (_store, bench) = TestFrontEnd::with_key().await;
-    let half = vec![7; 40_000];
+    let half = vec![7; INLINE_BODY_BYTES_MAX / 2 + 1];
     let sealed = bench.encrypt("key", &half, &half).await.expect("encrypted");
     let opened = bench.decrypt("key", &sealed, &half).await;
     assert_eq!(opened.as_ref(), Ok(&half));

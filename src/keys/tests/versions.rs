@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keswick_base::limits::INLINE_BODY_BYTES_MAX;
 use keswick_crypto::version_mark::version_of;
 use keswick_keystore::KeyStore as _;
 use keswick_keystore::testing::memory::MemoryStore;
@@ -73,7 +74,7 @@ async fn large_and_small_ciphertexts_of_an_unknown_version_are_decrypted() {
     let (store, bench) = bench();
     bench.create("key").await.expect("created");
     let other = TestFrontEnd::with_store(Arc::clone(&store) as _, 10);
-    for length in [10, 100_000] {
+    for length in [10, INLINE_BODY_BYTES_MAX + 1] {
         bench.encrypt("key", b"", b"").await.expect("cached");
         other.rotate("key").await.expect("rotated");
         let text = vec![7; length];
