@@ -8,7 +8,8 @@ kes=$(realpath "${1:?name the program}") bao=$(realpath "${2:?name the program o
 cd "$(dirname "$0")/../../.."
 . cluster-tests/rigs/signing/install.sh
 [ -n "${KES_ISOLATED:-}" ] || exec scripts/testing/isolate.sh --loopback --caches cluster-tests/rigs/signing/check.sh "$kes" "$bao" "$release"
-routes=$(PATH=$PATH:/usr/sbin:/sbin && ip -4 route && ip -6 route show default)
+PATH=$PATH:/usr/sbin:/sbin
+routes=$(ip -4 route && ip -6 route show default)
 [ -z "$routes" ] || { echo "$0 must run in scripts/testing/isolate.sh --loopback" >&2 && exit 1; }
 . cluster-tests/rigs/common/manual-blocks.sh
 DEV_CLUSTER_CONFIG=$'transit:\n  enabled: true\naws_kms:\n  enabled: true\n'
