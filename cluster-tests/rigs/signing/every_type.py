@@ -25,7 +25,7 @@ kms = boto3.client("kms", endpoint_url=os.environ["AWS_ENDPOINT_URL"], region_na
 vault = hvac.Client(url=os.environ["VAULT_ADDR"], token=os.environ["VAULT_TOKEN"], verify=os.environ["VAULT_CACERT"])
 
 
-def verify(key: Any, signature: bytes, bits: str, salt_length: Any) -> None:
+def verify(key: Any, signature: bytes, bits: str, salt_length: Any) -> None:  # noqa: ANN401 (types of `cryptography`)
     """Raises an exception for a wrong signature. A `salt_length` of None stands for PKCS #1 v1.5."""
     algorithm = getattr(hashes, f"SHA{bits}")()
     if isinstance(key, rsa.RSAPublicKey):
