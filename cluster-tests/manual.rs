@@ -64,6 +64,11 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "needs SeaweedFS: cluster-tests/rigs/clients/from-vault.sh",
     ),
     (
+        "use/signing.md",
+        "",
+        "needs cosign: cluster-tests/rigs/signing/check.sh",
+    ),
+    (
         "deploy/containers.md",
         "",
         "needs Docker: cluster-tests/rigs/containers/compose.sh",
