@@ -121,6 +121,7 @@ fn the_saved_id_prevents_another_cluster() {
     let _server = cluster.start(1);
     cluster.until_printed("kes cluster status", "kes cluster bootstrap");
     cluster.fails(save, "no cluster yet");
+    cluster.fails("kes cluster snapshot ls", "still starting");
 }
 
 #[test]

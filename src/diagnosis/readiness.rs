@@ -31,6 +31,12 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
             "rejects the leader, and may have the only copy of the newest keys",
             "keep its disk, and follow 'An old disk' in repair/recovery.md",
         ),
+        // The details say why the node is not a member yet. That is often not a network problem.
+        Some(Phase::Starting) if !details.is_empty() => (
+            "starting",
+            details,
+            "resolve the cause that this finding names; see 'Members' in repair/messages.md",
+        ),
         _ => phase.and_then(advice).unwrap_or((
             "not_ready",
             name,

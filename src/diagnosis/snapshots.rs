@@ -165,13 +165,15 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
 }
 
 /// Reports the number of keys without a backup, and the age of the latest scheduled or downloaded snapshot. Returns `None`
-/// if no member reports its facts.
+/// if no reporting node has the data of a cluster.
 fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
     let members = observed
         .nodes
         .values()
         .filter_map(|report| Some((report.time?, report.cluster.as_ref()?)));
-    members.clone().next()?;
+    members
+        .clone()
+        .find(|(_, facts)| !facts.cluster_id.is_empty())?;
     let youngest = |time_of: fn(&MemberFacts) -> Option<i64>| {
         let ages = members
             .clone()

@@ -465,3 +465,21 @@ fn the_next_step_follows_from_the_root_keys_of_all_members() {
         );
     }
 }
+
+#[test]
+fn a_node_without_a_cluster_gets_no_advice_about_the_network_or_snapshots() {
+    let mut server = healthy("a");
+    *facts(&mut server) = MemberFacts::default();
+    let reason = "mount the volumes";
+    server
+        .not_ready
+        .insert("starting".to_owned(), reason.to_owned());
+    let survey = Survey {
+        server,
+        members: Vec::new(),
+    };
+    let findings = diagnose(&Observations::new(&[(String::new(), Ok(survey))], NOW));
+    assert_eq!(codes(&findings), [(Critical, "starting")]);
+    assert_eq!(findings[0].message, reason);
+    assert!(!findings[0].action.contains("contact"), "{findings:?}");
+}

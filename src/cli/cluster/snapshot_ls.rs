@@ -144,16 +144,13 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         .nodes
         .values()
         .filter_map(|report| Some(&report.cluster.as_ref()?.cluster_id));
-    if BTreeSet::from_iter(cluster_ids.filter(|id| !id.is_empty())).len() > 1 {
+    let cluster_ids = BTreeSet::from_iter(cluster_ids.filter(|id| !id.is_empty()));
+    if cluster_ids.len() > 1 {
         return Err(Failure::Refused(
             "the servers belong to different clusters".to_owned(),
         ));
     }
-    if observed
-        .nodes
-        .values()
-        .all(|report| report.cluster.is_none())
-    {
+    if cluster_ids.is_empty() {
         return Err(Failure::Refused(
             "the servers are still starting; 'kes diagnose' has the reason".to_owned(),
         ));
