@@ -73,7 +73,8 @@ pub(crate) fn update_summary(api: &Api, summary: &mut ClientProblemSummary) {
     summary.message = match summary.is_resolved {
         true => format!("key '{name}' was requested while it was removed, and exists again"),
         false => format!(
-            "key '{name}' exists again, and so does a removed key of that name; if old data is unreadable, see 'kes key restore --add {name}'"
+            "key '{name}' exists again, and so does a removed key of that name; if old data is unreadable, see 'kes key restore --add {name}'; \
+             for a signing key, see 'Limits' in use/signing.md"
         ),
     };
 }

@@ -40,7 +40,7 @@ pub enum MergeConflict {
     /// The key is active in the snapshot, but the cluster has removed it and reused its name for another key.
     #[error(
         "a key that is in use in the snapshot is a removed key in the cluster, and another key has its name; add it with \
-         'kes key restore --add NAME' before it expires"
+         'kes key restore --add NAME' before it expires; restore a signing key with '--as' instead"
     )]
     NotAdded,
     /// The merge would exceed the limit on removed keys per name, or on the number of older keys that one key can
