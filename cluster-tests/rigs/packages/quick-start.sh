@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows "One server without Docker" of the README: cluster-tests/rigs/packages/quick-start.sh [ARCHIVE]
+# Follows the README's sections on servers without Docker: cluster-tests/rigs/packages/quick-start.sh [ARCHIVE]
 #
 # With the ARCHIVE of a release, its program replaces `cargo run`. Needs jq. On macOS, which has Bash 3.2 and no namespaces,
 # the script needs a free port 7373, and leaves its temporary folder behind.
@@ -56,3 +56,10 @@ kill -INT "$server"
 wait_for has_exited
 wait "$server" || fail "the server has exited with $?"
 server=''
+
+if [ "$(uname)" = Linux ]; then
+    step "a server that keeps its keys"
+    keep=$(cd "$root" && commands README.md "A server that keeps its keys")
+    output=$(HOME=$work PATH=$PWD/target/debug:$PATH bash -euo pipefail -c "trap 'kill \$!; wait' EXIT; $keep; kes key ls")
+    grep -qx my-key <<<"$output" || fail "the key is missing: $output"
+fi
