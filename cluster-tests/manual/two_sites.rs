@@ -105,6 +105,8 @@ fn return_first_site(reader: &mut Reader<'_>) {
         PAGE,
         "sudo --preserve-env -u kes kes cluster snapshot merge",
     );
+    reader.run_block(PAGE, "kes cluster site end-takeover");
+    reader.run_block(PAGE, "kes cluster site switch east");
     reader.until_cluster_status("node[123] *leader");
     reader.assert_works("kes key decrypt late $(jq -r .ciphertext dek); kes key create new");
 }
