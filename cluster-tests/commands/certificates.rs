@@ -188,6 +188,23 @@ fn a_restore_from_the_kept_directory_keeps_all_credentials_and_settings() {
 }
 
 #[test]
+fn a_restore_starts_without_the_site_and_warns_if_it_brings_no_keys() {
+    let cluster = NewCluster::init(1);
+    let mut server = cluster.start(1);
+    cluster.succeeds(
+        r#"kes cluster status --wait; kes cluster save-id "$1"; kes cluster snapshot save saved"#,
+    );
+    server.kill();
+    let printed = cluster.succeeds(r#"sed -i 's/^cluster:/&\n  site: east/' "$1/node1/config.yml"; kes init --from "$1" new 2>&1"#);
+    assert!(printed.contains("all nodes will be voters"), "{printed}");
+    let args = ["server", "--config", "new/node1/config.yml"].map(str::to_owned);
+    let _server = Server::try_start(&cluster.run, cluster.port_of(1), &args).expect("a server");
+    let printed =
+        cluster.succeeds("kes cluster status --wait; kes cluster snapshot restore saved 2>&1");
+    assert!(printed.contains("no keys were restored"), "{printed}");
+}
+
+#[test]
 fn a_switch_that_was_undone_is_repeated_only_on_request() {
     let cluster = NewCluster::init(3);
     let former = read(&cluster, "node1/server.crt");

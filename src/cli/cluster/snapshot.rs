@@ -121,6 +121,10 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
     warnings
 }
 
+/// Warning for a restore into a cluster whose configuration may lack its external keystore. Clients would create their keys again.
+const NO_KEYS_WARNING: &str = "no keys were restored. If they are in an external keystore that these nodes do not use, keep all \
+    clients stopped, add the section `keystore` on every node, and restore again with empty data directories";
+
 /// Restores a snapshot file and returns a summary of its content.
 pub(super) async fn restore(
     client: &Client,
@@ -140,6 +144,14 @@ pub(super) async fn restore(
         .await
         .or_failure("failed to restore snapshot: ")?;
     report_other_snapshots(client, path, object.as_ref(), began).await;
+    if summary.keys == 0
+        && !client
+            .cluster_status()
+            .await
+            .is_ok_and(|status| status.keys_elsewhere)
+    {
+        print_labeled_error("WARNING:", NO_KEYS_WARNING);
+    }
     if !output.terminal {
         return json_text(output, &summary);
     }

@@ -93,6 +93,8 @@ pub(super) fn prepare(
         }
         drop_other_members(&mut config, &members)?;
         config.comment_out("cluster.id", "# ")?;
+        // A site needs `cluster.id`, which the new cluster gets only from the snapshot.
+        config.comment_out("cluster.site", "# ")?;
         config.comment_out("keys", POSTPONED_MARKER)?;
         config.comment_out("aws_kms", POSTPONED_MARKER)?;
         has_postponed_settings |= config.text.expose().contains(POSTPONED_MARKER);
@@ -104,6 +106,13 @@ pub(super) fn prepare(
     {
         new.warnings.push("the nodes have other addresses: point the former names at them, or update each client after the restore \
                            ('kes access grant APPLICATION')".to_owned());
+    }
+    if configs
+        .iter()
+        .any(|config| config.get("cluster.site").is_some())
+    {
+        new.warnings.push("'cluster.site' was commented out, and all nodes will be voters; see 'Restore both sites' in \
+                           deploy/two-sites.md".to_owned());
     }
     new.check_kept_files(&configs, root_key.is_some());
     new.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
@@ -161,8 +170,7 @@ fn move_addresses(
             &member.address(member.port + 1),
         )?;
     }
-    config.comment_out("cluster.routes", "# ")?;
-    config.comment_out("cluster.site", "# ")
+    config.comment_out("cluster.routes", "# ")
 }
 
 /// Disables the entries of `cluster.members` that are not among the `members`. A new cluster would wait for them.
