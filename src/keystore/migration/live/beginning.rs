@@ -26,11 +26,10 @@ pub enum MigrationStartError {
     OutOfUse(#[from] KeystoreUnusable),
     /// The new keystore has keys that the old one lacks.
     #[error(
-        "{to} has keys that {from} does not have, which would be served: {names}. If {to} was in \
-         use, its keys are the correct ones; remove 'migrate' from the configuration. If these \
-         keys should be in {from}, check that its volume is mounted and its settings are correct. \
-         If they are left over from an earlier attempt, remove them from {to}, or set \
-         `allow_missing_keys: true` in the section `keystore`"
+        "{to} has keys that {from} does not have, which would be served: {names}. If clients last used the target, \
+         remove 'migrate' from the configuration. If the source should have these keys, check its volume and settings. \
+         If they are left from an earlier migration, remove them from the target, or set `allow_missing_keys: true` in \
+         the section `keystore`"
     )]
     OnlyInNew {
         /// Kind and location of the old keystore.
