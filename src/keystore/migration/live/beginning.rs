@@ -26,7 +26,7 @@ pub enum MigrationStartError {
     OutOfUse(#[from] KeystoreUnusable),
     /// The new keystore has keys that the old one lacks.
     #[error(
-        "{to} has keys that {from} does not have, which would be served: {names}. If clients last used the target, \
+        "the target {to} has keys that {from} does not have, which would be served: {names}. If clients last used the target, \
          remove 'migrate' from the configuration. If the source should have these keys, check its volume and settings. \
          If they are left from an earlier migration, remove them from the target, or set `allow_missing_keys: true` in \
          the section `keystore`"
