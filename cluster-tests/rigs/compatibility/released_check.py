@@ -56,6 +56,8 @@ def verify_store(node: Node, store: Json) -> int:
         count += verify_attributes(node, store["attributes"])
     if "imports" in store:
         count += verify_imports(node, store["imports"])
+    for key, expected in store.get("signing", {}).items():
+        verify_signing_key(node, key, expected)
     return count
 
 
@@ -153,3 +155,12 @@ def verify_imports(node: Node, expected: Json) -> int:
     digest = hashlib.sha256(node.command("file decrypt file.age").encode()).hexdigest()
     node.require(digest == expected["file"], "the encrypted file has a wrong plaintext")
     return sum(verify_transit(node, key, items) for key, items in expected["imported"].items())
+
+
+def verify_signing_key(node: Node, key: str, expected: Json) -> None:
+    node.require(stored.public_keys(node, key) == expected["public"], f"{key} has other public keys")
+
+    new = node.call(f"PUT /v1/transit/sign/{key}", stored.SIGN_REQUEST)["data"]["signature"]
+    for signature in [*expected["signatures"], new]:
+        response = node.call(f"PUT /v1/transit/verify/{key}", {**stored.SIGN_REQUEST, "signature": signature})
+        node.require(response["data"]["valid"], f"{key} rejects its own signature")

@@ -20,6 +20,8 @@ KEYS = int(os.environ.get("RELEASED_KEYS", "20"))
 TRANSIT_BACKUPS = Path(__file__).resolve().parents[3] / "cluster-tests/data/transit-backups.json"
 
 # Values that the archives depend on, although expect.json doesn't record them. They can't change.
+SIGNING_TYPES = ("ecdsa-p256", "ecdsa-p521", "ed25519", "rsa-2048", "mldsa-65")
+SIGN_REQUEST = {"input": "YQ=="}
 HMAC_REQUEST = {"message": base64.b64encode(b"root access key").decode()}
 POLICY = {"allow": ["/v1/key/generate/app*"], "deny": ["/v1/key/generate/app-internal*"]}
 ROTATION_HOURS = 2160
@@ -43,6 +45,7 @@ def make(program: Program, directory: Path) -> str:
             "states": create_states(second, "cluster"),
             "attributes": create_attributes(second),
             "imports": {"imported": import_from_vault(second), "file": encrypt_file(second)},
+            "signing": {f"signer-{kind}": create_signing_key(second, f"signer-{kind}", kind) for kind in SIGNING_TYPES},
         }
         first.command("cluster snapshot save backup.kes")
     version = program.output(directory, "--version").split()[1]
@@ -206,3 +209,16 @@ def encrypt_file(node: Node) -> str:
     node.command("file encrypt -o file.age essential file.txt")
     path.unlink()
     return hashlib.sha256(content).hexdigest()
+
+
+def create_signing_key(node: Node, key: str, kind: str) -> dict[str, Json]:
+    """Creates a signing key with two versions, and returns a signature and the public key of each."""
+    node.call(f"PUT /v1/key/create-signing/{key}", {"type": kind})
+    node.call(f"PUT /v1/key/rotate/{key}")
+
+    signed = [node.call(f"PUT /v1/transit/sign/{key}", {**SIGN_REQUEST, "key_version": version}) for version in (1, 2)]
+    return {"signatures": [response["data"]["signature"] for response in signed], "public": public_keys(node, key)}
+
+
+def public_keys(node: Node, key: str) -> Json:
+    return node.call(f"GET /v1/transit/export/public-key/{key}")["data"]["keys"]
