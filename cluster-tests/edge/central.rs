@@ -56,7 +56,7 @@ pub(crate) fn edge_config(ports: &[u16], ca: &str, api_key: &str) -> String {
     format!("{before}{store}")
 }
 
-fn edge_of(central: &Server) -> Server {
+pub(crate) fn edge_of(central: &Server) -> Server {
     let ca = central.run.path("server.crt");
     let ca = ca.to_str().expect("text");
     let config = edge_config(&[central.port], ca, &api_key(EDGE));

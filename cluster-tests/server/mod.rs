@@ -5,6 +5,7 @@ pub(crate) mod config_check;
 pub(crate) mod docker;
 pub(crate) mod hostile;
 pub(crate) mod lifecycle;
+mod object_store_requests;
 mod pipelining;
 pub(crate) mod reload;
 pub(crate) mod reload_command;

@@ -86,6 +86,7 @@ pub(crate) async fn respond(
         return error::unknown_operation();
     };
     let bytes = match body {
+        _ if head.may_have_lost(&body) => return call.error_reply(&ApiError::LostBody),
         Body::Complete(bytes) => bytes,
         Body::TooLarge | Body::Aborted => return call.error_reply(&ApiError::InvalidBody),
         Body::TimedOut => return call.error_reply(&ApiError::BodyTimedOut),

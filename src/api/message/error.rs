@@ -54,6 +54,8 @@ pub enum ApiError {
     DeceptivePattern(String),
     /// The request body is invalid.
     InvalidBody,
+    /// The request needs a body, but has an empty one of undeclared length. The client may retry.
+    LostBody,
     /// The request body exceeds this number of bytes.
     BodyTooLarge(usize),
     /// The body of a key import request is invalid.
@@ -145,6 +147,18 @@ impl ApiError {
             Self::NotReady(_) | Self::Sealed(_) => Rejection::NotServing,
             _ => return None,
         })
+    }
+
+    /// Returns whether the error is about the content of the request body.
+    pub(crate) fn is_about_body(&self) -> bool {
+        matches!(
+            self,
+            Self::InvalidBody
+                | Self::InvalidImportBody
+                | Self::InvalidShare(_)
+                | Self::Unusable(_)
+                | Self::Key(KeyError::MissingContext)
+        )
     }
 
     /// Returns the cause for the error log, or `None` if there is nothing to log.

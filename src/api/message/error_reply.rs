@@ -159,6 +159,10 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
             (400, text.into())
         }
         ApiError::InvalidBody => fixed(400, "invalid request body"),
+        ApiError::LostBody => fixed(
+            503,
+            "the request body is missing; send the request again with its body",
+        ),
         ApiError::BodyTooLarge(limit) => (
             413,
             format!("the request body is larger than {limit} bytes").into(),

@@ -46,6 +46,14 @@ impl RequestHead<'_> {
         let value = self.query.and_then(|query| query.strip_prefix(name));
         matches!(value, Some("" | "=true"))
     }
+
+    /// Returns whether the client may have lost the `body` of this request.
+    ///
+    /// When MinIO's client fails over to another server, it sends an empty body of undeclared
+    /// length. After a 503, it repeats the request with its real body.
+    pub(crate) fn may_have_lost(&self, body: &Body) -> bool {
+        self.body_bytes.is_none() && matches!(body, Body::Complete(bytes) if bytes.is_empty())
+    }
 }
 
 /// Access to the headers of a request.

@@ -79,6 +79,7 @@ pub(crate) async fn dispatch(
     let body = receiver
         .receive(declared.min(longest), body_timeout(timeout))
         .await;
+    let is_body_lost = longest > 0 && request.head.may_have_lost(&body);
 
     let mut active = ActiveRequest::start(&api.metrics, request);
     if active.started.duration_since(checked_at) > PERMISSION_AGE_MAX
@@ -125,6 +126,7 @@ pub(crate) async fn dispatch(
             Ok(()) => Ok(reply),
             Err(unwritable) => Err(unwritable.into()),
         },
+        Err(error) if is_body_lost && error.is_about_body() => Err(ApiError::LostBody),
         Err(error) => Err(error),
     };
     let reply = match result {

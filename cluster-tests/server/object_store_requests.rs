@@ -1,0 +1,47 @@
+//! Tests the responses on which it depends whether MinIO encrypts its objects.
+
+use crate::edge::central::{central, edge_of};
+use crate::harness::http::{ClientSettings, Request, Response};
+
+/// Sends `body` without a declared length, as MinIO does, over HTTP/1.1 and over HTTP/2.
+async fn send_like_minio(client: &ClientSettings, path: &str, body: &str) -> [Response; 2] {
+    let mut request = Request::new("PUT", path).body(body);
+    request.chunked = true;
+
+    [
+        client.request(&request).await,
+        client.h2_request(&request).await,
+    ]
+    .map(|response| response.expect("a response"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_has_lost_its_body_can_be_repeated() {
+    let central = central();
+    let edge = edge_of(&central);
+
+    for server in [&central, &edge] {
+        let admin = ClientSettings::named(server.port, "admin");
+        for (path, body, status) in [
+            ("generate/predefined-key", "", 503),
+            ("encrypt/predefined-key", "", 503),
+            ("decrypt/predefined-key", "", 503),
+            ("hmac/predefined-key", "", 503),
+            ("import/new", "", 503),
+            ("generate/new", "{}", 404),
+            ("generate/predefined-key", "{}", 200),
+            ("generate/predefined-key", "{", 400),
+            ("create/predefined-key", "", 400),
+        ] {
+            for response in send_like_minio(&admin, &format!("/v1/key/{path}"), body).await {
+                assert_eq!(response.status, status, "{path}: {}", response.text());
+            }
+        }
+
+        for (operation, status) in [("generate", 200), ("decrypt", 400)] {
+            let path = format!("/v1/key/{operation}/predefined-key");
+            let declared = admin.request(&Request::new("PUT", &path).body("")).await;
+            assert_eq!(declared.expect("a response").status, status);
+        }
+    }
+}
