@@ -1,7 +1,10 @@
 //! Tests the responses on which it depends whether MinIO encrypts its objects.
 
+use keswick_wire::error::NOT_ALLOWED;
+
 use crate::edge::central::{central, edge_of};
 use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::server::{Server, TestDirectory, recorded_config};
 
 /// Sends `body` without a declared length, as MinIO does, over HTTP/1.1 and over HTTP/2.
 async fn send_like_minio(client: &ClientSettings, path: &str, body: &str) -> [Response; 2] {
@@ -42,6 +45,35 @@ async fn a_request_that_has_lost_its_body_can_be_repeated() {
             let path = format!("/v1/key/{operation}/predefined-key");
             let declared = admin.request(&Request::new("PUT", &path).body("")).await;
             assert_eq!(declared.expect("a response").status, status);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_first_request_of_a_minio_without_access_gets_another_denial() {
+    let config = recorded_config("http.yml").replace("    - /v1/key/generate/my-app*\n", "");
+    let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
+    let first = r#"{"context":"e30="}"#;
+    let long = format!(r#"{{"context":"{}"}}"#, "AAAA".repeat(20_000));
+
+    for (client, path, body, status, is_usual) in [
+        ("unknown", "generate/key", first, 403, false),
+        ("app", "generate/key", first, 403, false),
+        ("unknown", "generate/key", "", 503, false),
+        ("app", "generate/my-app", first, 403, true),
+        ("unknown", "generate/key", "{}", 403, true),
+        ("unknown", "generate/key", &long, 403, true),
+        ("unknown", "decrypt/key", first, 403, true),
+    ] {
+        let client = ClientSettings::named(server.port, client);
+        for response in send_like_minio(&client, &format!("/v1/key/{path}"), body).await {
+            assert_eq!(response.status, status, "{path}: {}", response.text());
+            assert_eq!(
+                response.json()["message"] == NOT_ALLOWED,
+                is_usual,
+                "{path}"
+            );
+            assert_ne!(response.header("connection"), Some("close"));
         }
     }
 }

@@ -10,8 +10,8 @@ use crate::route_list::ListedRoute;
 use crate::{aws, kes, transit};
 
 impl Api {
-    /// Responds to a request. The body is only read if the request is authorized or the body is needed to verify a
-    /// signature. The caller must drain an unread body.
+    /// Responds to a request. The body is only read if the request is authorized or the body decides whether or how
+    /// it is denied. The caller must drain an unread body.
     pub async fn respond(
         &self,
         head: &RequestHead<'_>,

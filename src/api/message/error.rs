@@ -21,6 +21,8 @@ use keswick_wire::reload::ReloadReport;
 pub enum ApiError {
     /// The request was rejected before its handler ran.
     Refused(Refusal),
+    /// A starting MinIO may not use its default key.
+    ObjectStoreDenied,
     /// A key operation failed.
     Key(KeyError),
     /// A TLS proxy forwarded no client certificate.
@@ -132,6 +134,7 @@ impl ApiError {
     pub fn rejection(&self) -> Option<Rejection> {
         Some(match self {
             Self::Refused(refusal) => refusal.rejection(),
+            Self::ObjectStoreDenied => Rejection::Policy,
             Self::Key(error) => return error.rejection(),
             Self::NoForwardedCertificate
             | Self::SeveralForwardedCertificates

@@ -124,6 +124,10 @@ pub(crate) fn status_and_message(error: &ApiError) -> StatusAndMessage {
     let fixed = |status: u16, message: &'static str| (status, Cow::Borrowed(message));
     match error {
         ApiError::Refused(refusal) => (refusal.status(), refusal.to_string().into()),
+        ApiError::ObjectStoreDenied => fixed(
+            403,
+            "not authorized: an object store cannot start without access to its default key",
+        ),
         ApiError::Key(error) => error.status_and_message(),
         ApiError::NoForwardedCertificate => fixed(400, "no client certificate is present"),
         ApiError::SeveralForwardedCertificates => {

@@ -189,8 +189,8 @@ impl TokenIdentityCache {
 
 /// A body that has not been read yet.
 pub trait BodyReceiver {
-    /// Reads the whole body within `timeout`. Keeps at most `keep` bytes, and discards the body if `keep` is 0. Called
-    /// at most once.
+    /// Reads the whole body within `timeout`. Keeps at most `keep` bytes, and discards the body if `keep` is 0. May be
+    /// called again only after [`Body::TooLarge`], to discard the rest.
     fn receive(&mut self, keep: usize, timeout: Duration) -> impl Future<Output = Body>;
 
     /// Reserves memory for a response of `bytes`, in place of that for the body. Returns `false` if there is not enough.

@@ -19,7 +19,7 @@ use crate::message::incoming::{Body, BodyReceiver};
 use crate::message::reply::{Reply, ReplyBody};
 use crate::request::deadline::with_lazy_timeout;
 use crate::request::routed_request::RoutedRequest;
-use crate::request::{key_problems, span};
+use crate::request::{key_problems, object_store_start, span};
 use crate::route::{Operation, Route};
 
 /// Time after which a request that has waited for its body is authorized again.
@@ -69,7 +69,11 @@ pub(crate) async fn dispatch(
         checked => checked,
     };
     if let Err(refusal) = checked {
-        return refuse(api, call, request, &refusal.into());
+        let error = Box::pin(object_store_start::error_before_body(
+            api, request, refusal, receiver,
+        ))
+        .await;
+        return refuse(api, call, request, &error);
     }
     span::identify(&request.common);
     let timeout = request.settings.timeout;
@@ -86,7 +90,8 @@ pub(crate) async fn dispatch(
         && let Err(refusal) =
             Box::pin(api.guard().check_after_delay(&mut request.common, access)).await
     {
-        let reply = refuse(api, call, request, &refusal.into());
+        let error = object_store_start::error_after_body(api, request, refusal, &body);
+        let reply = refuse(api, call, request, &error);
         active.status = Some(reply.status);
         return reply;
     }
