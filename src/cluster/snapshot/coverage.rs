@@ -95,6 +95,19 @@ impl BackupCoverage {
         **self.count.load()
     }
 
+    /// Returns whether `state` has a key or version that this node's latest scheduled file lacks.
+    pub(crate) async fn has_unsaved_keys(&self, state: &State) -> bool {
+        if self.covered_keys().verified >= state.counts().keys as u64 {
+            return false;
+        }
+
+        // Read the keys, because the last count may be older than the file.
+        let saved = self.scheduled.load_full();
+        let state = state.clone();
+        let search = move || fingerprints(&state.for_snapshot()).any(|key| !saved.contains(key));
+        task::spawn_blocking(search).await.unwrap_or(true)
+    }
+
     /// Counts again whenever the state of `raft` or a file has changed. Never returns.
     pub async fn run(self, raft: RaftHandle) {
         let (mut counted_index, mut pause) = (None, PAUSE_MIN);

@@ -3,12 +3,16 @@
 //! A file is due when no responding member has one that is younger than the interval. It is written by the member whose own
 //! latest file is the oldest, so members with separate directories take turns. A member that fails steps back for a while.
 //! Nothing is replicated: after a restart, the names of the files are all that a node needs.
+//!
+//! Between two regular files, the member with the newest one saves new keys in an *early* file.
+//! Early files count neither for the interval nor for `keep`, and members don't announce them.
 
 mod bucket;
 mod directory;
 mod retention;
 mod storage;
 
+use std::cmp::Reverse;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,8 +34,8 @@ use self::bucket::SnapshotBucket;
 use self::directory::SnapshotDirectory;
 pub use self::retention::scheduled_snapshot_time;
 use self::retention::{
-    CLOCK_TOLERANCE_SECONDS, CleanupFailure, ClusterSnapshots, LatestFile, SnapshotFileError,
-    newest_verified, plausible_time, sole_root_key,
+    CLOCK_TOLERANCE_SECONDS, CleanupFailure, ClusterSnapshots, FileKind, LatestFile,
+    SnapshotFileError, newest_verified, plausible_time, sole_root_key,
 };
 use self::storage::SnapshotStorage;
 use crate::root_key::seals::RecordSealer;
@@ -48,6 +52,15 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Time after which a file operation counts as failed, so that another member takes over.
 const FILE_OPERATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// Shortest time between a file and the next early file.
+const EARLY_PAUSE_MIN: Duration = Duration::from_secs(60);
+
+/// Ratio of the pause before an early file to the time that the previous file took.
+const EARLY_PAUSE_PER_WORK: u32 = 20;
+
+/// Maximum number of early files in one place. They accumulate only if they can't be removed.
+const EARLY_FILES_MAX: usize = 100;
 
 /// Maximum number of files in a node's report.
 const LISTED_FILES_MAX: usize = 200;
@@ -166,6 +179,8 @@ pub struct SnapshotScheduler<N = RaftHandle> {
     /// Seconds to add to this node's clock to get the time of most members. Files are named and listed with that time,
     /// because in a shared directory one wrong clock would otherwise make old files look new.
     clock_correction: i64,
+    /// Time that this node took to write and verify its last file.
+    write_duration: Duration,
 }
 
 impl<N: SnapshotNode> SnapshotScheduler<N> {
@@ -198,6 +213,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             cleanup_failure: None,
             is_covered_file_unusable: false,
             clock_correction: 0,
+            write_duration: Duration::ZERO,
         }
     }
 
@@ -244,12 +260,16 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             keep: schedule.keep,
         };
         let others = self.refresh(schedule, &snapshots).await;
-        if self.update_clock_correction(&others)
-            || !(self.is_due(&others) || self.is_cut_off)
-            || self.is_pausing(schedule)
-        {
+        if self.update_clock_correction(&others) || self.is_pausing(schedule) {
             return;
         }
+
+        let is_due = self.is_due(&others);
+        let may_write_early = !is_due && self.may_write_early(&others);
+        if !is_due && !may_write_early && !self.is_cut_off {
+            return;
+        }
+
         let state = self.node.confirmed_state().await;
         self.is_cut_off = state.is_none();
         self.announce(state.is_some(), false);
@@ -258,26 +278,39 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         if self.is_unused {
             return;
         }
-        let Some(state) =
-            state.filter(|state| state.cluster_id() == Some(cluster) && self.is_first(&others))
-        else {
+        let Some(state) = state.filter(|state| state.cluster_id() == Some(cluster)) else {
             return;
         };
-        // Announce first and query afterwards, so that of two members that begin together at least one sees the other.
-        self.announce(true, true);
-        if self.is_due(&self.node.others().await) {
-            let (target, seals, now) = (
-                snapshots.clone(),
-                Arc::clone(&self.seals),
-                self.node.now() + self.clock_correction,
-            );
-            let added = self.run_file_operation(move || target.add(&state, &seals, now));
-            if let Some(cleanup_failure) = added.await {
-                self.cleanup_failure = cleanup_failure;
+
+        if is_due && self.is_first(&others) {
+            // Announce first and query afterwards, so that of two members that begin together at least one sees the other.
+            self.announce(true, true);
+            if self.is_due(&self.node.others().await) {
+                self.write(FileKind::Regular, &snapshots, state).await;
             }
+        } else if may_write_early && self.coverage.has_unsaved_keys(&state).await {
+            self.announce(true, true);
+            self.write(FileKind::Early, &snapshots, state).await;
+        } else {
+            return;
         }
+
         self.listing = None;
         self.refresh(schedule, &snapshots).await;
+    }
+
+    /// Adds a file with `state` to the `snapshots`, or records the failure.
+    async fn write(&mut self, kind: FileKind, snapshots: &ClusterSnapshots, state: State) {
+        let snapshots = snapshots.clone();
+        let seals = Arc::clone(&self.seals);
+        let now = self.node.now() + self.clock_correction;
+        let began = Instant::now();
+
+        let added = self.run_file_operation(move || snapshots.add(kind, &state, &seals, now));
+        if let Some(cleanup_failure) = added.await {
+            self.cleanup_failure = cleanup_failure;
+            self.write_duration = began.elapsed();
+        }
     }
 
     fn storage(&self, destination: &SnapshotDestination) -> Arc<dyn SnapshotStorage> {
@@ -329,8 +362,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         self.update_coverage(newest.as_ref().map(|file| (snapshots, file)))
             .await;
         // The former root key may be lost, so a rotation makes a file due.
-        let mut latest = newest
-            .as_ref()
+        let regular = files
+            .iter()
+            .filter(|file| FileKind::of(file) == FileKind::Regular);
+        let mut latest = newest_verified(regular, now + correction)
             .filter(|_| !self.is_covered_file_outdated)
             .and_then(|file| Some(plausible_time(file, now + correction)? - correction));
         // A file that can't be restored is no backup, and must not postpone the next one.
@@ -341,7 +376,10 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         {
             (file.state, latest) = (SnapshotState::NotReadBack, None);
         }
-        self.end_failures(&files, latest, is_readable_again);
+        let newest_usable = newest
+            .filter(|_| !self.is_covered_file_outdated && !self.is_covered_file_unusable)
+            .and_then(|file| Some(plausible_time(&file, now + correction)? - correction));
+        self.end_failures(&files, newest_usable, is_readable_again);
         self.status = SnapshotStatus {
             interval_seconds: schedule.interval.as_secs(),
             latest,
@@ -503,6 +541,30 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     fn is_first(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
         let mut candidates = others.iter().filter(|(_, status)| status.is_candidate);
         candidates.all(|(id, status)| (self.status.latest, self.node.id()) < (status.latest, *id))
+    }
+
+    /// Returns whether this node is the candidate with the newest regular file, and the limits
+    /// allow another early file.
+    fn may_write_early(&self, others: &[(NodeId, SnapshotStatus)]) -> bool {
+        let Some((_, files)) = &self.listing else {
+            return false;
+        };
+
+        let own_rank = (self.status.latest, Reverse(self.node.id()));
+        let is_responsible = others.iter().all(|(id, status)| {
+            !status.is_writing && (!status.is_candidate || (status.latest, Reverse(*id)) < own_rank)
+        });
+
+        let now = self.node.now() + self.clock_correction;
+        let pause = EARLY_PAUSE_MIN.max(self.write_duration * EARLY_PAUSE_PER_WORK);
+        let has_paused = files
+            .iter()
+            .all(|file| now.abs_diff(file.time) >= pause.as_secs());
+
+        let early = files
+            .iter()
+            .filter(|file| FileKind::of(file) == FileKind::Early);
+        is_responsible && has_paused && early.count() < EARLY_FILES_MAX
     }
 
     fn is_pausing(&self, schedule: &SnapshotSchedule) -> bool {

@@ -1,6 +1,7 @@
 //! Names the scheduled snapshot files of a cluster, and decides which of them are removed. All functions block.
 //!
-//! A file is named `kes-CLUSTER-20261228T070000Z.snapshot`. Files with other names are never touched.
+//! A file is named `kes-CLUSTER-20261228T070000Z.snapshot`, and an early file ends with `.early.snapshot`.
+//! Files with other names are never touched.
 
 use std::io;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::snapshot::restore::loss::{Loss, loss_since};
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const SUFFIX: &str = ".snapshot";
+const EARLY_SUFFIX: &str = ".early.snapshot";
 const LOST_KEYS_REASON: &str =
     "it has keys that the cluster has lost; see 'kes cluster snapshot merge --dry-run'";
 const LOST_SETTINGS_REASON: &str = "it has aliases, deletion protections, tags or added keys that the cluster has lost; \
@@ -49,12 +51,37 @@ pub(super) enum SnapshotFileError {
     NoThread,
 }
 
+/// Why a file is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FileKind {
+    /// The interval has passed.
+    Regular,
+    /// The cluster has new keys or versions. The next file in the same place replaces this one.
+    Early,
+}
+
+impl FileKind {
+    pub(super) fn of(file: &SnapshotFile) -> Self {
+        match file.name.contains(EARLY_SUFFIX) {
+            true => Self::Early,
+            false => Self::Regular,
+        }
+    }
+
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Regular => SUFFIX,
+            Self::Early => EARLY_SUFFIX,
+        }
+    }
+}
+
 /// The files of one cluster in a directory or bucket.
 #[derive(Clone)]
 pub(super) struct ClusterSnapshots {
     pub(super) storage: Arc<dyn SnapshotStorage>,
     pub(super) cluster: ClusterId,
-    /// Number of verified files to keep.
+    /// Number of verified regular files to keep.
     pub(super) keep: usize,
 }
 
@@ -90,7 +117,13 @@ pub(super) fn plausible_time(file: &SnapshotFile, now: i64) -> Option<i64> {
 
 /// Returns the Unix time in the `name` of a scheduled snapshot, or `None` if the name has another form.
 pub fn scheduled_snapshot_time(name: &str) -> Option<i64> {
-    parse_time(name.rsplit_once(SUFFIX)?.0.rsplit_once('-')?.1)
+    parse_time(split_at_suffix(name)?.0.rsplit_once('-')?.1)
+}
+
+/// Returns the parts of `name` before and after the suffix of a snapshot, or `None` if it has none.
+fn split_at_suffix(name: &str) -> Option<(&str, &str)> {
+    name.rsplit_once(EARLY_SUFFIX)
+        .or_else(|| name.rsplit_once(SUFFIX))
 }
 
 fn parse_time(text: &str) -> Option<i64> {
@@ -99,9 +132,12 @@ fn parse_time(text: &str) -> Option<i64> {
 }
 
 /// Returns the newest verified one of `files`. A file from the future is returned only if there is no other.
-pub(super) fn newest_verified(files: &[SnapshotFile], now: i64) -> Option<&SnapshotFile> {
+pub(super) fn newest_verified<'a>(
+    files: impl IntoIterator<Item = &'a SnapshotFile>,
+    now: i64,
+) -> Option<&'a SnapshotFile> {
     let verified = files
-        .iter()
+        .into_iter()
         .filter(|file| file.state == SnapshotState::Verified);
     verified.max_by_key(|file| (plausible_time(file, now), file.time))
 }
@@ -127,13 +163,19 @@ impl ClusterSnapshots {
     /// failure of the removal, if any.
     pub(super) fn add(
         &self,
+        kind: FileKind,
         state: &State,
         seals: &RecordSealer,
         now: i64,
     ) -> Result<Option<CleanupFailure>, SnapshotFileError> {
         let (older, saved) = (self.list()?, state.for_snapshot());
         let time = jiff::Timestamp::from_second(now).unwrap_or_default();
-        let name = format!("{}{}{SUFFIX}", self.prefix(), time.strftime(TIME_FORMAT));
+        let name = format!(
+            "{}{}{}",
+            self.prefix(),
+            time.strftime(TIME_FORMAT),
+            kind.suffix()
+        );
         if older.iter().any(|file| file.name == name) {
             return Ok(None);
         }
@@ -145,12 +187,14 @@ impl ClusterSnapshots {
         if !self.list()?.iter().any(is_new_file) {
             return Err(SnapshotFileError::NotListed(self.storage.to_string(), name));
         }
-        Ok(self.clean_up(older, state, seals, now))
+        Ok(self.clean_up(kind, older, state, seals, now))
     }
 
-    /// Removes the expired ones of the `older` files. Returns the last failure, if any.
+    /// Removes the expired ones of the `older` files after a file of the kind `added` was written.
+    /// Returns the last failure, if any.
     fn clean_up(
         &self,
+        added: FileKind,
         mut older: Vec<SnapshotFile>,
         state: &State,
         seals: &RecordSealer,
@@ -159,26 +203,41 @@ impl ClusterSnapshots {
         older.retain(|file| !file.state.is_kept());
         // Move the files from the future to the end.
         older.sort_by_key(|file| plausible_time(file, now).is_none());
-        let (mut newer_verified, mut failure) = (1, None);
+
+        let exceeds_keep = older.len() >= self.keep;
+        let mut newer_regular = usize::from(added == FileKind::Regular);
+        let mut has_seen_previous = false;
+        let mut failure = None;
         for file in older {
             let is_verified = file.state == SnapshotState::Verified;
-            let is_expired = newer_verified >= self.keep;
+            let is_early = FileKind::of(&file) == FileKind::Early;
+            let is_expired = is_early || newer_regular >= self.keep;
             // Compare the previous file now, while the cluster still remembers which keys were deleted since.
-            let is_previous = is_verified && newer_verified == 1;
-            newer_verified += usize::from(is_verified);
+            let is_previous = is_verified && !has_seen_previous;
+            has_seen_previous |= is_verified;
+            newer_regular += usize::from(is_verified && !is_early);
             if !is_expired && !is_previous {
                 continue;
             }
+
             let opened = self.storage.open(&file.name, seals);
             let was_read = opened.is_ok();
+            let mut is_needed = true;
             let reviewed = opened.and_then(|(content, _)| {
                 let reason = content.and_then(|old| reason_to_keep(old.state(), state, seals));
+                is_needed = !matches!(reason, Ok(None));
                 self.remove_or_keep(&file.name, reason, is_previous, is_expired)
             });
+
             // Another node that shares the storage may have removed the file.
             if let Err(error) = reviewed
                 && error.kind() != io::ErrorKind::NotFound
             {
+                // A bucket may refuse removals while it has at most `keep` files.
+                if !is_needed && !exceeds_keep {
+                    break;
+                }
+
                 let message = format!(
                     "{}: {}",
                     self.storage.path_of(&file.name),
@@ -253,7 +312,7 @@ impl ClusterSnapshots {
 
     /// Returns the Unix time in the `name` of a file with `state`, or `None` if the file is not one of this cluster.
     fn time_in_name(&self, name: &str, state: SnapshotState) -> Option<i64> {
-        let (time, rest) = name.strip_prefix(&self.prefix())?.split_once(SUFFIX)?;
+        let (time, rest) = split_at_suffix(name.strip_prefix(&self.prefix())?)?;
         let has_state_suffix = state.is_kept() && rest.strip_prefix('.') == Some(state.name());
         parse_time(time).filter(|_| rest.is_empty() || has_state_suffix)
     }

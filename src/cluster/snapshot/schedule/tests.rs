@@ -653,3 +653,90 @@ async fn a_damaged_latest_file_does_not_count_and_is_followed_by_a_new_one() {
     site.pass(600).await;
     assert_ne!(site.overview().await.files[0].name, name);
 }
+
+/// Returns the early files and the regular files in all directories.
+fn early_and_regular(site: &Site) -> (Vec<PathBuf>, Vec<PathBuf>) {
+    let files = site.files("snapshot").into_iter();
+    files.partition(|file| file.to_string_lossy().ends_with(".early.snapshot"))
+}
+
+/// Lets the nodes pause for the shortest time, however slow this machine was at the last file.
+async fn pass_early_pause(site: &mut Site) {
+    for node in site.nodes.iter_mut().flatten() {
+        node.write_duration = Duration::ZERO;
+    }
+    site.pass(60).await;
+}
+
+#[tokio::test]
+async fn new_keys_and_versions_are_saved_early_without_displacing_regular_files() {
+    for directories in [1, 3] {
+        let mut site = Site::new(directories);
+        for _ in 0..KEEP * directories {
+            site.pass(INTERVAL).await;
+        }
+        let history = site.files("snapshot");
+        pass_early_pause(&mut site).await;
+        assert_eq!(site.files("snapshot"), history, "nothing has changed");
+
+        for step in 0..6 {
+            site.fail_writes_of(&[step % 3][..usize::from(step == 2)]);
+            site.run_all_except((step == 4).then_some(0));
+            match step {
+                1 => test_samples::rotate(
+                    &site.seals,
+                    &mut site.world.borrow_mut().state,
+                    "first",
+                    b"version 2",
+                ),
+                _ => site.create(&format!("key-{step}")),
+            }
+            pass_early_pause(&mut site).await;
+
+            let (early, regular) = early_and_regular(&site);
+            let saved = site.open(early.last().expect("an early file"));
+            assert_eq!(
+                saved.content_digest(),
+                site.world.borrow().state.content_digest()
+            );
+            assert!(early.len() <= directories, "{early:?}");
+            assert_eq!(regular, history);
+        }
+
+        site.pass(INTERVAL - 7 * 60).await;
+        let (early, regular) = early_and_regular(&site);
+        assert_ne!(regular, history, "early files don't postpone a regular one");
+        assert!(early.len() < directories, "{early:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_pause_before_an_early_file_grows_with_the_cost_of_a_file() {
+    for (seconds, pause) in [(0, 60), (30, 600)] {
+        let mut site = Site::new(1);
+        site.pass(INTERVAL).await;
+        site.nodes[0].as_mut().expect("a node").write_duration = Duration::from_secs(seconds);
+        site.create("new");
+
+        site.pass(pause - 1).await;
+        assert_eq!(site.files("snapshot").len(), 1);
+        site.pass(1).await;
+        assert_eq!(site.files("snapshot").len(), 2);
+    }
+}
+
+#[tokio::test]
+async fn an_early_file_with_a_lost_key_is_kept() {
+    let mut site = Site::new(1);
+    site.pass(INTERVAL).await;
+    let old_disk = site.world.borrow().state.clone();
+    site.create("lost");
+    pass_early_pause(&mut site).await;
+
+    site.world.borrow_mut().state = old_disk;
+    site.create("later");
+    pass_early_pause(&mut site).await;
+
+    assert!(site.open(&site.files("lost-keys")[0]).key("lost").is_some());
+    assert_eq!(site.overview().await.files_with_lost_keys, 1);
+}
