@@ -39,6 +39,8 @@ pub struct ClientProblem<'a> {
     pub topic: &'a str,
     /// Name of the affected key, if any.
     pub key: Option<&'a str>,
+    /// Version of `key` that is missing or disabled, if that is the problem.
+    pub version: Option<u32>,
     /// Description of the problem.
     pub message: &'a str,
 }

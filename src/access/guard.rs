@@ -497,14 +497,21 @@ impl Guard {
         &self.problems
     }
 
-    /// Records and logs why an authorized client can't use the key that its request names.
-    pub fn log_key_problem(&self, request: &Request<'_>, kind: ClientProblemKind, cause: &str) {
+    /// Records and logs why an authorized client can't use the key that its request names, or that `version` of it.
+    pub fn log_key_problem(
+        &self,
+        request: &Request<'_>,
+        kind: ClientProblemKind,
+        version: Option<u32>,
+        cause: &str,
+    ) {
         let cause = match request.has_second_key.get() {
             true => &format!("{cause} (or this applies to the second key of the request)"),
             false => cause,
         };
         let problem = ClientProblem {
             key: request.key_name(),
+            version,
             topic: cause,
             ..request.problem(kind, cause, false)
         };

@@ -165,6 +165,7 @@ impl<'a> Request<'a> {
             ip: self.info.peer.ip,
             topic,
             key: None,
+            version: None,
             message,
         }
     }

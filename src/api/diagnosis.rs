@@ -88,9 +88,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
     }
     let (config, process) = (api.config.load(), system::process_stats());
     let (mut clients, more_clients) = api.client_problems().summaries(Instant::now());
-    for summary in &mut clients {
-        key_problems::update_summary(api, summary);
-    }
+    key_problems::update_summaries(api, &mut clients);
     let ResourceFacts {
         certificates,
         folders,

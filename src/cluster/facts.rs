@@ -5,6 +5,7 @@ use std::time::Duration;
 use keswick_base::clock::Timestamp;
 use keswick_base::limits::CLUSTER_VERSIONS_MAX;
 use keswick_crypto::at_rest::RootKeyId;
+use keswick_crypto::version_mark::FIRST_VERSION;
 use keswick_state_machine::{State, VersionStage};
 use keswick_wire::diagnosis::{
     FormerData, LoadedSecrets, MemberFacts, NodeReport, ReportScope, SecretFacts, SurveyedMember,
@@ -126,6 +127,14 @@ impl ClusterAdmin {
         removed
             .iter()
             .find_map(|key| Some((key.deleted_at, key.hours?)))
+    }
+
+    /// Returns whether the key `name` has the version `number`, and that version is not disabled.
+    pub fn has_usable_version(&self, name: &str, number: u32) -> bool {
+        match self.version_stage(name, number) {
+            Some(stage) => matches!(stage, VersionStage::Added | VersionStage::Used),
+            None => number == FIRST_VERSION && self.has_key(name),
+        }
     }
 
     /// Returns the stage of a version of the key `name`, or `None` if the cluster has no record of that version.

@@ -21,7 +21,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
     for (node, report) in &observed.nodes {
         for problem in &report.clients {
             by_client
-                .entry((problem.kind, &problem.client))
+                .entry((problem.kind, problem.version.is_some(), &problem.client))
                 .or_default()
                 .push((*node, problem));
         }
@@ -77,14 +77,7 @@ fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
             severity(latest, count),
             latest.kind.as_str(),
             message,
-            if latest.is_resolved {
-                "check that the client works again"
-            } else if rejects_server_certificate(latest) {
-                "the client rejects the server's certificate: give it the current servers.crt, and check the name that it \
-                 connects to; see 'Clients that no longer connect' in operate/certificates.md"
-            } else {
-                action(latest.kind)
-            },
+            action(latest),
         )
     };
     Some(finding.on(at_nodes.iter().map(|(node, _)| *node)))
@@ -92,7 +85,10 @@ fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
 
 fn severity(latest: &ClientProblemSummary, count: u64) -> Severity {
     match latest.kind {
-        _ if latest.is_resolved || latest.age > CURRENT_SECONDS => Note,
+        _ if latest.is_resolved => Note,
+        // An object store needs its oldest versions only at its start, and then runs without them.
+        _ if latest.version.is_some() => Warning,
+        _ if latest.age > CURRENT_SECONDS => Note,
         Kind::RemovedKey => Critical,
         Kind::DisabledKey | Kind::RejectedCertificate => Warning,
         Kind::MissingKey | Kind::BadCiphertext | Kind::Denied | Kind::InvalidBody
@@ -116,22 +112,37 @@ fn rejects_server_certificate(problem: &ClientProblemSummary) -> bool {
     })
 }
 
-fn action(kind: Kind) -> &'static str {
-    match kind {
+fn action(problem: &ClientProblemSummary) -> &'static str {
+    match problem.kind {
+        _ if problem.is_resolved => {
+            "check that the client works again; if it is an object store, restart it"
+        }
+        _ if rejects_server_certificate(problem) => {
+            "the client rejects the server's certificate: give it the current servers.crt, and check the name that it \
+             connects to; see 'Clients that no longer connect' in operate/certificates.md"
+        }
         Kind::RemovedKey => {
-            "restore the key if the client still needs it, in an external keystore with its own tools; see use/keys.md"
+            "restore the key if the client still needs it, in an external keystore with its own \
+             tools, and then restart object stores; see use/keys.md"
         }
         Kind::DisabledKey => {
-            "enable the key or version if the client still needs it; see use/keys.md"
+            "enable the key or version if the client still needs it, and then restart object \
+             stores; see use/keys.md"
+        }
+        Kind::BadCiphertext if problem.version.is_some() => {
+            "do not rotate the key; get the version back from a newer snapshot or a removed key, \
+             and then restart object stores; see 'Merge a snapshot' in operate/backup.md"
         }
         Kind::MissingKey => {
             "correct the name in the client; if the key did exist, do not create it, and see repair/recovery.md"
         }
         Kind::BadCiphertext => {
-            "check the client's key name and context; see 'KesClientErrors' in repair/alerts.md"
+            "check the client's key name and context, and restart object stores after a repair; \
+             see 'KesClientErrors' in repair/alerts.md"
         }
         Kind::Denied => {
-            "grant the right, or stop the client; see 'KesRequestsDenied' in repair/alerts.md"
+            "grant the right and then restart object stores, or stop the client; \
+             see 'KesRequestsDenied' in repair/alerts.md"
         }
         Kind::RejectedCertificate | Kind::ExpiredCertificate => {
             "renew the client's certificate with the same private key, which keeps its identity"

@@ -311,7 +311,9 @@ impl Keys {
         match error {
             KeyError::Disabled | KeyError::VersionDisabled(_) | KeyError::MissingContext => false,
             KeyError::NoHmacVersion | KeyError::WrongPurpose(_) => !self.gateway().has_versions(),
-            KeyError::NotAuthentic => request.is_malformed() || !self.gateway().has_versions(),
+            KeyError::NotAuthentic | KeyError::VersionMissing(_) => {
+                request.is_malformed() || !self.gateway().has_versions()
+            }
             _ => true,
         }
     }
@@ -515,9 +517,17 @@ pub(crate) fn open(
     let opened = key.open(ciphertext, context);
     let plaintext = opened.map_err(|_| match key.disabled_version_of(ciphertext, context) {
         Some(version) => KeyError::VersionDisabled(version),
-        None => KeyError::NotAuthentic,
+        None => decryption_error(key, version_of(ciphertext)),
     })?;
     Ok(Decrypted { plaintext })
+}
+
+/// Returns the error for a ciphertext that names `version`, and that `key` has failed to decrypt.
+pub(crate) fn decryption_error(key: &VersionedKey, version: u32) -> KeyError {
+    match key.has_version(version) {
+        true => KeyError::NotAuthentic,
+        false => KeyError::VersionMissing(version),
+    }
 }
 
 fn wrong_length() -> StoreError {

@@ -87,6 +87,9 @@ pub enum KeyError {
     /// The ciphertext needs a version that is disabled, removed or erased. The client only learns that decryption
     /// failed.
     VersionDisabled(u32),
+    /// The ciphertext names a version that the key doesn't have. The client gets the same response
+    /// as for [`Self::NotAuthentic`].
+    VersionMissing(u32),
     /// Only the admin may use the key, because AWS KMS client secrets are derived from it.
     ClientsKey,
     /// The named record, which decides which secrets of AWS KMS clients are valid, is damaged or lost.
@@ -140,6 +143,14 @@ impl KeyError {
         matches!(self, Self::Store(_, error) if matches!(**error, StoreError::NotFound | StoreError::Deleted { .. }))
     }
 
+    /// Returns the version that is missing or disabled, or `None` for any other error.
+    pub fn unusable_version(&self) -> Option<u32> {
+        match self {
+            Self::VersionDisabled(number) | Self::VersionMissing(number) => Some(*number),
+            _ => None,
+        }
+    }
+
     /// Returns whether the keystore or the central server has denied this server access.
     pub(crate) fn is_denied_by_keystore(&self) -> bool {
         matches!(self, Self::Store(_, error) if error.is_access_denied())
@@ -158,7 +169,9 @@ impl KeyError {
             Self::InvalidKeySize(name) => (406, format!("invalid key size for '{name}'").into()),
             Self::InvalidAttribute(reason) => fixed(400, reason),
             Self::NoHmacKey | Self::NoHmacVersion => fixed(409, "key does not support HMAC"),
-            Self::NotAuthentic | Self::VersionDisabled(_) => fixed(400, DECRYPT_FAILED),
+            Self::NotAuthentic | Self::VersionDisabled(_) | Self::VersionMissing(_) => {
+                fixed(400, DECRYPT_FAILED)
+            }
             Self::MissingContext => fixed(
                 400,
                 "missing 'context' for key derivation; the key was created as a derived key",

@@ -45,9 +45,12 @@ impl Keys {
             KeyError::Overloaded => self.gateway().record_refusal(&cause),
             // Log the first such error for each client and key, so that operators see which clients are affected.
             KeyError::ClientsKey => {
-                return self
-                    .guard
-                    .log_key_problem(request, ClientProblemKind::Denied, &cause);
+                return self.guard.log_key_problem(
+                    request,
+                    ClientProblemKind::Denied,
+                    None,
+                    &cause,
+                );
             }
             _ => true,
         };

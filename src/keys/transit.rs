@@ -11,7 +11,7 @@ use keswick_keystore::StoreError;
 use keswick_keystore::kes::KesStore;
 use keswick_wire::transit::TransitQuery;
 
-use crate::encryption::{UseRequest, generate, open, seal};
+use crate::encryption::{UseRequest, decryption_error, generate, open, seal};
 use crate::error::KeyError;
 use crate::handle::Keys;
 use crate::operation::{
@@ -103,7 +103,7 @@ impl<R> Transit<R> {
             Some(plaintext) => Ok(plaintext),
             None if key.has_disabled_version(number) => Err(KeyError::VersionDisabled(number)),
             None if self.lacks_context(key) => Err(KeyError::MissingContext),
-            None => Err(KeyError::NotAuthentic),
+            None => Err(decryption_error(key, number)),
         }
     }
 }

@@ -352,6 +352,9 @@ pub struct ClientProblemSummary {
     pub ip: String,
     /// Names of the affected keys. A long list is truncated.
     pub keys: BTreeSet<String>,
+    /// Key version that was missing or disabled in the latest problem; omitted for other problems.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<u32>,
     /// Number of affected requests or connections.
     pub count: u64,
     /// Seconds since the latest problem.

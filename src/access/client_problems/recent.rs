@@ -24,9 +24,16 @@ const MESSAGE_BYTES_MAX: usize = 512;
 
 /// A summary for each client and kind of problem, with the time of the latest problem.
 #[derive(Default)]
-pub(super) struct RecentProblems(
-    HashMap<(String, ClientProblemKind), (Instant, ClientProblemSummary)>,
-);
+pub(super) struct RecentProblems(HashMap<Group, (Instant, ClientProblemSummary)>);
+
+/// What the problems in one summary have in common.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Group {
+    client: String,
+    kind: ClientProblemKind,
+    /// Whether a version is missing or disabled. Other problems of the client must not hide that.
+    is_about_version: bool,
+}
 
 impl RecentProblems {
     /// Counts `problem`, and returns how often its client has recently had a problem of this kind.
@@ -36,12 +43,19 @@ impl RecentProblems {
             true => ip.clone(),
             false => problem.identity.to_string(),
         };
-        let (latest, summary) = entry_of(&mut self.0, (client, problem.kind), now);
+        let group = Group {
+            client,
+            kind: problem.kind,
+            is_about_version: problem.version.is_some(),
+        };
+
+        let (latest, summary) = entry_of(&mut self.0, group, now);
         if now.duration_since(std::mem::replace(latest, now)) >= RETENTION {
             *summary = ClientProblemSummary::default();
         }
         summary.count += 1;
         summary.ip = ip;
+        summary.version = problem.version;
         truncate(problem.message, MESSAGE_BYTES_MAX).clone_into(&mut summary.message);
         if summary.keys.len() < KEYS_MAX {
             summary.keys.extend(problem.key.map(str::to_owned));
@@ -58,14 +72,14 @@ impl RecentProblems {
             .filter(|(_, (latest, _))| age(latest) < RETENTION.as_secs());
         let mut recent = Vec::from_iter(recent);
         // Compare the age in minutes first, so that a flood that has ended doesn't hide a current problem.
-        recent.sort_by_key(|((_, kind), (latest, summary))| {
-            (*kind, age(latest) / 60, Reverse(summary.count))
+        recent.sort_by_key(|(group, (latest, summary))| {
+            (group.kind, age(latest) / 60, Reverse(summary.count))
         });
-        let by_kind = recent.chunk_by(|((_, one), _), ((_, next), _)| one == next);
+        let by_kind = recent.chunk_by(|(one, _), (next, _)| one.kind == next.kind);
         let reported = by_kind.flat_map(|entries| entries.iter().take(CLIENTS_PER_KIND_MAX));
-        let reported = reported.map(|((client, kind), (latest, summary))| ClientProblemSummary {
-            kind: *kind,
-            client: client.clone(),
+        let reported = reported.map(|(group, (latest, summary))| ClientProblemSummary {
+            kind: group.kind,
+            client: group.client.clone(),
             age: age(latest),
             message: redact_keys(&summary.message).into_owned(),
             ..summary.clone()

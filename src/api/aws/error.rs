@@ -74,7 +74,9 @@ fn final_exception_type(error: &ApiError) -> Option<&'static str> {
         | ApiError::Key(KeyError::Refused(Refusal::NotAllowed) | KeyError::ClientsKey) => {
             "AccessDeniedException"
         }
-        ApiError::Key(KeyError::NotAuthentic) => "InvalidCiphertextException",
+        ApiError::Key(KeyError::NotAuthentic | KeyError::VersionMissing(_)) => {
+            "InvalidCiphertextException"
+        }
         ApiError::Key(KeyError::Disabled | KeyError::VersionDisabled(_)) => "DisabledException",
         ApiError::Key(KeyError::Store(_, error)) => match &**error {
             StoreError::NotFound | StoreError::Deleted { .. } => "NotFoundException",

@@ -44,6 +44,7 @@ pub(super) fn report_failure(
         // The reason for rejecting a certificate may contain the current time.
         topic: rejected.map_or(reason, |_| ""),
         key: None,
+        version: None,
         message,
     };
     let from = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
@@ -79,6 +80,7 @@ pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &Certificat
         ip: peer.ip,
         topic: "",
         key: None,
+        version: None,
         message: &message,
     };
     if api.client_problems().record(&problem, Instant::now()) {

@@ -198,7 +198,10 @@ impl Failure for ErrorWithStatus<'_> {
 pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
     if let ApiError::Key(error) = error {
         return match key_problems::explain(api, request, error) {
-            Some((kind, cause)) => api.guard().log_key_problem(request, kind, &cause),
+            Some((kind, cause)) => {
+                api.guard()
+                    .log_key_problem(request, kind, error.unusable_version(), &cause)
+            }
             None => api.keys().log_failure(request, error),
         };
     }

@@ -2,6 +2,7 @@
 
 use keswick_access::Request;
 use keswick_base::clock::Timestamp;
+use keswick_base::name::KeyName;
 use keswick_base::text::redaction::redact_urls;
 use keswick_crypto::signing::SignatureError;
 use keswick_keys::{KeyError, USES};
@@ -53,13 +54,74 @@ pub(crate) fn explain(
                 "key '{name}' has the type {algorithm}, which does not support this operation; a key either encrypts or signs"
             ),
         ),
-        KeyError::NotAuthentic => (ClientProblemKind::BadCiphertext, bad_ciphertext(api, name)),
+        KeyError::NotAuthentic => (
+            ClientProblemKind::BadCiphertext,
+            bad_ciphertext(
+                api,
+                name,
+                "it belongs to another key or context, or is damaged",
+            ),
+        ),
+        KeyError::VersionMissing(number) => {
+            let cause = format!("it needs version {number}, which the key does not have");
+            (
+                ClientProblemKind::BadCiphertext,
+                bad_ciphertext(api, name, &cause),
+            )
+        }
         _ => return None,
     })
 }
 
+/// Updates the `summaries` whose keys or versions have appeared since the failed requests.
+pub(crate) fn update_summaries(api: &Api, summaries: &mut Vec<ClientProblemSummary>) {
+    summaries.retain_mut(|summary| {
+        update_removed_key(api, summary);
+        update_version(api, summary);
+        summary.kind != ClientProblemKind::MissingKey || retain_missing_keys(api, summary)
+    });
+}
+
+/// Drops the keys that exist now, because MinIO tries to use its key before it creates the key.
+/// Returns whether a key is still missing.
+fn retain_missing_keys(api: &Api, summary: &mut ClientProblemSummary) -> bool {
+    let exists = |name: &String| {
+        api.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.has_key(name))
+            || KeyName::parse(name).is_some_and(|name| api.cache.contains(name))
+    };
+    let created = Vec::from_iter(summary.keys.extract_if(.., exists));
+
+    if created
+        .iter()
+        .any(|name| summary.message == missing_key_message(name))
+    {
+        let Some(name) = summary.keys.first() else {
+            return false;
+        };
+        summary.message = missing_key_message(name);
+    }
+    true
+}
+
+/// Marks a problem with a version of one key as resolved if that version is usable now.
+fn update_version(api: &Api, summary: &mut ClientProblemSummary) {
+    if let Some(cluster) = &api.cluster
+        && let Some(number) = summary.version
+        && let Some(name) = summary.keys.first().filter(|_| summary.keys.len() == 1)
+        && cluster.has_usable_version(name, number)
+    {
+        summary.is_resolved = true;
+        summary.message = format!(
+            "version {number} of key '{name}' was requested while it was missing or disabled, \
+             and is usable now"
+        );
+    }
+}
+
 /// Updates a problem with one removed key if the cluster has a key of that name again.
-pub(crate) fn update_summary(api: &Api, summary: &mut ClientProblemSummary) {
+fn update_removed_key(api: &Api, summary: &mut ClientProblemSummary) {
     let (Some(cluster), Some(name)) = (&api.cluster, summary.keys.first()) else {
         return;
     };
@@ -85,12 +147,13 @@ fn removal(api: &Api, name: &str) -> Option<(Timestamp, u64)> {
     Some((Timestamp::from_seconds(at.seconds), hours))
 }
 
+fn missing_key_message(name: &str) -> String {
+    format!("key '{name}' does not exist")
+}
+
 fn missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
     let Some((at, hours)) = removal(api, name) else {
-        return (
-            ClientProblemKind::MissingKey,
-            format!("key '{name}' does not exist"),
-        );
+        return (ClientProblemKind::MissingKey, missing_key_message(name));
     };
     let text = format!(
         "key '{name}' was removed at {at}; 'kes key restore {name}' brings it back within {hours} hours"
@@ -98,12 +161,12 @@ fn missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
     (ClientProblemKind::RemovedKey, text)
 }
 
-fn bad_ciphertext(api: &Api, name: &str) -> String {
+fn bad_ciphertext(api: &Api, name: &str, usual_cause: &str) -> String {
     let cause = match removal(api, name) {
         Some((at, _)) => &format!(
             "it may belong to the key of this name that was removed at {at}; see 'kes key restore --add {name}'"
         ),
-        None => "it belongs to another key or context, or is damaged",
+        None => usual_cause,
     };
     format!("key '{name}' cannot decrypt a ciphertext: {cause}")
 }

@@ -112,7 +112,10 @@ fn concerns_only_the_item(error: &ApiError) -> bool {
     match error {
         ApiError::Unusable(_)
         | ApiError::Key(
-            KeyError::NotAuthentic | KeyError::MissingContext | KeyError::VersionDisabled(_),
+            KeyError::NotAuthentic
+            | KeyError::MissingContext
+            | KeyError::VersionDisabled(_)
+            | KeyError::VersionMissing(_),
         ) => true,
         ApiError::Key(KeyError::Signature(error)) => *error != SignatureError::Failed,
         // The central KES server has rejected the item, for example because of its size.

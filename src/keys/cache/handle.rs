@@ -182,7 +182,7 @@ impl KeyCache {
     }
 
     /// Returns whether the key `name` is cached, in any spelling that the keystore treats as the same name.
-    fn contains(&self, name: KeyName<'_>) -> bool {
+    pub fn contains(&self, name: KeyName<'_>) -> bool {
         let CacheState { gateway, map, .. } = &*self.shared;
         let generation = gateway.generation();
         map.contains(name.as_str(), generation)
