@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod audit_search;
 pub(crate) mod certificates;
 mod changed_access;
+mod default_key;
 mod encrypted_files;
 mod everyday_jobs;
 pub(crate) mod first_steps;

@@ -19,6 +19,16 @@ const SERVER_LINE: &str = "export KES_SERVER=";
 /// Variable with the key that MinIO uses unless a bucket names another one.
 pub(crate) const DEFAULT_KEY: &str = "MINIO_KMS_KES_KEY_NAME";
 
+/// Variables of `kes` for the servers, the trusted certificates and the API key.
+pub(crate) const KES_VARIABLES: [&str; 3] = ["KES_SERVER", "KES_CA_FILE", "KES_API_KEY"];
+
+/// Variables of MinIO for the servers, the trusted certificates and the API key.
+pub(crate) const MINIO_VARIABLES: [&str; 3] = [
+    "MINIO_KMS_KES_ENDPOINT",
+    "MINIO_KMS_KES_CAPATH",
+    "MINIO_KMS_KES_API_KEY",
+];
+
 /// Content of an environment file. In bash and zsh, it finds the credentials beside itself, so its directory can move.
 pub(crate) struct EnvironmentFile<'a> {
     /// Text of the comment in the first line.
@@ -40,17 +50,15 @@ impl EnvironmentFile<'_> {
             "MINIO_KES_SERVER MINIO_KES_API_KEY {}",
             [KEY_FILE, CERT_FILE].concat().join(" ")
         );
-        self.text(&overridden, ["KES_SERVER", "KES_CA_FILE", "KES_API_KEY"])
+        self.text(&overridden, KES_VARIABLES)
     }
 
     /// Returns the shell commands that set the variables of MinIO, apart from its default key.
     pub(crate) fn for_object_store(&self) -> String {
-        let variables = [
-            "MINIO_KMS_KES_ENDPOINT",
-            "MINIO_KMS_KES_CAPATH",
-            "MINIO_KMS_KES_API_KEY",
-        ];
-        self.text("MINIO_KMS_KES_KEY_FILE MINIO_KMS_KES_CERT_FILE", variables)
+        self.text(
+            "MINIO_KMS_KES_KEY_FILE MINIO_KMS_KES_CERT_FILE",
+            MINIO_VARIABLES,
+        )
     }
 
     /// Returns commands that unset the `overridden` variables, which would conflict, and set the other three.

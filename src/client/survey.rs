@@ -73,6 +73,12 @@ impl Client {
         join_all(requests).await
     }
 
+    /// `GET /v1/diagnose`: returns the reports of one server and of the members that it reaches.
+    pub async fn survey_any(&self) -> Result<Survey, ClientError> {
+        self.get(DIAGNOSE_PATH, SURVEY_BYTES_MAX, parse_survey)
+            .await
+    }
+
     /// Starts a search of the audit log of the configured server with this `index`. The caller must limit the time.
     pub async fn search_audit_log(
         &self,

@@ -29,6 +29,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         key_limit,
         two_leaders,
         no_essential_key,
+        unprotected_default_keys,
         releases,
         feature_level,
     ]
@@ -161,8 +162,16 @@ fn no_essential_key(observed: &Observations<'_>) -> Option<Finding> {
             .members()
             .all(|(_, facts)| facts.essential_keys.is_empty());
     let message = "`cluster.without_quorum` is set, but no key is essential, so MinIO could not start without a quorum";
-    let action = "if you use MinIO, run 'kes cluster essential-key add' with its default key";
+    let action = "if you use MinIO, run 'kes access grant NAME --protect', or \
+                  'kes cluster essential-key add' with its default key";
     is_missing.then(|| Finding::new(Note, "no_essential_key", message.to_owned(), action))
+}
+
+fn unprotected_default_keys(observed: &Observations<'_>) -> Option<Finding> {
+    let stores = observed.unprotected_object_stores.join(", ");
+    let message = format!("object stores whose default key is not protected: {stores}");
+    let action = "run 'kes access grant NAME --protect'; see deploy/minio.md";
+    (!stores.is_empty()).then(|| Finding::new(Note, "default_key_unprotected", message, action))
 }
 
 fn slow_links(observed: &Observations<'_>) -> Vec<Finding> {

@@ -27,6 +27,8 @@ pub struct Observations<'a> {
     pub(crate) now: i64,
     /// The next to expire of the certificates that this machine trusts, if the caller knows it.
     pub trusted_certificate: Option<CertificateFacts>,
+    /// Names of the object stores whose default key can be removed, if the caller knows them.
+    pub unprotected_object_stores: Vec<String>,
 }
 
 impl<'a> Observations<'a> {
@@ -38,6 +40,7 @@ impl<'a> Observations<'a> {
             nodes: BTreeMap::new(),
             now,
             trusted_certificate: None,
+            unprotected_object_stores: Vec::new(),
         };
         for (address, response) in responses {
             match response {
@@ -63,6 +66,15 @@ impl<'a> Observations<'a> {
                 self.nodes.insert(&member.name, report);
             }
         }
+    }
+
+    /// Returns whether all queried servers are ready nodes of a cluster that stores its keys.
+    pub fn is_ready_cluster_with_keys(&self) -> bool {
+        let mut servers = self.surveys.iter().map(|survey| &survey.server);
+        self.failures.is_empty()
+            && servers.all(|server| {
+                server.cluster.is_some() && server.keystore.is_none() && server.not_ready.is_empty()
+            })
     }
 
     /// Returns the names of the members that have reported to no server.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::preset::Preset;
+use super::service_file;
 use crate::args::flags::ConnectionFlags;
 
 /// The commands under `kes access`.
@@ -20,9 +21,9 @@ pub(crate) enum AccessCommand {
 #[command(
     override_usage = "kes access grant [options] [--keys <pattern>] <application>",
     after_help = "The policy gets the name of the application. The directory gets an API key (apikey), the same identity\n\
-                  for curl (client.key, client.crt), the certificates of KES_CA_FILE (servers.crt), and a shell file that\n\
-                  sets the variables of 'kes' or of MinIO (env). Repeating the command updates the servers and\n\
-                  'servers.crt'. It keeps the API key, MinIO's default key, and the keys and the preset unless they are\n\
+                  for curl (client.key, client.crt), the certificates of KES_CA_FILE (servers.crt), and the variables of\n\
+                  'kes' or of MinIO, for a shell (env) and for a service (service.env). Repeating the command updates the\n\
+                  servers and 'servers.crt'. It keeps the API key, MinIO's default key, and all options that are not\n\
                   given. For a server without a cluster, it prints the section for the configuration.\n\n\
                   Examples:\n    $ kes access grant --keys 'my-app*' my-app\n    \
                   $ kes access grant --keys 'minio*' --preset object-store minio\n    \
@@ -44,6 +45,12 @@ pub(crate) struct GrantArgs {
     /// Give access to the API key in the directory even if it has none now, for example after it was revoked
     #[arg(long)]
     pub(crate) reuse: bool,
+    /// Protect MinIO's existing default key against removal, and make it essential if 'cluster.without_quorum' is set
+    #[arg(long)]
+    pub(crate) protect: bool,
+    /// Absolute path to which you copy the directory on the application's hosts, for 'service.env'
+    #[arg(long, value_name = "DIR", value_parser = service_file::parse_directory)]
+    pub(crate) service_dir: Option<String>,
     /// Print JSON, without secrets
     #[arg(long)]
     pub(crate) json: bool,

@@ -6,6 +6,8 @@ use keswick_base::secret::SecretString;
 use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::pem;
 
+use super::args::GrantArgs;
+use super::service_file::{SERVICE_FILE, ServiceFile};
 use crate::environment_file::{
     DEFAULT_KEY, EnvironmentFile, SERVER_CERTIFICATES, WrittenEnvironment, absolute_directory,
     default_key_line,
@@ -62,6 +64,7 @@ impl Credentials {
         application: &str,
         default_key: Option<&str>,
         servers: &[String],
+        args: &GrantArgs,
     ) -> Result<Vec<String>, Failure> {
         let (ca_file, certificates) = trusted_certificates()?;
         let (private_key, certificate) = key_pair::for_client(&self.key, key_pair::LONG_LIFETIME)?;
@@ -88,6 +91,12 @@ impl Credentials {
             api_key_file: API_KEY_FILE,
             ca_file: ca_file.as_deref(),
         };
+        let service = ServiceFile {
+            environment: &environment,
+            api_key: &self.key,
+            default_key,
+            directory: args.service_dir.as_deref(),
+        };
         let environment = self.complete_environment(&environment, default_key);
         let mut changes = self
             .environment
@@ -104,10 +113,31 @@ impl Credentials {
             replace_or_create(&path, &certificates)?;
         }
         replace_or_create(&self.directory.join("env"), environment.0.expose())?;
+        changes.extend(self.write_service_file(&service)?);
+
         if !self.is_new && (self.environment.is_none() || !missing.is_empty()) {
             changes.push("created the missing files".to_owned());
         }
         Ok(changes)
+    }
+
+    /// Writes the variables for a service. Returns the change, or `None` if there is none to report.
+    fn write_service_file(&self, file: &ServiceFile<'_>) -> Result<Option<String>, Failure> {
+        let path = self.directory.join(SERVICE_FILE);
+        let old = read_variables(&path)?;
+        if let Some(former) = old.as_ref().and_then(WrittenEnvironment::default_key)
+            && let Some(key) = file.default_key.filter(|key| *key != former)
+        {
+            let warning = format!(
+                "changed the default key in '{SERVICE_FILE}' from '{former}' to '{key}', as in 'env'"
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+
+        let old = old.as_ref().map_or("", |old| old.0.expose());
+        let new = file.text(old);
+        replace_or_create(&path, new.expose())?;
+        Ok((!self.is_new && old != new.expose()).then(|| format!("updated {SERVICE_FILE}")))
     }
 
     /// Returns the text of `file`, followed by the last lines of the existing environment file.
@@ -137,9 +167,13 @@ impl Credentials {
 
 /// Reads the environment file in `directory`. Returns `None` if there is none.
 pub(super) fn read_environment(directory: &Path) -> Result<Option<WrittenEnvironment>, Failure> {
-    let path = directory.join("env");
-    let content = files::exists(&path)?
-        .then(|| files::read(&path))
+    read_variables(&directory.join("env"))
+}
+
+/// Reads a file with variables. Returns `None` if it doesn't exist.
+fn read_variables(path: &Path) -> Result<Option<WrittenEnvironment>, Failure> {
+    let content = files::exists(path)?
+        .then(|| files::read(path))
         .transpose()?;
     Ok(content.map(|content| {
         WrittenEnvironment(SecretString::new(

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::args::GrantArgs;
 use super::credentials::{Credentials, read_environment};
 use super::preset::{self, Preset};
-use super::{application, login_roles_of};
+use super::{application, default_keys, login_roles_of};
 use crate::args::positional::Arguments;
 use crate::connect;
 use crate::environment_file::{DEFAULT_KEY, WrittenEnvironment};
@@ -56,6 +56,13 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let mut changes = grant.rule_changes(policy.as_ref(), &wanted.rules, args.force)?;
     let has_rules = changes.is_empty();
     let is_assigned = !credentials.is_new && grant.is_assigned(directory, args.reuse).await?;
+
+    let protections = match &wanted.default_key {
+        _ if !args.protect => Vec::new(),
+        Some(key) => default_keys::protect(&client, key).await?,
+        None => return Err(arguments.usage("'--protect' needs the preset 'object-store'")),
+    };
+
     // Change the server before writing the files. An API key in a file that has no access was then revoked, and was not left
     // behind by an interrupted command.
     let is_granted = grant
@@ -63,7 +70,14 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         .await?;
     changes.extend((!is_assigned).then(|| "gave the identity access".to_owned()));
     changes.retain(|_| is_granted);
-    let written = credentials.write(name, wanted.default_key.as_deref(), client.endpoints());
+    changes.extend(protections);
+
+    let written = credentials.write(
+        name,
+        wanted.default_key.as_deref(),
+        client.endpoints(),
+        args,
+    );
     if written.is_err() && credentials.is_new && !directory.join("apikey").exists() {
         // Ignore the error: the API key is lost, so the assignment gives no client access.
         let _ = client.delete_identity(identity.as_str()).await;
@@ -168,7 +182,7 @@ impl Wanted {
                 "WARNING:",
                 &format!(
                     "the policy does not allow MinIO's default key '{key}'. If objects use that key, add it to '--keys'. Otherwise \
-                 change {DEFAULT_KEY} in 'env'"
+                 change {DEFAULT_KEY} in 'env', and repeat this command. Then restart MinIO"
                 ),
             );
         }
@@ -280,6 +294,10 @@ impl Grant<'_> {
         let changes = match changes {
             None => "",
             Some([]) => "Nothing has changed.\n",
+            Some(changes) if wanted.default_key.is_some() => &format!(
+                "Changes; restart the object store if its files or its access have changed:\n\n{}\n",
+                indented(changes)
+            ),
             Some(changes) => &format!(
                 "Changes, of which those to files need a restart of the application:\n\n{}\n",
                 indented(changes)
@@ -290,9 +308,14 @@ impl Grant<'_> {
         let default_key = wanted
             .default_key
             .as_ref()
-            .map(|key| format!("MinIO's default key is '{key}'.\n"));
+            .map(|key| format!(
+                "MinIO's default key is '{key}'.\n\
+                 Give each bucket its own encryption rule, so that it never gets plain text:\n\n    \
+                 mc encrypt set sse-kms {key} ALIAS/BUCKET\n\n"
+            ));
         format!(
-            "Identity {} has the policy {}, which allows:\n\n{}\n{}{changes}Keep its credentials secret. Load them with:\n\n    . {}\n",
+            "Identity {} has the policy {}, which allows:\n\n{}\n{}{changes}Keep its credentials secret. \
+             A service reads them from 'service.env'. Load them into a shell with:\n\n    . {}\n",
             self.identity,
             quote(self.name),
             indented(&wanted.rules.allow.0),

@@ -4,9 +4,11 @@
 
 pub(crate) mod args;
 mod credentials;
+pub(crate) mod default_keys;
 mod grant;
 mod list;
 mod preset;
+mod service_file;
 
 use keswick_base::name::is_valid_name;
 use keswick_client::{Client, ClientError};

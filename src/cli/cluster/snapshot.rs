@@ -122,8 +122,9 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
 }
 
 /// Warning for a restore into a cluster whose configuration may lack its external keystore. Clients would create their keys again.
-const NO_KEYS_WARNING: &str = "no keys were restored. If they are in an external keystore that these nodes do not use, keep all \
-    clients stopped, add the section `keystore` on every node, and restore again with empty data directories";
+const NO_KEYS_WARNING: &str = "no keys were restored, so keep all clients stopped. If the snapshot \
+    is older than the keys, merge a newer one. If they are in an external keystore that these \
+    nodes do not use, add the section `keystore` on every node, and restore again with empty data directories";
 
 /// Restores a snapshot file and returns a summary of its content.
 pub(super) async fn restore(
@@ -161,7 +162,7 @@ pub(super) async fn restore(
         ("Identities", summary.identities.to_string()),
     ];
     Ok(format!(
-        "Restored '{}'\n{}",
+        "Restored '{}'\n{}Restart the object stores that use this cluster, if there are any.\n",
         path.display(),
         rows(output, &counts)
     ))

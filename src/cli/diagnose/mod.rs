@@ -4,6 +4,7 @@ pub(crate) mod args;
 pub(crate) mod bundle;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use keswick_api::resources::certificate_facts;
 use keswick_base::clock::Timestamp;
@@ -13,12 +14,17 @@ use keswick_crypto::tls::expiry::{Expiry, certificates_at};
 use keswick_diagnosis::{Finding, Observations, Severity, SurveyFailure, diagnose};
 use keswick_wire::diagnosis::CertificateFacts;
 use serde::Serialize;
+use tokio::time::timeout;
 
+use super::access::default_keys::DefaultKeys;
 use super::args::positional::Arguments;
 use super::args::{DiagnoseArgs, When};
 use super::connect;
 use super::failure::Failure;
 use super::terminal::output::{Output, Style, json};
+
+/// Time after which the note about default keys is left out, so that it doesn't delay the rest.
+const DEFAULT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Result of a diagnosis, in the form of the JSON output.
 #[derive(Serialize)]
@@ -48,6 +54,19 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
             now,
         ))
     });
+    if observed.is_ready_cluster_with_keys() {
+        let client = &connection.client;
+        let search = async {
+            DefaultKeys::find(client)
+                .await
+                .unprotected_stores(client)
+                .await
+        };
+        observed.unprotected_object_stores = timeout(DEFAULT_KEYS_TIMEOUT, search)
+            .await
+            .unwrap_or_default();
+    }
+
     let findings = diagnose(&observed);
     let ok = findings
         .iter()

@@ -173,7 +173,7 @@ pub(crate) enum KeyVersionCommand {
         override_usage = "kes key version disable [options] <name> <version>",
         after_help = "Examples:\n    $ kes key version disable my-key 1"
     )]
-    Disable(NamesArgs),
+    Disable(KeyVersionChangeArgs),
     /// Enable a disabled key version
     #[command(
         override_usage = "kes key version enable [options] <name> <version>",
@@ -185,7 +185,7 @@ pub(crate) enum KeyVersionCommand {
         override_usage = "kes key version rm [options] <name> <version>",
         after_help = "Examples:\n    $ kes key version rm my-key 1"
     )]
-    Rm(KeyVersionRemoveArgs),
+    Rm(KeyVersionChangeArgs),
     /// Restore a removed key version in the disabled state
     #[command(
         override_usage = "kes key version restore [options] <name> <version>",
@@ -343,10 +343,10 @@ pub(crate) struct KeyPurgeArgs {
     pub(crate) keys: NamesArgs,
 }
 
-/// Arguments of `kes key version rm`.
+/// Arguments of `kes key version disable` and `kes key version rm`.
 #[derive(Args)]
-pub(crate) struct KeyVersionRemoveArgs {
-    /// Skip the confirmation prompt for a version that cannot be restored
+pub(crate) struct KeyVersionChangeArgs {
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -389,7 +389,7 @@ pub(crate) struct MemberCheckFlag {
 /// Arguments of `kes key rm`.
 #[derive(Args)]
 pub(crate) struct KeyRemoveArgs {
-    /// Skip the confirmation prompt for keys that were used recently or cannot be restored
+    /// Skip the confirmation prompt for keys that may be in use or cannot be restored
     #[arg(short, long)]
     pub(crate) force: bool,
     #[command(flatten)]

@@ -10,6 +10,7 @@ use keswick_wire::key::{DeletedKeyDescription, KeyDescription, KeyLastUse, Resto
 use serde_json::json;
 
 use super::signing::{is_signing_key, note_rotation};
+use crate::access::default_keys::DefaultKeys;
 use crate::args::positional::Arguments;
 use crate::args::{
     KeyPurgeArgs, KeyRemoveArgs, KeyRestoreArgs, KeyRotateArgs, KeyVersionCommand, ListArgs,
@@ -30,6 +31,9 @@ const RECENT_DAYS: i64 = 7;
 
 /// Minimum number of digits to show when abbreviating a removed key's ID.
 const SHORT_ID_DIGITS_MIN: usize = 8;
+
+/// Advice after a repair. An object store reads its encrypted settings only at its start.
+const RESTART_ADVICE: &str = "Restart the object stores that use the key, if there are any";
 
 pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
@@ -81,13 +85,17 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
         };
         changed.or_failure(&format!("failed to {verb} key {}: ", quote(name)))?;
     }
+
+    if is_enabled {
+        print_confirmation(RESTART_ADVICE);
+    }
     Ok(())
 }
 
 /// Runs `kes key version`.
 pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Failure> {
     let (verb, args, id) = match command {
-        KeyVersionCommand::Disable(args) => ("disable", args, None),
+        KeyVersionCommand::Disable(args) => ("disable", &args.keys, None),
         KeyVersionCommand::Enable(args) => ("enable", args, None),
         KeyVersionCommand::Rm(args) => ("rm", &args.keys, None),
         KeyVersionCommand::Restore(args) => ("restore", &args.keys, args.id.as_deref()),
@@ -118,11 +126,23 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         ..RestoreOrPurgeRequest::default()
     };
     let what = format!("version {number} of key {}", quote(name));
+    let is_default_key = match command {
+        KeyVersionCommand::Enable(_) | KeyVersionCommand::Restore(_) => false,
+        _ => DefaultKeys::find(&client).await.warn_if_needed(name),
+    };
+
     let changed = match command {
-        KeyVersionCommand::Disable(_) => client.disable_key(name, Some(number)).await,
+        KeyVersionCommand::Disable(args) => {
+            let asks = is_default_key && !args.force && is_interactive_session();
+            if asks && !confirm_or_keep(&format!("Disable {what}?"), &what).await? {
+                return Ok(());
+            }
+            client.disable_key(name, Some(number)).await
+        }
         KeyVersionCommand::Enable(_) => client.enable_key(name, Some(number)).await,
         KeyVersionCommand::Rm(args) => {
-            if !args.force && !confirm_version_removal(&client, name, &what).await? {
+            if !args.force && !confirm_version_removal(&client, name, &what, is_default_key).await?
+            {
                 return Ok(());
             }
             client.remove_version(name, number).await
@@ -141,6 +161,9 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
             return Ok(());
         }
     };
+    if verb == "enable" && changed.is_ok() {
+        print_confirmation(RESTART_ADVICE);
+    }
     if verb == "disable"
         && number == FIRST_VERSION
         && changed.is_ok()
@@ -162,11 +185,14 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
     Arguments::new("kes key rm", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
-    // For compatibility, scripts get neither a prompt nor a message.
+    // For compatibility, scripts get neither a prompt nor a hint.
     let is_by_hand = is_interactive_session();
+    let default_keys = DefaultKeys::find(&client).await;
+
     for name in names {
         let context = format!("failed to remove key {}: ", quote(name));
-        if is_by_hand && !args.force && !confirm_removal(&client, name).await? {
+        let is_default_key = default_keys.warn_if_needed(name);
+        if is_by_hand && !args.force && !confirm_removal(&client, name, is_default_key).await? {
             print_stderr(&format!("Kept key {}\n", quote(name)));
             continue;
         }
@@ -185,9 +211,13 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether the key `name` may be removed. Prompts the user if the key was used recently, or if the removal may
-/// be final.
-async fn confirm_removal(client: &Client, name: &str) -> Result<bool, Failure> {
+/// Returns whether the key `name` may be removed. Prompts the user if the key was used recently or is the
+/// default key of an object store, or if the removal may be final.
+async fn confirm_removal(
+    client: &Client,
+    name: &str,
+    is_default_key: bool,
+) -> Result<bool, Failure> {
     let last_use = match client.describe_key_with_versions(name).await {
         Ok(key) => key.last_use.filter(|last| is_recent(&last.at)),
         // The user may lack only the permission to describe the key.
@@ -208,6 +238,7 @@ async fn confirm_removal(client: &Client, name: &str) -> Result<bool, Failure> {
     };
     let reasons = Vec::from_iter(used.as_deref().into_iter().chain(is_final));
     match reasons.is_empty() {
+        true if is_default_key => prompt_yes_no(&format!("Remove key {}?", quote(name))).await,
         true => Ok(true),
         false => {
             prompt_yes_no(&format!(
@@ -235,13 +266,21 @@ async fn confirm_or_keep(question: &str, what: &str) -> Result<bool, Failure> {
     Ok(is_confirmed)
 }
 
-/// Returns whether a version of the key `name` may be removed. Prompts the user if the removal may be final.
-async fn confirm_version_removal(client: &Client, name: &str, what: &str) -> Result<bool, Failure> {
+/// Returns whether a version of the key `name` may be removed. Prompts the user if the removal may
+/// be final, or if the key is the default key of an object store.
+async fn confirm_version_removal(
+    client: &Client,
+    name: &str,
+    what: &str,
+    is_default_key: bool,
+) -> Result<bool, Failure> {
     if !is_interactive_session() {
         return Ok(true);
     }
     match client.deleted_keys_page(name).await {
-        Ok(page) => Ok(page.keep_hours != Some(0) || confirm_purge(what).await?),
+        Ok(page) if page.keep_hours == Some(0) => confirm_purge(what).await,
+        Ok(_) if is_default_key => confirm_or_keep(&format!("Remove {what}?"), what).await,
+        Ok(_) => Ok(true),
         // The name is invalid, or the server has no key versions. The removal will report that.
         Err(error) if matches!(error.status(), Some(400 | 404 | 501)) => Ok(true),
         Err(_) => {
@@ -343,6 +382,7 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
                 true => format!("Key {restored} now also decrypts the data of the removed key"),
                 false => format!("Restored key {restored}"),
             });
+            print_confirmation(RESTART_ADVICE);
             if args.add
                 && client
                     .describe_key_with_versions(name)
@@ -366,6 +406,8 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     let client = connect::connect(&args.keys.connection)?.client;
     let context = format!("failed to purge key {}: ", quote(name));
     let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await?;
+
+    DefaultKeys::find(&client).await.warn_if_needed(name);
     if !args.force && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
         return Ok(());
     }

@@ -1,0 +1,119 @@
+//! Tests the commands that guard the default key of an object store.
+
+use super::new_cluster::{NewCluster, finish};
+use crate::harness::pty::Terminal;
+
+const GRANT: &str = "kes access grant minio --keys 'minio*' --preset object-store";
+const WARNING: &str = "is the default key of the object store";
+
+#[test]
+fn withdrawing_the_default_key_asks_at_a_terminal_and_warns_in_a_script() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(GRANT);
+    cluster.succeeds("kes key create minio-{default,other}; kes key rotate minio-{default,other}");
+
+    for command in [
+        "version disable KEY 1",
+        "version rm KEY 1",
+        "version purge KEY 1",
+        "rm KEY",
+    ] {
+        let for_key = |key| format!("kes key {}", command.replace("KEY", key));
+        let mut terminal = Terminal::spawn(&mut cluster.shell(&for_key("minio-default")));
+        terminal.type_in("n\n");
+        let shown = finish(terminal);
+        assert!(
+            shown.contains(WARNING) && shown.contains("Kept "),
+            "{shown}"
+        );
+
+        for (key, warns) in [("minio-default", true), ("minio-other", false)] {
+            let printed = cluster.succeeds(&(for_key(key) + " 2>&1"));
+            assert_eq!(printed.contains(WARNING), warns, "{command}: {printed}");
+        }
+    }
+
+    cluster.succeeds("kes key create minio-default; kes key rotate minio-default");
+    let forced = "kes key version disable --force minio-default 1";
+    assert!(!finish(Terminal::spawn(&mut cluster.shell(forced))).contains("[y/N]"));
+
+    cluster.succeeds(
+        r#"echo '{"allow": ["/v1/key/delete/*"]}' | kes policy create remover -
+        kes policy assign remover $(kes identity new --out remover)
+        KES_API_KEY=$(cat remover) kes key rm minio-default"#,
+    );
+    assert!(!cluster.output("kes diagnose --json").contains("denied"));
+}
+
+#[test]
+fn a_grant_protects_the_existing_key_that_the_environment_names() {
+    let cluster = NewCluster::init(1);
+    cluster.succeeds(r#"sed -i '/^cluster:/a\  without_quorum: decrypt' "$1/node1/config.yml""#);
+    let _server = cluster.start(1);
+    cluster.until_printed("kes cluster status", "Level      5");
+    cluster.fails(&format!("{GRANT} --protect"), "does not exist");
+    cluster.succeeds(&format!("[ ! -e minio-access ]; {GRANT}"));
+
+    cluster.succeeds("kes key dek minio-default || kes key create minio-{default,own}");
+    cluster.until_printed("kes diagnose --json", "default_key_unprotected");
+    assert!(!cluster.output("kes diagnose").contains("does not exist"));
+
+    let protect = "kes access grant minio --protect";
+    assert!(
+        cluster
+            .succeeds(protect)
+            .contains("minio-default essential")
+    );
+    assert!(cluster.succeeds(protect).contains("Nothing has changed"));
+    assert!(!cluster.output("kes diagnose").contains("--protect"));
+
+    cluster.succeeds(&format!(
+        "sed -i s/minio-default/minio-own/ minio-access/env; {protect}"
+    ));
+    cluster.succeeds("kes key info --json minio-own | grep deletion_protected");
+}
+
+#[test]
+fn a_service_gets_literal_values_and_keeps_its_own_lines() {
+    let (cluster, _server) = NewCluster::running();
+    cluster.succeeds(GRANT);
+    assert_eq!(
+        cluster.succeeds("xargs -n 1 <minio-access/service.env | sort"),
+        cluster.succeeds(". minio-access/env; env | grep ^MINIO_ | sort")
+    );
+
+    cluster.succeeds(&format!(
+        "echo OWN=1 >>minio-access/service.env; {GRANT} --service-dir /etc/a; {GRANT}"
+    ));
+    cluster.succeeds(
+        ". minio-access/service.env; [ $OWN$MINIO_KMS_KES_CAPATH = 1/etc/a/servers.crt ]",
+    );
+}
+
+#[test]
+fn one_request_for_a_missing_version_is_a_warning_until_the_version_is_back() {
+    let (original, _server) = NewCluster::running();
+    original.succeeds(
+        "kes key create key; kes cluster snapshot save old
+        kes key rotate key; kes key encrypt key text >ciphertext; kes cluster snapshot save new",
+    );
+    let files = original.run.path("");
+    let files = files.display();
+    let root_key = format!("{files}/{}/node1/root.key", super::new_cluster::DIRECTORY);
+    let restored = NewCluster::init_with(1, &["--root-key", &root_key]);
+    let _server = restored.start(1);
+    restored.until_printed("kes cluster status", "Level      5");
+    restored.succeeds(&format!(
+        "cp '{files}'/{{old,new,ciphertext}} .; kes cluster snapshot restore old"
+    ));
+
+    restored.fails("kes key decrypt --in ciphertext key", "not authentic");
+    restored.fails(
+        &format!("kes key decrypt key {}", "A".repeat(100)),
+        "not authentic",
+    );
+    restored.succeeds("kes diagnose | grep '^warning.*needs version 2'");
+
+    restored.succeeds("kes cluster snapshot merge new");
+    restored.succeeds("kes diagnose | grep '^note.*version 2.*usable now'");
+}
