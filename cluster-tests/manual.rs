@@ -39,6 +39,11 @@ const SKIPPED_BLOCKS: &[(&str, &str, &str)] = &[
         "needs MinIO: cluster-tests/rigs/object-store/manual.sh",
     ),
     (
+        "deploy/minio.md",
+        "",
+        "needs MinIO: cluster-tests/rigs/object-store/manual.sh",
+    ),
+    (
         "operate/backup.md",
         "kes cluster snapshot ls --config",
         "needs MinIO: cluster-tests/rigs/object-store/snapshots.sh",

@@ -97,7 +97,7 @@ stop "${nodes[$used]}"
 start_node "$used"
 until_ready "$used"
 # Restart the object store, so that it uses a single node again. For 30 s after the last failure it uses both other
-# nodes, so the next step would kill a node in use, which can fail requests (see connect/object-stores.md).
+# nodes, so the next step would kill a node in use, which delays requests.
 stop "$store"
 start_store
 retry 120 curl --fail "http://127.0.0.1:$((first + 5))/bucket/hello"

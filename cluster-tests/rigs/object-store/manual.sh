@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows connect/object-stores.md and deploy/from-static-key.md word for word:
+# Follows connect/object-stores.md, deploy/minio.md and deploy/from-static-key.md word for word:
 #
 #     cluster-tests/rigs/object-store/manual.sh KES MINIO MC
 set -euo pipefail
@@ -34,6 +34,41 @@ encrypt_a_bucket() {
     eval "$(grep -o 'pkill -f [^`]*' "$root/src/docs/connect/object-stores.md") --parent $$"
     wait %1
     [ "$(mc cat store/bucket/hello)" = hello ]
+
+    echo "-- within two minutes, a scheduled snapshot survives the loss of all data directories"
+    timeout 120 bash -c "until kes cluster snapshot ls --json 2>/dev/null | grep -q 'without_verified_backup\": *0'; do sleep 2; done"
+    stop_jobs
+    mkdir kept
+    mv kes-cluster/node*/snapshots/*.snapshot kept
+    rm -r kes-cluster/node*/data
+    mv kes-cluster kept
+    kes init --from kept/kes-cluster
+    for n in 1 2 3; do kes server --config "kes-cluster/node$n/config.yml" >>"node$n.log" 2>&1 & done
+    kes cluster status --wait
+    snapshots=(kept/*.snapshot)
+    kes cluster snapshot restore "${snapshots[-1]}"
+    start_store
+    [ "$(mc cat store/bucket/hello)" = hello ]
+}
+
+# Leaves out the installation, which needs systemd. `rigs/packages/check-service.sh` has that step.
+set_up_for_production() {
+    follow connect/object-stores.md "Start three nodes"
+    # shellcheck source=/dev/null
+    . kes-cluster/admin.env
+    kes cluster status --wait
+    follow deploy/minio.md "1. Grant access"
+
+    sed "s,/etc/kes-access/minio,$PWD/minio-access," minio-access/service.env >service.env
+    export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password MC_HOST_store=http://admin:test-password@127.0.0.1:9000
+    MINIO_CONFIG_ENV_FILE=service.env start_store
+    for title in "4. Give each bucket an encryption rule" "5. Protect the default key" "6. Check the backup"; do
+        follow deploy/minio.md "$title"
+    done
+
+    echo hello | mc pipe store/invoices/hello
+    mc stat store/invoices/hello | grep kms:minio-invoices
+    if kes key rm minio-default; then false; fi
 }
 
 run_store() { MINIO_UPDATE=off MINIO_CALLHOME_ENABLE=off exec minio server objects --address 127.0.0.1:9000 >>minio.log 2>&1; }
@@ -144,7 +179,7 @@ stop_jobs() {
 # Each scenario gets its own directory and shell, with a time limit.
 export root
 functions=$(declare -f)
-for scenario in probe_derived_credentials encrypt_a_bucket move_a_static_key start_before_the_import; do
+for scenario in probe_derived_credentials encrypt_a_bucket set_up_for_production move_a_static_key start_before_the_import; do
     echo "== $scenario"
     mkdir "$work/$scenario"
     cd "$work/$scenario"

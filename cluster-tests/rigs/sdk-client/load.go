@@ -178,7 +178,7 @@ func checkObjectStore(ctx context.Context, e *env) error {
 // checkFailoverEmptyBody guards against data keys that can't be decrypted. When
 // an endpoint fails after it has read a request, the SDK sends the request to
 // the next endpoint with an empty body. A server that accepts the empty body
-// generates a data key for the wrong context.
+// generates a data key for the wrong context. After a 503, the SDK sends the body.
 func checkFailoverEmptyBody(ctx context.Context, e *env) error {
 	name, err := e.newKey(ctx, "failover")
 	if err != nil {
@@ -221,11 +221,8 @@ func (e *env) generateBehind(ctx context.Context, broken *httptest.Server, name 
 
 	context := []byte("context")
 	dek, err := c.GenerateKey(ctx, name, context)
-	if e.opt.outages > 0 && unavailable(err) {
-		return err
-	}
 	if err != nil {
-		return wantStatus(err, http.StatusBadRequest)
+		return err
 	}
 	if _, err := e.admin.Decrypt(ctx, name, dek.Ciphertext, nil); err == nil {
 		return errors.New("the server took an empty body for a request without context")
