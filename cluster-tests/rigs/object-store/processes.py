@@ -1,0 +1,1 @@
+../common/processes.py

@@ -1,0 +1,231 @@
+#!/usr/bin/env python3
+"""Restarts MinIO during failures and mistakes, and checks that it never stores plain text.
+
+Run it as root, through `scripts/testing/isolate.sh --loopback`.
+"""
+
+import argparse
+import random
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+
+from machines import Cluster, Machine, shell, workspace
+from processes import wait_for
+from store import GRANT, Load, Store
+
+# An event begins when its context is entered, and is repaired when the context ends.
+Event = Callable[[Cluster, Machine], AbstractContextManager[None]]
+
+
+@contextmanager
+def empty(cluster: Cluster, victim: Machine) -> Iterator[None]:
+    cluster.replace_disk(victim)
+    yield
+    shell(f"kes cluster remove {victim.name}")
+    cluster.join(victim)
+
+
+@contextmanager
+def configured(victim: Machine, change: str) -> Iterator[None]:
+    """Runs a node with a configuration that the sed script `change` has edited."""
+    shell(f"cd kes-cluster/{victim.name}; sed '{change}' config.yml >changed.yml")
+    victim.restart("changed.yml")
+    yield
+    victim.restart()
+
+
+@contextmanager
+def sealed(_: Cluster, victim: Machine) -> Iterator[None]:
+    shell(f"cd kes-cluster/{victim.name}; rm -f shared.key; kes cluster root-key split --shares 2 --threshold 2 --out shared.key --key root.key")
+    with configured(victim, "s,/root.key,/shared.key,"):
+        victim.until_phase("sealed")
+        yield
+
+
+@contextmanager
+def restarted_alone(cluster: Cluster, victim: Machine) -> Iterator[None]:
+    with cluster.cut_off(victim):
+        victim.restart()
+        victim.until_phase("starting")
+        yield
+
+
+def without_quorum(phase: str, setting: str = "") -> Event:
+    @contextmanager
+    def event(cluster: Cluster, victim: Machine) -> Iterator[None]:
+        with configured(victim, rf"s/^cluster:/&\n  stale_reads: 3s\n  {setting}/"):
+            victim.until_ready()
+            with cluster.cut_off(victim):
+                victim.until_phase(phase)
+                yield
+
+    return event
+
+
+@contextmanager
+def audit_log_lost(_: Cluster, victim: Machine) -> Iterator[None]:
+    volume = f"kes-cluster/{victim.name}/volume"
+    shell(f"rm -rf {volume}; mkdir {volume}")
+    with configured(victim, "s/best-effort/required/; s,/audit.jsonl,/volume&,"):
+        victim.until_ready()
+        shell(f"mv {volume} $(mktemp -d -p .); touch {volume}")
+        victim.until_phase("audit log not writable")
+        yield
+
+
+@contextmanager
+def restore(cluster: Cluster, _: Machine) -> Iterator[None]:
+    shell("kes cluster snapshot save --force backup")
+    for machine in cluster.machines:
+        machine.power_off()
+
+    shell("rm -rf kept kes-cluster/*/{data,*.snapshot}; mkdir kept; mv kes-cluster kept; kes init --from kept/kes-cluster")
+    cluster.boot()
+    yield
+    shell("kes cluster snapshot restore backup")
+
+
+@contextmanager
+def outage(cluster: Cluster, _: Machine) -> Iterator[None]:
+    for machine in cluster.machines:
+        machine.node.kill()
+    yield
+    for machine in cluster.machines:
+        machine.start()
+
+
+def commands(cause: str, repair: str) -> Event:
+    @contextmanager
+    def event(_cluster: Cluster, _victim: Machine) -> Iterator[None]:
+        shell(cause)
+        yield
+        shell(repair)
+
+    return event
+
+
+revoked = commands("kes access revoke minio", f"{GRANT} --reuse")
+
+
+@contextmanager
+def revoked_and_empty(cluster: Cluster, victim: Machine) -> Iterator[None]:
+    with empty(cluster, victim), revoked(cluster, victim):
+        yield
+
+
+# One node responds with 503. MinIO must start.
+ONE_NODE: dict[str, Event] = {
+    "empty": empty,
+    "sealed": sealed,
+    "removed": Cluster.removed,
+    "restarted-alone": restarted_alone,
+    "stale": without_quorum("stale"),
+    "decrypt-only": without_quorum("decrypt only", "without_quorum: decrypt"),
+    "audit-log-lost": audit_log_lost,
+}
+
+# MinIO must exit.
+NO_ACCESS: dict[str, Event] = {
+    "revoked": revoked,
+    "revoked-and-empty": revoked_and_empty,
+    "other-keys": commands("kes access grant minio --keys other --force", f"{GRANT} --force"),
+    "disabled-key": commands("kes key disable minio-default", "kes key enable minio-default"),
+    "outage": outage,
+    "restore": restore,
+}
+
+# MinIO gets a data key, but can't decrypt its configuration. Only the bucket's own rule prevents plain text.
+NO_CONFIGURATION: dict[str, Event] = {
+    "disabled-version": commands(
+        "kes key rotate minio-default; kes key version disable minio-default 1", "kes key version enable minio-default 1"
+    ),
+    "no-decryption": commands("""kes policy create minio - <<<'{"allow": ["/v1/key/generate/*"]}'""", f"{GRANT} --force"),
+}
+
+
+@contextmanager
+def killed(_: Cluster, victim: Machine) -> Iterator[None]:
+    victim.node.kill()
+    yield
+    victim.start()
+
+
+# MinIO keeps running, and no S3 request may fail.
+UNDER_LOAD: dict[str, Event] = {"removed-under-load": Cluster.removed, "killed-under-load": killed}
+
+EVENTS = ONE_NODE | UNDER_LOAD | NO_ACCESS | NO_CONFIGURATION
+
+
+class Suite:
+    def __init__(self, processes: int, starts: int) -> None:
+        self.starts = starts
+        self.cluster = Cluster()
+        shell(GRANT)
+        self.store = Store(processes)
+        self.store.check()
+
+    def play(self, name: str, victim: Machine) -> None:
+        if name in UNDER_LOAD:
+            self.serve_during(EVENTS[name])
+        else:
+            with EVENTS[name](self.cluster, victim):
+                self.start_during(name, victim)
+
+        for machine in self.cluster.machines:
+            machine.until_ready()
+        if name in NO_CONFIGURATION:
+            self.store.restart()
+        wait_for("MinIO to stay up", self.store.start)
+        self.store.check()
+
+    def start_during(self, name: str, victim: Machine) -> None:
+        for _ in range(self.starts):
+            if name in ONE_NODE:
+                wait_for(f"a start that uses {victim.name}", lambda: self.start_beside(victim))
+            elif name in NO_ACCESS:
+                assert not self.store.restart(), "MinIO has started without access"
+            else:
+                assert self.store.restart(), "MinIO has exited"
+                for port in self.store.processes:
+                    # A rejected object is safe too.
+                    with suppress(OSError):
+                        self.store.write_marked("rule", port)
+
+    def start_beside(self, victim: Machine) -> bool:
+        """Restarts and checks MinIO. Returns whether it has contacted the victim, because it picks nodes at random."""
+        assert self.store.restart(), "MinIO has exited"
+        connections = shell(f"ss -Htn state established dst {victim.address}:7373")
+        self.store.check()
+        return bool(connections)
+
+    def serve_during(self, event: Event) -> None:
+        # Restart MinIO, because it avoids a node for 30 s after the previous event.
+        assert self.store.restart(), "MinIO has exited"
+        load = Load(per_second=40)
+        with event(self.cluster, self.cluster.busiest()):
+            load.until_more_requests(200)
+            print("  ", load.finish(), flush=True)
+        assert not load.errors, "S3 requests have failed"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    for program in ("kes", "minio", "mc"):
+        parser.add_argument(program)
+    parser.add_argument("--events", nargs="+", choices=EVENTS, default=list(EVENTS))
+    parser.add_argument("--starts", type=int, default=1, help="number of starts during each event")
+    parser.add_argument("--seed", type=int, help="plays four random events, with four MinIO processes")
+    options = parser.parse_args()
+
+    choices = random.Random(options.seed or 0)
+    events = options.events if options.seed is None else choices.choices(options.events, k=4)
+    with workspace(kes=options.kes, minio=options.minio, mc=options.mc):
+        suite = Suite(1 if options.seed is None else 4, options.starts)
+        for name in events:
+            print("--", name, flush=True)
+            suite.play(name, choices.choice(suite.cluster.machines))
+    print(f"{len(events)} events gave no plain text")
+
+
+if __name__ == "__main__":
+    main()
