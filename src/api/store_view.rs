@@ -157,6 +157,7 @@ fn keystore_metric_values(api: &Api) -> KeystoreStats {
         cache_age: api.cache.age(),
         remote: view.circuit.as_ref().map(|circuit| RemoteKeystoreStats {
             retries: circuit.retries,
+            hedges: circuit.hedges,
             circuit_opened: circuit.opened,
         }),
         cached_keys: api.cache.len() as u64,
@@ -221,6 +222,7 @@ mod tests {
                 failures: 5,
                 opened: 1,
                 retries: 0,
+                hedges: 0,
                 open_for: Some(MINUTE),
                 refuses,
                 last_failure: Some("another reason".to_owned()),

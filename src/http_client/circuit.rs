@@ -39,6 +39,8 @@ pub struct CircuitView {
     pub opened: u64,
     /// Number of retries. The HTTP client fills this in, because the circuit breaker doesn't see retries.
     pub retries: u64,
+    /// Number of times that a slow read was also sent to another address.
+    pub hedges: u64,
     /// Time since the circuit opened, or `None` if it is closed.
     pub open_for: Option<Duration>,
     /// Whether a request would be rejected now. This is false for an open circuit whose pause has elapsed, because the
@@ -124,6 +126,7 @@ impl Circuit {
             failures: state.failures,
             opened: state.opened,
             retries: 0,
+            hedges: 0,
             refuses: match state.phase {
                 Phase::Closed => false,
                 Phase::Open { until, .. } => until > Instant::now(),

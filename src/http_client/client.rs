@@ -14,6 +14,7 @@ use crate::addresses::{Addresses, origin};
 use crate::circuit::{Circuit, CircuitView};
 use crate::connections::Connections;
 use crate::error::RemoteError;
+use crate::hedge::Hedging;
 use crate::limits::{REMOTE_ATTEMPTS_MAX, REMOTE_REQUESTS_MAX};
 use crate::request::Request;
 use crate::response::RemoteResponse;
@@ -65,7 +66,7 @@ pub struct ClientSettings {
     /// Classifies a response as a failure of the request or of the whole server. Returns `None` if the response is the
     /// result of the request, which no other address would change.
     pub failure_of: fn(&RemoteResponse) -> Option<FailureScope>,
-    /// Maximum number of requests in flight. Further requests wait.
+    /// Maximum number of requests in flight, including hedges. Further requests wait.
     pub requests_max: usize,
     /// Timeout for connecting, including the TLS handshake.
     pub connect_timeout: Duration,
@@ -98,7 +99,8 @@ impl ClientSettings {
 pub struct HttpClient {
     pub(crate) settings: ClientSettings,
     pub(crate) connections: Connections,
-    addresses: Addresses,
+    pub(crate) addresses: Addresses,
+    pub(crate) hedging: Hedging,
     /// Number of retries so far.
     retries: AtomicU64,
     circuit: Circuit,
@@ -134,12 +136,18 @@ impl HttpClient {
 
     fn with_tls(settings: ClientSettings, tls: rustls::ClientConfig) -> Result<Self, SetUpError> {
         let addresses = Addresses::new(settings.store, settings.addresses.clone());
+        let hedge_slots = match settings.addresses.len() {
+            0 | 1 => 0,
+            _ => settings.requests_max / 8,
+        };
+
         Ok(Self {
             addresses: addresses.ok_or_else(|| SetUpError::new("no endpoint specified"))?,
             connections: Connections::new(&settings, tls)?,
             retries: AtomicU64::new(0),
             circuit: Circuit::new(settings.store),
-            slots: Semaphore::new(settings.requests_max),
+            hedging: Hedging::new(settings.requests_max, hedge_slots),
+            slots: Semaphore::new(settings.requests_max - hedge_slots),
             places: Semaphore::new(settings.requests_max + REMOTE_REQUESTS_WAITING_MAX),
             questions: Semaphore::new(REMOTE_HEALTH_CHECKS_MAX),
             settings,
@@ -167,12 +175,12 @@ impl HttpClient {
         result
     }
 
-    /// Sends `request` once to each address until `is_good` accepts a response, and returns the last result. Meant for
-    /// health checks, so it bypasses the circuit breaker.
+    /// Sends `request` once to each address until `is_good` accepts a response, and prefers that address from then on.
+    /// Meant for health checks, so it bypasses the circuit breaker.
     ///
     /// # Errors
     ///
-    /// [`RemoteError`] if the last address didn't respond, or too many checks are in progress.
+    /// [`RemoteError`] if no address has responded, or too many checks are in progress.
     pub async fn probe_addresses(
         &self,
         request: &Request,
@@ -181,17 +189,15 @@ impl HttpClient {
         let deadline = Instant::now() + self.settings.request_timeout;
         let turn = timeout_at(deadline, self.questions.acquire()).await;
         let _turn = turn.map_err(|_| RemoteError::Overloaded)?;
+
         let first = self.addresses.preferred();
-        let mut last = None;
-        for offset in 0..self.addresses.count() {
-            let address = self.addresses.get(first + offset);
-            let result = self.attempt(request, address, offset > 0, deadline).await;
-            if result.as_ref().is_ok_and(&is_good) {
-                return result;
-            }
-            last = Some(result);
+        let (responder, result) = self
+            .staggered_probe(request, first, &is_good, deadline)
+            .await;
+        if result.as_ref().is_ok_and(is_good) {
+            self.addresses.fail_over(first, responder);
         }
-        last.unwrap_or_else(|| Err(RemoteError::Unusable("no endpoint specified".to_owned())))
+        result
     }
 
     /// Runs [`Self::probe_addresses`], and retries it if no response arrives. Meant for startup checks, which the caller
@@ -250,6 +256,9 @@ impl HttpClient {
                 .attempt(request, self.addresses.get(earlier), true, deadline)
                 .await;
             if result.as_ref().is_ok_and(&is_good) {
+                // Connections from before the failure may be dead.
+                self.connections
+                    .discard_pool(&self.connections.client(false), &self.settings);
                 return self.addresses.fail_back(current, earlier);
             }
         }
@@ -274,6 +283,7 @@ impl HttpClient {
     pub fn circuit(&self) -> CircuitView {
         CircuitView {
             retries: self.retries.load(Ordering::Relaxed),
+            hedges: self.hedging.sent(),
             ..self.circuit.view()
         }
     }
@@ -306,10 +316,11 @@ impl HttpClient {
         // `rejection` is the last response of a server that works, but can't serve this request.
         let (mut may_have_been_done, mut rejection) = (false, None);
         for attempt in 1.. {
-            let address = self.addresses.get(at);
-            let result = self
-                .attempt(request, address, attempt > addresses, deadline)
+            let (responder, result) = self
+                .hedged_attempt(request, at, attempt > addresses, deadline)
                 .await;
+            at = responder;
+
             let (failure, is_allowed) = (
                 self.failure_of(&result),
                 retry::is_retry_allowed(request.repeat, &result),

@@ -1,6 +1,7 @@
 //! Tests of the HTTP client and the session against a server with injected faults.
 
 mod client;
+mod hedge;
 mod session;
 mod tls;
 

@@ -39,6 +39,8 @@ pub struct KeystoreStats {
 pub struct RemoteKeystoreStats {
     /// Number of retried requests.
     pub retries: u64,
+    /// Number of times that a slow read was also sent to another endpoint.
+    pub hedges: u64,
     /// Number of times the circuit breaker has opened.
     pub circuit_opened: u64,
 }
@@ -153,6 +155,11 @@ impl KeystoreStats {
             "kes_keystore_retries_total",
             "Number of retried keystore requests.",
             remote.retries,
+        );
+        families.counter(
+            "kes_keystore_hedges_total",
+            "Number of times a slow keystore read was also sent to another endpoint.",
+            remote.hedges,
         );
         families.counter(
             "kes_keystore_circuit_opened_total",

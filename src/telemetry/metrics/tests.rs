@@ -96,6 +96,7 @@ pub(super) fn populated_metrics() -> (Metrics, NodeStats) {
                 times: times.view(),
             }],
             remote: Some(RemoteKeystoreStats {
+                hedges: 1,
                 retries: 1,
                 circuit_opened: 1,
             }),

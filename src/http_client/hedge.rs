@@ -1,0 +1,243 @@
+//! Sends a read to a further address while the earlier attempts have no response. Such an attempt
+//! is called a *hedge*. A machine without power closes no connections, so only time reveals it.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::Either;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::client::HttpClient;
+use crate::error::RemoteError;
+use crate::request::Request;
+use crate::response::RemoteResponse;
+
+/// Time without a response after which a read of a nearby service is hedged.
+const DELAY_MIN: Duration = Duration::from_millis(250);
+
+/// Time without a response after which a read of any service is hedged.
+const DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// Ratio of the delay to the usual response time. A new connection takes up to four round trips.
+const DELAY_PER_LATENCY: u32 = 5;
+
+/// Number of reads that earn one hedge.
+pub(crate) const READS_PER_HEDGE: usize = 10;
+
+const UNKNOWN_LATENCY: u64 = u64::MAX;
+
+/// The index of an address, and the result of an attempt there.
+pub(crate) type AddressResult = (usize, Result<RemoteResponse, RemoteError>);
+
+/// Decides when, and how often, the reads of one service are hedged.
+pub(crate) struct Hedging {
+    /// Smoothed response time in microseconds, or [`UNKNOWN_LATENCY`].
+    latency: AtomicU64,
+    /// Number of reads that have not paid for a hedge yet.
+    credit: AtomicUsize,
+    credit_max: usize,
+    /// Limits the hedges in flight. A silent server may occupy all slots of the other requests.
+    slots: Semaphore,
+    sent: AtomicU64,
+}
+
+impl Hedging {
+    /// Allows `slots` concurrent hedges. The credit suffices to hedge `requests_max` reads at once.
+    pub(crate) fn new(requests_max: usize, slots: usize) -> Self {
+        let credit_max = requests_max * READS_PER_HEDGE;
+        Self {
+            latency: AtomicU64::new(UNKNOWN_LATENCY),
+            credit: AtomicUsize::new(credit_max),
+            credit_max,
+            slots: Semaphore::new(slots),
+            sent: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns the number of hedges so far.
+    pub(crate) fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
+    fn delay(&self) -> Duration {
+        match self.latency.load(Ordering::Relaxed) {
+            UNKNOWN_LATENCY => DELAY_MIN,
+            micros => {
+                (Duration::from_micros(micros) * DELAY_PER_LATENCY).clamp(DELAY_MIN, DELAY_MAX)
+            }
+        }
+    }
+
+    /// Records the response time of a read. One slow response has only a small and short effect.
+    fn record_read(&self, time: Duration) {
+        let sample = micros(time);
+        let smoothed = match self.latency.load(Ordering::Relaxed) {
+            UNKNOWN_LATENCY => sample,
+            former if sample < former => former.midpoint(sample),
+            former => former + (sample - former) / 8,
+        };
+        self.latency.store(smoothed, Ordering::Relaxed);
+    }
+
+    /// Records the response time of a health check. It is only an upper bound for that of a read,
+    /// because a check may wait for an election.
+    fn record_probe(&self, time: Duration) {
+        self.latency.fetch_min(micros(time), Ordering::Relaxed);
+    }
+
+    /// Applies `change` to the credit. Returns `false` if `change` has returned `None`.
+    fn change_credit(&self, change: impl Fn(usize) -> Option<usize>) -> bool {
+        self.credit
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, change)
+            .is_ok()
+    }
+
+    /// Waits until the budget allows a hedge, and returns its slot.
+    async fn admit(&self) -> Option<SemaphorePermit<'_>> {
+        // The semaphore is never closed.
+        let slot = self.slots.acquire().await.ok();
+        while !self.change_credit(|credit| credit.checked_sub(READS_PER_HEDGE)) {
+            sleep(DELAY_MIN).await;
+        }
+
+        self.sent.fetch_add(1, Ordering::Relaxed);
+        slot
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.min(DELAY_MAX).as_micros()).unwrap_or_default()
+}
+
+impl HttpClient {
+    /// Sends `request` to the address at `first`, and hedges it if it is a read. Returns the first
+    /// result that is no failure, or else the result of `first`.
+    pub(crate) async fn hedged_attempt(
+        &self,
+        request: &Request,
+        first: usize,
+        is_fresh: bool,
+        deadline: Instant,
+    ) -> AddressResult {
+        let hedging = &self.hedging;
+        let may_hedge = request.is_read() && !request.takes_long && self.addresses.count() > 1;
+        let is_good = |response: &RemoteResponse| {
+            response.status < 500
+                && response.status != 429
+                && (self.settings.failure_of)(response).is_none()
+        };
+        let attempt = |index| async move {
+            let began = Instant::now();
+            let result = self
+                .attempt(request, self.addresses.get(index), is_fresh, deadline)
+                .await;
+            if may_hedge && result.as_ref().is_ok_and(is_good) {
+                hedging.record_read(began.elapsed());
+            }
+            (index, result)
+        };
+
+        let mut original = pin!(attempt(first));
+        if !may_hedge {
+            return original.await;
+        }
+
+        hedging.change_credit(|credit| (credit < hedging.credit_max).then_some(credit + 1));
+        if let Ok(done) = timeout(hedging.delay(), &mut original).await {
+            return done;
+        }
+
+        let mut in_flight = FuturesUnordered::from_iter([Either::Left(original)]);
+        let mut next = first + 1;
+        let mut pause = Duration::ZERO;
+        let mut failure = Err(RemoteError::Overloaded);
+        loop {
+            let admitted = async move {
+                sleep(pause).await;
+                hedging.admit().await
+            };
+            tokio::select! {
+                biased;
+                done = in_flight.next() => match done {
+                    None => return (first, failure),
+                    Some((index, Ok(response))) if is_good(&response) => return (index, Ok(response)),
+                    Some((index, result)) if index == first => failure = result,
+                    Some(_) => pause = Duration::ZERO,
+                },
+                slot = admitted, if next < first + self.addresses.count() => {
+                    in_flight.push(Either::Right(async move {
+                        let _slot = slot;
+                        attempt(next).await
+                    }));
+                    next += 1;
+                    pause = hedging.delay();
+                }
+            }
+        }
+    }
+
+    /// Sends a health check to one address after the other, without waiting long for any, until
+    /// `is_good` accepts a response. Otherwise returns the last response, or else the last error.
+    pub(crate) async fn staggered_probe(
+        &self,
+        request: &Request,
+        first: usize,
+        is_good: &impl Fn(&RemoteResponse) -> bool,
+        deadline: Instant,
+    ) -> AddressResult {
+        let mut probes = (first..first + self.addresses.count()).map(|index| async move {
+            let began = Instant::now();
+            let result = self
+                .attempt(request, self.addresses.get(index), index != first, deadline)
+                .await;
+            (index, result, began.elapsed())
+        });
+
+        let mut in_flight = FuturesUnordered::new();
+        let mut last = (first, Err(RemoteError::Overloaded));
+        loop {
+            in_flight.extend(probes.next());
+            let Ok(done) = timeout(self.hedging.delay(), in_flight.next()).await else {
+                continue;
+            };
+            let Some((index, result, time)) = done else {
+                return last;
+            };
+
+            if result.as_ref().is_ok_and(is_good) {
+                self.hedging.record_probe(time);
+                return (index, result);
+            }
+            if result.is_ok() || last.1.is_err() {
+                last = (index, result);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_follows_the_usual_response_time() {
+        let hedging = Hedging::new(1, 1);
+        let millis = Duration::from_millis;
+        assert_eq!(hedging.delay(), DELAY_MIN);
+
+        hedging.record_probe(millis(300));
+        assert_eq!(hedging.delay(), millis(1500));
+
+        (0..10).for_each(|_| hedging.record_read(millis(1)));
+        hedging.record_read(millis(300));
+        hedging.record_probe(millis(2000));
+        assert_eq!(hedging.delay(), DELAY_MIN);
+
+        (0..20).for_each(|_| hedging.record_read(millis(4000)));
+        assert_eq!(hedging.delay(), DELAY_MAX);
+    }
+}

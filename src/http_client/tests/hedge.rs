@@ -1,0 +1,101 @@
+//! Tests of reads and health checks while one of several addresses is silent or slow.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::Method;
+use keswick_test_services::server::{FakeResponse, FakeServer, Fault};
+
+use super::{client, get, respond_ok, settings};
+use crate::hedge::READS_PER_HEDGE;
+use crate::{ClientSettings, HttpClient, REMOTE_REQUESTS_MAX, Request};
+
+const SLOW: Fault = Fault::Delay(Duration::from_millis(600));
+
+fn server_with(fault: &Fault) -> FakeServer {
+    let server = FakeServer::start(respond_ok);
+    server.inject(fault, 1000);
+    server
+}
+
+async fn assert_reads(client: &HttpClient, count: usize) {
+    let request = get("/");
+    for response in join_all((0..count).map(|_| client.send(&request))).await {
+        assert_eq!(response.expect("a response").status, 200);
+    }
+}
+
+#[tokio::test]
+async fn reads_that_occupy_all_slots_at_a_silent_address_move_to_the_next() {
+    let silent = server_with(&Fault::Hang);
+    let healthy = FakeServer::start(respond_ok);
+    let client = client(&[&silent, &healthy]);
+
+    assert_reads(&client, 2 * REMOTE_REQUESTS_MAX).await;
+
+    assert_eq!(client.circuit().retries, 0, "no attempt has timed out");
+    assert_eq!(client.preferred_address(), &client.addresses()[1]);
+}
+
+#[tokio::test]
+async fn a_quick_failure_does_not_win() {
+    for status in [429, 500, 503] {
+        let failing = server_with(&Fault::Answer(FakeResponse::empty(status)));
+        for (first, last) in [(SLOW, Fault::Hang), (Fault::Hang, SLOW)] {
+            let first = server_with(&first);
+            let last = server_with(&last);
+            let client = client(&[&first, &failing, &last]);
+
+            assert_reads(&client, 1).await;
+            assert_eq!(client.circuit().retries, 0);
+        }
+    }
+}
+
+#[tokio::test]
+async fn changes_and_long_reads_are_not_hedged() {
+    let slow = server_with(&SLOW);
+    let other = FakeServer::start(respond_ok);
+    let client = client(&[&slow, &other]);
+
+    let changes =
+        [Method::POST, Method::PUT, Method::DELETE].map(|method| Request::new(method, "/"));
+    for request in changes.iter().chain([&get("/").with_long_timeout()]) {
+        client.send(request).await.expect("a response");
+    }
+
+    assert_eq!(other.connections(), 0);
+}
+
+#[tokio::test]
+async fn hedges_add_little_to_an_overload() {
+    // The slow responses of the first server are errors, so that they don't lengthen the delay.
+    let slow = FakeServer::start(|_| FakeResponse::empty(501));
+    slow.inject(&SLOW, 1000);
+    let other = server_with(&Fault::Answer(FakeResponse::empty(503)));
+    let settings = ClientSettings {
+        requests_max: 8,
+        ..settings(&[&slow, &other])
+    };
+    let client = HttpClient::new(settings).expect("a client");
+
+    let request = get("/");
+    join_all((0..40).map(|_| client.send(&request))).await;
+
+    let hedges = other.log().len();
+    assert!((1..=8 + 40 / READS_PER_HEDGE).contains(&hedges), "{hedges}");
+}
+
+#[tokio::test]
+async fn a_health_check_selects_an_address_that_responds() {
+    let silent = server_with(&Fault::Hang);
+    let healthy = FakeServer::start(respond_ok);
+    let client = client(&[&silent, &silent, &healthy]);
+
+    client
+        .probe_addresses(&get("/"), |_| true)
+        .await
+        .expect("a response");
+
+    assert_eq!(client.preferred_address(), &client.addresses()[2]);
+}
