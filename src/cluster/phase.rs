@@ -46,6 +46,11 @@ impl ClusterAdmin {
         }
     }
 
+    /// Returns whether the cluster stores the keys, and this node may use them without the leader.
+    pub fn serves_own_keys(&self) -> bool {
+        !self.uses_external_keystore() && !self.raft().reads().is_stale()
+    }
+
     /// Registers the callback that tells other nodes whether this node can serve keys. Only the first call has an
     /// effect.
     pub fn set_phase_provider(&self, phase: impl Fn() -> Phase + Send + Sync + 'static) {

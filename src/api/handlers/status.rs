@@ -53,8 +53,15 @@ pub(crate) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
         return Err(ApiError::Sealed(sealed));
     }
     let is_enough = |phase| request.head.has_flag(DECRYPT_ONLY) && phase::still_decrypts(phase);
-    // Don't wait for a quorum that is known to be lost: the probe could time out.
-    if is_enough(phase::last_known(api)) {
+
+    // Decrypting needs no leader, so don't wait for one: the probe could time out.
+    let last_known = phase::last_known(api);
+    let serves_keys = last_known == Phase::Ready
+        && api
+            .cluster
+            .as_ref()
+            .is_some_and(ClusterAdmin::serves_own_keys);
+    if is_enough(last_known) || (serves_keys && request.head.has_flag(DECRYPT_ONLY)) {
         return Ok(Reply::empty());
     }
     match phase::current(api).await {

@@ -158,7 +158,16 @@ impl BarrierParts {
             Some((id, _)) if *id == view.node_id => self.leadership.next().await,
             Some((id, member)) => {
                 let timeout = read_index_timeout(self.storage.write_delay());
-                self.peers.read_index(*id, member, timeout).await
+
+                // A silent leader closes no connection, so stop waiting when it has a successor.
+                let mut views = self.view.clone();
+                let replaced =
+                    views.wait_for(|view| view.leader.as_ref().is_some_and(|(new, _)| new != id));
+                tokio::select! {
+                    biased;
+                    index = self.peers.read_index(*id, member, timeout) => index,
+                    _ = replaced => Err(ClusterError::NotLeader),
+                }
             }
             None if view.is_member() => Err(ClusterError::NoLeader),
             None => Err(ClusterError::NotMember),
