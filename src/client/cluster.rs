@@ -103,7 +103,7 @@ impl Client {
             return Err(ClientError::SeveralServers { count });
         };
         let call = membership_call_with_force("/v1/cluster/leave", force);
-        let answer = self.transport.send(endpoint, &call).await?;
+        let answer = self.send_once_to(endpoint, &call).await?;
         answer.into_success().await.map(drop)
     }
 
@@ -121,7 +121,7 @@ impl Client {
             false => "/v1/cluster/root-key/rotate",
         };
         let call = Call::new(Method::POST, path).with_timeout(REWRITE_TIMEOUT);
-        let answer = self.transport.send(&endpoint, &call).await?;
+        let answer = self.send_once_to(&endpoint, &call).await?;
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_rotation_summary).await
     }
 
@@ -152,8 +152,7 @@ impl Client {
     pub async fn migrate(&self, step: &str) -> Result<(), ClientError> {
         let endpoint = self.responsive_endpoint().await?;
         let answer = self
-            .transport
-            .send(
+            .send_once_to(
                 &endpoint,
                 &membership_call(&format!("/v1/cluster/migrate/{step}")),
             )

@@ -26,6 +26,7 @@ struct Failures {
     refused: Vec<usize>,
     /// Indices of the servers to which connecting has timed out.
     slow: Vec<usize>,
+    doubts: Doubts,
 }
 
 impl Failures {
@@ -42,7 +43,44 @@ impl Failures {
     }
 }
 
-/// What to do if a server accepts no connection.
+/// The failed attempts of a request that may have taken effect all the same.
+#[derive(Default)]
+struct Doubts {
+    has_lost_response: bool,
+    has_server_error: bool,
+}
+
+impl Doubts {
+    fn record(&mut self, result: &Result<ServerResponse, ClientError>) {
+        match result {
+            Ok(_) => self.has_server_error |= retry::needs_failover(result),
+            Err(error) => self.has_lost_response |= error.is_connection() && !error.is_unsent(),
+        }
+    }
+
+    /// Returns the final `result` of `call`. If the change may have been made, the error says so.
+    async fn qualify(
+        &self,
+        call: &Call,
+        result: Result<ServerResponse, ClientError>,
+    ) -> Result<ServerResponse, ClientError> {
+        // The request itself may have caused an error such as "key already exists".
+        let is_conflict = result
+            .as_ref()
+            .is_ok_and(|response| matches!(response.status(), 400 | 404 | 409));
+        let is_unknown = self.has_lost_response || (self.has_server_error && is_conflict);
+        if !is_unknown || !call.is_change() {
+            return result;
+        }
+
+        let result = async { result?.into_success().await }.await;
+        result.map_err(|error| {
+            error.marked_as_unknown("an attempt of this command may have made the change")
+        })
+    }
+}
+
+/// What to do if a server accepts no connection, or is silent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnRefusal {
     Retry,
@@ -92,7 +130,9 @@ impl Client {
                 .await;
         }
         let result = response.map(Ok).or(failures.most_informative);
-        result.unwrap_or_else(|| Err(ClientError::Setup("no server to ask".to_owned())))
+        let result =
+            result.unwrap_or_else(|| Err(ClientError::Setup("no server to ask".to_owned())));
+        failures.doubts.qualify(call, result).await
     }
 
     /// Sends a change that must not take effect twice. Retries only while no connection can be established. If the result is
@@ -112,7 +152,7 @@ impl Client {
                     .endpoint
             }
         };
-        let mut result = self.current_transport().send(&endpoint, call).await;
+        let mut result = self.attempt(&endpoint, call).await;
         for _ in 1..retry::ATTEMPTS_MAX {
             if retry::may_have_arrived(&result) {
                 break;
@@ -126,6 +166,17 @@ impl Client {
             .map_err(|error| error.with_unknown_result(check))
     }
 
+    /// Sends a change to `endpoint` without retries. If the response is lost, the error says that
+    /// the result is unknown.
+    pub(crate) async fn send_once_to(
+        &self,
+        endpoint: &Endpoint,
+        call: &Call,
+    ) -> Result<ServerResponse, ClientError> {
+        let result = self.attempt(endpoint, call).await;
+        result.map_err(|error| error.with_unknown_result("the server may have made the change"))
+    }
+
     /// Sends `call` to all servers concurrently, at most once. Returns each result with its duration, in the configured order.
     pub(crate) async fn send_to_all<T>(
         &self,
@@ -135,7 +186,7 @@ impl Client {
         loop {
             let requests = self.endpoints.iter().map(|endpoint| async move {
                 let start = Instant::now();
-                let response = self.current_transport().send(endpoint, call).await?;
+                let response = self.attempt(endpoint, call).await?;
                 Ok((
                     read(response, RESPONSE_BYTES_MAX, parse).await?,
                     start.elapsed(),
@@ -151,7 +202,7 @@ impl Client {
         }
     }
 
-    fn current_transport(&self) -> &Transport {
+    pub(crate) fn current_transport(&self) -> &Transport {
         match self.fails_over_quickly.load(Ordering::Relaxed) {
             true => &self.failover_transport,
             false => &self.transport,
@@ -173,7 +224,12 @@ impl Client {
         for permit in servers {
             let index = permit.index;
             let result = self
-                .send_with_notice(&self.endpoints[index], call, OnRefusal::Return)
+                .send_with_notice(
+                    &self.endpoints[index],
+                    call,
+                    OnRefusal::Return,
+                    &mut failures.doubts,
+                )
                 .await;
             let failed = retry::needs_failover(&result);
             permit.finish(!failed);
@@ -199,8 +255,11 @@ impl Client {
         endpoint: &Endpoint,
         call: &Call,
     ) -> Result<ServerResponse, ClientError> {
-        self.send_with_notice(endpoint, call, OnRefusal::Retry)
-            .await
+        let mut doubts = Doubts::default();
+        let result = self
+            .send_with_notice(endpoint, call, OnRefusal::Retry, &mut doubts)
+            .await;
+        doubts.qualify(call, result).await
     }
 
     /// Sends `call` to `endpoint` with retries, and invokes the `waiting` callback if the response is slow.
@@ -209,8 +268,9 @@ impl Client {
         endpoint: &Endpoint,
         call: &Call,
         on_refusal: OnRefusal,
+        doubts: &mut Doubts,
     ) -> Result<ServerResponse, ClientError> {
-        let mut answer = pin!(self.send_with_retries(endpoint, call, on_refusal));
+        let mut answer = pin!(self.send_with_retries(endpoint, call, on_refusal, doubts));
         if let Some(tell) = &self.waiting {
             match timeout(SLOW_RESPONSE_NOTICE_DELAY, &mut answer).await {
                 Ok(answer) => return answer,
@@ -225,14 +285,20 @@ impl Client {
         endpoint: &Endpoint,
         call: &Call,
         on_refusal: OnRefusal,
+        doubts: &mut Doubts,
     ) -> Result<ServerResponse, ClientError> {
         let mut tries = 1;
         loop {
-            let mut result = self.current_transport().send(endpoint, call).await;
+            let mut result = self.attempt(endpoint, call).await;
+            doubts.record(&result);
             if let Ok(answer) = &mut result {
                 answer.is_one_of_several = self.endpoints.len() > 1;
             }
-            let fails_over = on_refusal == OnRefusal::Return && !retry::may_have_arrived(&result);
+
+            let is_unreachable = result
+                .as_ref()
+                .is_err_and(|error| error.is_unsent() || error.is_timeout());
+            let fails_over = on_refusal == OnRefusal::Return && is_unreachable;
             if fails_over || tries == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
                 return result;
             }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use keswick_base::os::os_error;
+use keswick_wire::error::UNKNOWN_RESULT;
 
 /// End of the cause in [`ClientError::Connection`] if no process listens on the server's port.
 pub(crate) const CONNECTION_REFUSED: &str = "connection refused";
@@ -163,6 +164,17 @@ impl ClientError {
         )
     }
 
+    /// Returns whether the time for a connection or a response has run out.
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!(
+            self,
+            Self::Connection {
+                is_timeout: true,
+                ..
+            }
+        )
+    }
+
     /// Returns whether the time for establishing a connection has run out.
     pub(crate) fn is_connect_timeout(&self) -> bool {
         matches!(
@@ -176,25 +188,33 @@ impl ClientError {
     }
 
     /// Adds to the message that a change may have taken effect, if this error leaves that open. `check` says how to find out.
-    pub(crate) fn with_unknown_result(mut self, check: &str) -> Self {
-        if let Self::Api {
-            status: 500 | 502..,
-            message: text,
+    pub(crate) fn with_unknown_result(self, check: &str) -> Self {
+        match self {
+            Self::Api {
+                status: 500 | 502..,
+                ..
+            }
+            | Self::Connection {
+                is_unsent: false, ..
+            } => self.marked_as_unknown(check),
+            _ => self,
         }
-        | Self::Connection {
-            is_unsent: false,
-            cause: text,
-            ..
-        } = &mut self
+    }
+
+    /// Adds to the message that a change may have taken effect, followed by `explanation`.
+    pub(crate) fn marked_as_unknown(mut self, explanation: &str) -> Self {
+        if let Self::Api { message: text, .. } | Self::Connection { cause: text, .. } = &mut self
+            && !text.contains(UNKNOWN_RESULT)
         {
-            text.push_str(&format!("; the result is unknown: {check}"));
+            text.extend([UNKNOWN_RESULT, explanation]);
         }
         self
     }
 
-    /// Returns whether this is an error response with exactly this status and message.
+    /// Returns whether this is an error response with this status and message, apart from a remark
+    /// that the result is unknown.
     pub fn is_api(&self, status: u16, text: &str) -> bool {
-        matches!(self, Self::Api { status: s, message } if *s == status && message == text)
+        matches!(self, Self::Api { status: s, message } if *s == status && message.split(UNKNOWN_RESULT).next() == Some(text))
     }
 
     /// Creates the error for a failed `operation` on the file at `path`.

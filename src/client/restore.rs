@@ -103,7 +103,7 @@ impl Client {
         let id = utf8_percent_encode(&begun.id, PATH_SEGMENT).to_string();
         self.send_chunks(&endpoint, &id, next_part).await?;
         let call = Call::new(Method::POST, format!("{end}{id}")).with_timeout(REWRITE_TIMEOUT);
-        self.transport.send(&endpoint, &call).await
+        self.send_once_to(&endpoint, &call).await
     }
 
     /// Sends the chunks in order. A chunk whose response is lost is resent with the same offset.

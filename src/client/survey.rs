@@ -35,7 +35,7 @@ impl Client {
     pub async fn reload_all(&self) -> Vec<Result<ReloadReport, ClientError>> {
         let call = Call::new(Method::POST, RELOAD_PATH).with_timeout(RELOAD_TIMEOUT);
         let requests = self.endpoints.iter().map(|endpoint| async {
-            let mut response = self.transport.send(endpoint, &call).await?;
+            let mut response = self.attempt_with(&self.transport, endpoint, &call).await?;
             if response.status() != NOT_APPLIED_STATUS {
                 response = response.into_success().await?;
             }
@@ -87,13 +87,15 @@ impl Client {
     ) -> Result<LogStream<SearchPart>, ClientError> {
         let mut call = Call::new(Method::POST, AUDIT_SEARCH_PATH).with_body(to_go_json(query));
         call.timeout = None;
-        let response = self.transport.send(&self.endpoints[index], &call).await?;
+        let response = self
+            .attempt_with(&self.transport, &self.endpoints[index], &call)
+            .await?;
         response.into_success().await.map(LogStream::new)
     }
 
     async fn survey(&self, endpoint: &Endpoint, path: &str) -> Result<Survey, ClientError> {
         let call = Call::new(Method::GET, path).with_timeout(TIMEOUT);
-        let response = self.transport.send(endpoint, &call).await?;
+        let response = self.attempt_with(&self.transport, endpoint, &call).await?;
         read(response, SURVEY_BYTES_MAX, parse_survey).await
     }
 }

@@ -766,3 +766,31 @@ async fn a_slow_response_is_reported_once() {
     client.ready().await.expect("ready in the end");
     assert_eq!(told.available_permits(), 0);
 }
+
+#[tokio::test]
+async fn a_change_that_may_have_caused_its_own_conflict_has_an_unknown_result() {
+    let exists = || refusal(400, error::KEY_EXISTS);
+    for (first, is_unknown) in [
+        (Vec::new(), true),
+        (refusal(503, "timeout"), true),
+        (exists(), false),
+    ] {
+        let server = Server::start(move |earlier, _| {
+            if earlier == 0 {
+                first.clone()
+            } else {
+                exists()
+            }
+        })
+        .await;
+        let (client, _) = client(&[&server]);
+
+        let failure = client.create_key("key").await.expect_err("a conflict");
+
+        assert!(failure.is_api(400, error::KEY_EXISTS), "{failure}");
+        assert_eq!(
+            failure.to_string().contains(error::UNKNOWN_RESULT),
+            is_unknown
+        );
+    }
+}

@@ -52,6 +52,11 @@ const NEWER_KEY_OPERATIONS: [&str; 12] = [
     "verify",
 ];
 
+/// Operations below `/v1/key/` that have a body, but change nothing.
+const KEY_USES: [&str; 7] = [
+    "generate", "encrypt", "decrypt", "rewrap", "hmac", "sign", "verify",
+];
+
 /// A request that is not yet bound to a server.
 pub(crate) struct Call {
     pub(crate) method: Method,
@@ -78,6 +83,13 @@ impl Call {
             allows_dotted_name: false,
             timeout: Some(ATTEMPT_TIMEOUT),
         }
+    }
+
+    /// Returns whether the request may change the state of a server.
+    pub(crate) fn is_change(&self) -> bool {
+        let is_use =
+            key_operation(&self.path).is_some_and(|operation| KEY_USES.contains(&operation));
+        self.method != Method::GET && !is_use
     }
 
     /// Sets the request body.
@@ -230,11 +242,13 @@ fn redirect_target(
     }
 }
 
+/// Returns the segment of `path` after `/v1/key/`, or `None` for any other path.
+fn key_operation(path: &str) -> Option<&str> {
+    path.strip_prefix("/v1/key/")?.split('/').next()
+}
+
 fn is_newer_key_path(path: &str) -> bool {
-    let operation = path
-        .strip_prefix("/v1/key/")
-        .and_then(|rest| rest.split('/').next());
-    operation.is_some_and(|operation| NEWER_KEY_OPERATIONS.contains(&operation))
+    key_operation(path).is_some_and(|operation| NEWER_KEY_OPERATIONS.contains(&operation))
 }
 
 fn refused_redirect(call: &Call, endpoint: &Endpoint, location: &str) -> ClientError {

@@ -12,7 +12,8 @@ use keswick_keystore::unavailable::{CLUSTER_STORE, NodeOutdated, NotConnected, U
 use keswick_telemetry::metrics::Rejection;
 use keswick_wire::error::{
     DECRYPT_FAILED, DELETED_KEY_HAS_NAME, KEY_DISABLED, KEY_EXISTS, KEY_NOT_FOUND, UNFIT_ALGORITHM,
-    VERSION_DISABLED, VERSION_NOT_FOUND, WRONG_PURPOSE, invalid_name, invalid_pattern,
+    UNKNOWN_RESULT, VERSION_DISABLED, VERSION_NOT_FOUND, WRONG_PURPOSE, invalid_name,
+    invalid_pattern,
 };
 
 use crate::cache::LoadError;
@@ -301,7 +302,18 @@ fn store_error_response(call: StoreCall, error: &StoreError) -> StatusAndMessage
         (_, StoreCall::Rotate) => "failed to rotate key",
         (_, StoreCall::Change) => "failed to change key",
     };
-    (502, Cow::Borrowed(message))
+
+    let is_change = matches!(
+        call,
+        StoreCall::Create | StoreCall::Delete | StoreCall::Rotate | StoreCall::Change
+    );
+    match is_change && error.is_response_lost() {
+        true => (
+            502,
+            format!("{message}{UNKNOWN_RESULT}the keystore has not responded").into(),
+        ),
+        false => (502, Cow::Borrowed(message)),
+    }
 }
 
 impl Failure for KeyError {

@@ -38,6 +38,9 @@ pub const POLICY_IN_USE: &str = "is in use by";
 /// Error message (404) when the identity doesn't exist.
 pub const IDENTITY_NOT_FOUND: &str = "identity does not exist";
 
+/// Part of an error message about a change that may have taken effect. An explanation follows.
+pub const UNKNOWN_RESULT: &str = "; the result is unknown: ";
+
 /// Response of a node that waits for key shares to another node.
 pub const NODE_IS_SEALED: &str = "the node is sealed";
 /// End of the reason why a member is absent although a node responds at its address.
