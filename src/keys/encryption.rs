@@ -10,7 +10,7 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::{Either, Ready, ready};
 use keswick_base::clock::Timestamp;
 use keswick_base::identity::Identity;
-use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_base::name::KeyName;
 use keswick_base::secret::Key256;
 use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::cipher::{RANDOM_BYTES, is_too_short};
@@ -259,8 +259,7 @@ impl Keys {
             if let (Some(client), Operation::Hmac) = (used.client, used.operation) {
                 self.check_change(client, used.name, StoreCall::Use).await?;
             }
-            let key = OwnedKeyName::from(used.name);
-            let call = async move { request.run_on_central(&central, key.as_str()).await };
+            let call = Box::pin(request.run_on_central(&central, used.name.as_str()));
             return self.use_on_central(used.operation, used.name, call).await;
         }
         let request = Arc::new(request);
@@ -279,15 +278,13 @@ impl Keys {
     }
 
     /// Runs `call`, which forwards `operation` to the central server, and counts the use.
-    pub(crate) async fn use_on_central<T: Send + 'static>(
+    pub(crate) async fn use_on_central<T>(
         &self,
         operation: Operation,
         name: KeyName<'_>,
-        call: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+        call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, KeyError> {
-        let done = self
-            .gateway()
-            .read(StoreCall::Use, operation.name(), Some(name), call);
+        let done = self.gateway().forward(operation.name(), name, call);
         let done = done.await.map_err(KeyError::from_central_use)?;
         self.metrics.key_used(name.as_str());
         Ok(done)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keswick_base::name::{KeyName, OwnedKeyName};
+use keswick_base::name::KeyName;
 use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::hash::HashAlgorithm;
 use keswick_crypto::signing::{
@@ -43,8 +43,7 @@ impl Keys {
     ) -> Result<SignResponse, KeyError> {
         let options = signature_options(&request)?;
         if let Some(central) = self.gateway().central() {
-            let name = OwnedKeyName::from(permission.target);
-            let call = async move { central.sign(name.as_str(), &request).await };
+            let call = Box::pin(central.sign(permission.target.as_str(), &request));
             return self
                 .use_on_central(Sign::OPERATION, permission.target, call)
                 .await;
@@ -69,8 +68,7 @@ impl Keys {
     ) -> Result<bool, KeyError> {
         let options = signature_options(&request)?;
         if let Some(central) = self.gateway().central() {
-            let name = OwnedKeyName::from(permission.target);
-            let call = async move { central.verify(name.as_str(), &request).await };
+            let call = Box::pin(central.verify(permission.target.as_str(), &request));
             return self
                 .use_on_central(Verify::OPERATION, permission.target, call)
                 .await;

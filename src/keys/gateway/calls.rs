@@ -169,6 +169,18 @@ impl KeystoreHandle {
             .await
     }
 
+    /// Runs the use of a key at the central server like [`Self::read`], but in the caller's task.
+    /// An edge server does this for each request, and waking other threads would double its cost.
+    pub(crate) async fn forward<T>(
+        &self,
+        verb: &'static str,
+        name: KeyName<'_>,
+        call: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let span = keystore_span(verb, Some(name));
+        self.run(StoreCall::Use, &self.health(), span, call).await
+    }
+
     /// Runs `call` in its own task, which keeps the keystore's connections off the HTTP workers.
     async fn spawn<T: Send + 'static>(
         &self,
