@@ -14,4 +14,6 @@ pub(crate) mod input_and_output;
 pub(crate) mod migrate_command;
 mod new_cluster;
 pub(crate) mod quickstart;
+mod sidecar;
+mod silent_node;
 mod snapshots;

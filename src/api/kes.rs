@@ -229,7 +229,10 @@ impl FrontEndOperation for Operation {
                 let reply = Box::pin(status::ready(api, request)).await?;
                 Ok(cluster_id::report(api, request.head, reply))
             }
-            Self::Status => Box::pin(status::status(api, request)).await,
+            Self::Status => {
+                let reply = Box::pin(status::status(api, request)).await?;
+                Ok(cluster_id::report(api, request.head, reply))
+            }
             Self::Metrics => status::metrics(api, request),
             Self::Diagnose => Ok(Box::pin(diagnosis::survey(api, ReportScope::Facts)).await),
             Self::SupportBundle => Ok(Box::pin(diagnosis::survey(api, ReportScope::Bundle)).await),

@@ -116,11 +116,20 @@ impl WrittenEnvironment {
         self.value("MINIO_KMS_KES_ENDPOINT").is_some()
     }
 
-    pub(crate) fn servers(&self) -> Vec<&str> {
+    /// Returns the file without its [last lines](Self::last_lines).
+    pub(crate) fn generated_part(&self) -> Self {
+        let generated = self.0.expose().split("unset kes_directory").next();
+        Self(SecretString::new(generated.unwrap_or_default().to_owned()))
+    }
+
+    pub(crate) fn servers(&self) -> Vec<String> {
         let list = self
             .value("MINIO_KMS_KES_ENDPOINT")
             .or_else(|| self.value("KES_SERVER"));
-        list.into_iter().flat_map(|list| list.split(',')).collect()
+        list.into_iter()
+            .flat_map(|list| list.split(','))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns the path of the trusted certificates as it is written, or `None` if those of the system are trusted.

@@ -72,11 +72,15 @@ pub fn run() -> ExitCode {
             Ok(()) => server::run(&args),
             Err(failure) => failure.report(),
         },
+        Some(Command::Sidecar(args)) => match server::sidecar::enter_directory(&args) {
+            Ok(args) => server::run(&args),
+            Err(failure) => failure.report(),
+        },
         _ => finish(run_client(&cli, &arguments)),
     }
 }
 
-/// Runs any command other than `kes server`.
+/// Runs any command other than `kes server` and `kes sidecar`.
 fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
     // Harden the process: most commands handle API keys, root keys or plaintexts, and some handle every key.
     harden(true);
@@ -110,7 +114,9 @@ fn run_client(cli: &Cli, arguments: &[OsString]) -> Result<(), Failure> {
         Some(Command::Completion(args)) => completion::run(args),
         Some(Command::Man(args)) => man::run(args),
         Some(Command::Update(_)) => update::run(),
-        Some(Command::Server(_)) | None => Err(Failure::Incomplete("kes".to_owned())),
+        Some(Command::Server(_) | Command::Sidecar(_)) | None => {
+            Err(Failure::Incomplete("kes".to_owned()))
+        }
     }
 }
 

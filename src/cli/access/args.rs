@@ -26,7 +26,7 @@ pub(crate) enum AccessCommand {
                   servers and 'servers.crt'. It keeps the API key, MinIO's default key, and all options that are not\n\
                   given. For a server without a cluster, it prints the section for the configuration.\n\n\
                   Examples:\n    $ kes access grant --keys 'my-app*' my-app\n    \
-                  $ kes access grant --keys 'minio*' --preset object-store minio\n    \
+                  $ kes access grant --keys 'minio*' --preset object-store --sidecar minio\n    \
                   $ kes access grant --preset monitor on-call"
 )]
 pub(crate) struct GrantArgs {
@@ -45,6 +45,15 @@ pub(crate) struct GrantArgs {
     /// Give access to the API key in the directory even if it has none now, for example after it was revoked
     #[arg(long)]
     pub(crate) reuse: bool,
+    /// Connect MinIO through 'kes sidecar' on its own host, so that it doesn't wait for a failed machine
+    #[arg(long)]
+    pub(crate) sidecar: bool,
+    /// Port of the sidecar on 127.0.0.1; 7370 by default
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) sidecar_port: Option<u16>,
+    /// Remove the sidecar, and connect MinIO to the servers directly
+    #[arg(long, conflicts_with_all = ["sidecar", "sidecar_port"])]
+    pub(crate) no_sidecar: bool,
     /// Protect MinIO's existing default key against removal, and make it essential if 'cluster.without_quorum' is set
     #[arg(long)]
     pub(crate) protect: bool,

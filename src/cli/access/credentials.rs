@@ -8,12 +8,14 @@ use keswick_crypto::tls::pem;
 
 use super::args::GrantArgs;
 use super::service_file::{SERVICE_FILE, ServiceFile};
+use super::sidecar::{self, Sidecar};
 use crate::environment_file::{
     DEFAULT_KEY, EnvironmentFile, SERVER_CERTIFICATES, WrittenEnvironment, absolute_directory,
     default_key_line,
 };
 use crate::failure::Failure;
 use crate::identity::{IdentityError, api_key_line, key_pair, read_api_key};
+use crate::server::args::SIDECAR_CONFIG;
 use crate::terminal::output::print_labeled_error;
 use crate::{connect, files};
 
@@ -26,6 +28,8 @@ pub(super) struct Credentials {
     pub(super) is_new: bool,
     /// The environment file that an earlier command has written, if there is one.
     pub(super) environment: Option<WrittenEnvironment>,
+    /// The sidecar that the application gets or keeps, if any.
+    pub(super) sidecar: Option<Sidecar>,
     directory: PathBuf,
     /// `directory` as text.
     directory_text: String,
@@ -33,7 +37,7 @@ pub(super) struct Credentials {
 
 impl Credentials {
     /// Reads the API key in `directory`, or generates one if the directory is missing or empty. Writes nothing.
-    pub(super) fn read_or_generate(given: &Path) -> Result<Self, Failure> {
+    pub(super) fn read_or_generate(given: &Path, args: &GrantArgs) -> Result<Self, Failure> {
         let (directory, directory_text) = absolute_directory(given)?;
         let is_new = !files::has_entries(&directory)?;
         let key = match is_new {
@@ -52,6 +56,7 @@ impl Credentials {
             key,
             is_new,
             environment: read_environment(&directory)?,
+            sidecar: Sidecar::wanted(&directory, args)?,
             directory,
             directory_text,
         })
@@ -67,6 +72,51 @@ impl Credentials {
         args: &GrantArgs,
     ) -> Result<Vec<String>, Failure> {
         let (ca_file, certificates) = trusted_certificates()?;
+        let mut changes = self.server_changes(servers, args);
+        if self.create_identity_files()? || self.environment.is_none() {
+            changes.push("created the missing files".to_owned());
+        }
+
+        if let Some(certificates) = certificates {
+            let path = self.directory.join(SERVER_CERTIFICATES);
+            if !files::read(&path).is_ok_and(|old| old.expose() == certificates.as_bytes()) {
+                changes.push(format!("updated {SERVER_CERTIFICATES}"));
+            }
+            replace_or_create(&path, &certificates)?;
+        }
+
+        let sidecar_urls = Vec::from_iter(self.sidecar.as_ref().map(Sidecar::url));
+        let mut file = EnvironmentFile {
+            purpose: &format!("Servers and credentials of {application}. Load them with: . ./env"),
+            directory: &self.directory_text,
+            servers,
+            api_key_file: API_KEY_FILE,
+            ca_file: ca_file.as_deref(),
+        };
+        if let Some(sidecar) = &self.sidecar {
+            changes.extend(self.write_sidecar(sidecar, &file)?);
+            // MinIO must know only the sidecar, or one error would make it avoid the sidecar.
+            file.servers = &sidecar_urls;
+            file.ca_file = Some(sidecar::CERTIFICATE_FILE);
+        }
+
+        changes.extend(self.write_environment(&file, default_key)?);
+        changes.extend(self.write_service_file(&ServiceFile {
+            environment: &file,
+            api_key: &self.key,
+            default_key,
+            directory: args.service_dir.as_deref(),
+        })?);
+
+        if args.no_sidecar && sidecar::remove(&self.directory)? {
+            changes.push("removed the sidecar; stop it after MinIO's restart".to_owned());
+        }
+        changes.retain(|_| !self.is_new);
+        Ok(changes)
+    }
+
+    /// Creates the directory and the missing files of the identity. Returns whether any was missing.
+    fn create_identity_files(&self) -> Result<bool, Failure> {
         let (private_key, certificate) = key_pair::for_client(&self.key, key_pair::LONG_LIFETIME)?;
         let mut missing = Vec::new();
         // Write the API key first, so that a repeated command can complete the directory after a crash.
@@ -80,48 +130,81 @@ impl Credentials {
                 missing.push((path, content));
             }
         }
+
         let directories =
             Vec::from_iter((!self.directory.is_dir()).then(|| self.directory.clone()));
         files::create_tree(&directories, &missing)?;
+        Ok(!missing.is_empty())
+    }
 
-        let environment = EnvironmentFile {
-            purpose: &format!("Servers and credentials of {application}. Load them with: . ./env"),
-            directory: &self.directory_text,
-            servers,
-            api_key_file: API_KEY_FILE,
-            ca_file: ca_file.as_deref(),
-        };
-        let service = ServiceFile {
-            environment: &environment,
-            api_key: &self.key,
-            default_key,
-            directory: args.service_dir.as_deref(),
-        };
-        let environment = self.complete_environment(&environment, default_key);
-        let mut changes = self
-            .environment
+    /// Describes how `servers` differ from those that the application or its sidecar has used.
+    /// Warns of each dropped one.
+    fn server_changes(&self, servers: &[String], args: &GrantArgs) -> Vec<String> {
+        let direct = self.environment.as_ref().filter(|_| !args.no_sidecar);
+        let direct = direct.map(|old| old.generated_part().servers());
+        let Some(before) = self
+            .sidecar
             .as_ref()
-            .map(|old| compare(old, &environment))
-            .unwrap_or_default();
-        if let Some(certificates) = certificates {
-            let path = self.directory.join(SERVER_CERTIFICATES);
-            if !self.is_new
-                && !files::read(&path).is_ok_and(|old| old.expose() == certificates.as_bytes())
-            {
-                changes.push(format!("updated {SERVER_CERTIFICATES}"));
-            }
-            replace_or_create(&path, &certificates)?;
-        }
-        replace_or_create(&self.directory.join("env"), environment.0.expose())?;
-        changes.extend(self.write_service_file(&service)?);
+            .and_then(Sidecar::old_servers)
+            .or(direct)
+        else {
+            return Vec::new();
+        };
 
-        if !self.is_new && (self.environment.is_none() || !missing.is_empty()) {
-            changes.push("created the missing files".to_owned());
+        let added = servers.iter().filter(|server| !before.contains(server));
+        let mut changes = Vec::from_iter(added.map(|server| format!("added the server {server}")));
+        for server in before.iter().filter(|server| !servers.contains(server)) {
+            changes.push(warn_of(
+                &format!("dropped the server {server}"),
+                "to keep it, repeat the command with all servers in KES_SERVER",
+            ));
+        }
+        changes
+    }
+
+    /// Writes the files of a sidecar for the servers of `direct`, and returns the changes.
+    fn write_sidecar(
+        &self,
+        sidecar: &Sidecar,
+        direct: &EnvironmentFile<'_>,
+    ) -> Result<Vec<String>, Failure> {
+        let mut changes = Vec::new();
+        if sidecar::create_certificate(&self.directory)? {
+            changes.push(format!("created {}", sidecar::CERTIFICATE_FILE));
+        }
+
+        if let Some(config) =
+            sidecar.new_config(&self.key.identity(), direct.servers, direct.ca_file)
+        {
+            replace_or_create(&self.directory.join(SIDECAR_CONFIG), config.expose())?;
+            changes.push(format!("updated {SIDECAR_CONFIG}; restart the sidecar"));
         }
         Ok(changes)
     }
 
-    /// Writes the variables for a service. Returns the change, or `None` if there is none to report.
+    /// Writes the variables for a shell, and returns the changes.
+    fn write_environment(
+        &self,
+        file: &EnvironmentFile<'_>,
+        default_key: Option<&str>,
+    ) -> Result<Vec<String>, Failure> {
+        let new = self.complete_environment(file, default_key);
+        if new.servers() != file.servers {
+            let warning = format!(
+                "a line that you have appended to 'env' overrides its servers, but not those of '{SERVICE_FILE}'"
+            );
+            print_labeled_error("WARNING:", &warning);
+        }
+
+        replace_or_create(&self.directory.join("env"), new.0.expose())?;
+        Ok(self
+            .environment
+            .as_ref()
+            .map(|old| compare(old, &new))
+            .unwrap_or_default())
+    }
+
+    /// Writes the variables for a service. Returns the change, or `None` if there is none.
     fn write_service_file(&self, file: &ServiceFile<'_>) -> Result<Option<String>, Failure> {
         let path = self.directory.join(SERVICE_FILE);
         let old = read_variables(&path)?;
@@ -137,7 +220,7 @@ impl Credentials {
         let old = old.as_ref().map_or("", |old| old.0.expose());
         let new = file.text(old);
         replace_or_create(&path, new.expose())?;
-        Ok((!self.is_new && old != new.expose()).then(|| format!("updated {SERVICE_FILE}")))
+        Ok((old != new.expose()).then(|| format!("updated {SERVICE_FILE}")))
     }
 
     /// Returns the text of `file`, followed by the last lines of the existing environment file.
@@ -192,36 +275,35 @@ fn replace_or_create(path: &Path, text: &str) -> Result<(), Failure> {
 
 /// Describes the differences between two environment files, and warns of those that can stop the application.
 fn compare(old: &WrittenEnvironment, new: &WrittenEnvironment) -> Vec<String> {
-    let (before, after) = (old.servers(), new.servers());
-    let added = after.iter().filter(|server| !before.contains(server));
-    let mut changes = Vec::from_iter(added.map(|server| format!("added the server {server}")));
-    let mut warn = |change: String, effect: &str| {
-        print_labeled_error("WARNING:", &format!("{change}: {effect}"));
-        changes.push(change);
-    };
-    for server in before.iter().filter(|server| !after.contains(server)) {
-        warn(
-            format!("dropped the server {server}"),
-            "to keep it, repeat the command with all servers in KES_SERVER",
-        );
-    }
-    if old.ca_file() != new.ca_file() {
-        warn(
-            "changed which certificates 'env' trusts".to_owned(),
+    let mut changes = Vec::new();
+    let mut ca_files = [old, new]
+        .into_iter()
+        .filter_map(WrittenEnvironment::ca_file);
+    let has_sidecar = ca_files.any(|path| path.ends_with(sidecar::CERTIFICATE_FILE));
+    if old.ca_file() != new.ca_file() && !has_sidecar {
+        changes.push(warn_of(
+            "changed which certificates 'env' trusts",
             "they are those of KES_CA_FILE, or else those of the system",
-        );
+        ));
     }
+
     match (old.is_for_object_store(), new.is_for_object_store()) {
-        (true, false) => warn(
-            "removed the variables of MinIO".to_owned(),
+        (true, false) => changes.push(warn_of(
+            "removed the variables of MinIO",
             "a MinIO that loads 'env' will store new objects unencrypted",
-        ),
+        )),
         (false, true) => {
             changes.push("replaced the variables of 'kes' with those of MinIO".to_owned());
         }
         _ => {}
     }
     changes
+}
+
+/// Prints a warning about `change`, and returns `change`.
+fn warn_of(change: &str, effect: &str) -> String {
+    print_labeled_error("WARNING:", &format!("{change}: {effect}"));
+    change.to_owned()
 }
 
 /// Returns where the application finds the certificates that this command trusts, and their PEM text if they are copied.

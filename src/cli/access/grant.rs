@@ -28,7 +28,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let keys = preset::key_patterns(&args.keys).map_err(|message| arguments.usage(message))?;
     let usual_directory = PathBuf::from(format!("{name}-access"));
     let directory = args.out.as_ref().unwrap_or(&usual_directory);
-    let credentials = Credentials::read_or_generate(directory)?;
+    let credentials = Credentials::read_or_generate(directory, args)?;
     if credentials.is_new && keys.is_empty() && args.preset.is_none() && args.out.is_none() {
         return Err(arguments.usage(format!(
             "there are no credentials in '{name}-access'; use '--keys' for a new application, or '--out' for another directory"
@@ -53,6 +53,12 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let environment = credentials.environment.as_ref().or(usual.as_ref());
     let wanted = Wanted::new(args.preset, keys, policy.as_ref(), environment)
         .map_err(|message| arguments.usage(message))?;
+    if credentials.sidecar.is_some() && wanted.default_key.is_none() {
+        return Err(arguments.usage(
+            "a sidecar needs the preset 'object-store'; '--no-sidecar' removes an existing one",
+        ));
+    }
+
     let mut changes = grant.rule_changes(policy.as_ref(), &wanted.rules, args.force)?;
     let has_rules = changes.is_empty();
     let is_assigned = !credentials.is_new && grant.is_assigned(directory, args.reuse).await?;
@@ -107,6 +113,12 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     } else if is_granted {
         let is_first = credentials.is_new && policy.is_none();
         output.print(&grant.summary(&wanted, (!is_first).then_some(&changes), directory))?;
+        if credentials.sidecar.is_some() {
+            output.print(&format!(
+                "\nRun the sidecar on each of MinIO's hosts:\n\n    kes sidecar {}\n",
+                shell_word(&shown)
+            ))?;
+        }
     } else {
         output.print(&grant.configuration(&wanted.rules))?;
     }

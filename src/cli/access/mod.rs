@@ -9,6 +9,7 @@ mod grant;
 mod list;
 mod preset;
 mod service_file;
+mod sidecar;
 
 use keswick_base::name::is_valid_name;
 use keswick_client::{Client, ClientError};

@@ -5,7 +5,7 @@ const GROUPS: [(&str, &str, &str); 13] = [
     (
         "kes",
         "Server",
-        "init server reload cert cluster migrate kubernetes-kms",
+        "init server sidecar reload cert cluster migrate kubernetes-kms",
     ),
     ("kes", "Key", "key file ls"),
     ("kes", "Access", "access policy identity audit"),

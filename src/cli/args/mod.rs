@@ -34,7 +34,7 @@ pub(crate) use super::metric::args::MetricArgs;
 pub(crate) use super::migrate::args::MigrateArgs;
 pub(crate) use super::policy::args::{PolicyCommand, PolicyShowArgs};
 pub(crate) use super::reload::args::ReloadArgs;
-pub(crate) use super::server::args::ServerArgs;
+pub(crate) use super::server::args::{ServerArgs, SidecarArgs};
 pub(crate) use super::status::args::{Check, StatusArgs};
 pub(crate) use super::update::args::UpdateArgs;
 pub(crate) use flags::{
@@ -87,6 +87,7 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     Init(InitArgs),
     Server(ServerArgs),
+    Sidecar(SidecarArgs),
     Ls(LsArgs),
     /// Create, inspect, use and remove keys
     #[command(

@@ -1,11 +1,30 @@
-//! Arguments of `kes server`.
+//! Arguments of `kes server` and `kes sidecar`.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-/// Start a server
+/// Name of a sidecar's configuration file in the directory of its application.
+pub(crate) const SIDECAR_CONFIG: &str = "sidecar.yml";
+
+/// Forward the requests of a MinIO on this host to a node that responds
 #[derive(Args)]
+#[command(
+    override_usage = "kes sidecar [options] <directory>",
+    after_help = "'kes access grant --sidecar' prepares the directory. The sidecar listens on 127.0.0.1, admits\n\
+                  only that application, and holds no keys. It waits while the cluster is down.\n\n\
+                  Examples:\n    $ kes sidecar minio-access"
+)]
+pub(crate) struct SidecarArgs {
+    /// Only check the directory and the connection to the cluster
+    #[arg(long)]
+    pub(crate) check: bool,
+    #[arg(hide = true, num_args = 0..)]
+    pub(crate) rest: Vec<String>,
+}
+
+/// Start a server
+#[derive(Args, Default)]
 #[command(
     override_usage = "kes server [options]",
     after_help = "Examples:\n    $ kes server --config /etc/kes/config.yml --check\n    \

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 pub(crate) mod check;
 mod reload;
+pub(crate) mod sidecar;
 
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};

@@ -32,6 +32,7 @@ pub(crate) struct RawKeystoreConfig {
 pub(super) struct RawKesConfig {
     pub(super) endpoints: Vec<String>,
     pub(super) enclave: String,
+    pub(super) is_sidecar: bool,
     pub(super) api_key: SecretString,
     pub(super) tls_key: String,
     pub(super) tls_cert: String,
@@ -346,6 +347,7 @@ fn read_kes(reader: &mut Reader<'_>, stores: &mut Section) -> Option<RawKesConfi
         let enclave = reader.string(section, "enclave");
         RawKesConfig {
             enclave,
+            is_sidecar: reader.boolean(section, "sidecar"),
             ..read_kes_access(reader, section)
         }
     })?;
@@ -365,6 +367,7 @@ fn read_kes_access(reader: &mut Reader<'_>, section: &mut Section) -> RawKesConf
     RawKesConfig {
         endpoints: reader.comma_separated(section, "endpoint"),
         enclave: String::new(),
+        is_sidecar: false,
         api_key: api_key.unwrap_or_default(),
         tls_key,
         tls_cert,

@@ -357,6 +357,7 @@ fn kes_config(file: RawKesConfig) -> Result<KesConfig, ConfigError> {
         endpoints: file.endpoints,
         login,
         ca: file.ca,
+        is_sidecar: file.is_sidecar,
     })
 }
 

@@ -51,6 +51,7 @@ async fn bench() -> (TempCertificateDirectory, FakeServer, TestFrontEnd) {
     let pki = TempCertificateDirectory::generate();
     let server = FakeServer::start_tls(pki.server(false), handle_central_request);
     let store = KesStore::open(KesConfig {
+        is_sidecar: false,
         endpoints: vec![server.url()],
         login: KesAuthMethod::ApiKey(ApiKey::generate().expect("a key")),
         ca: Some(pki.path("ca.pem")),

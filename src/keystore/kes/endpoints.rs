@@ -8,9 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::{HeaderName, Method};
+use keswick_base::phase::Phase;
 use keswick_base::tasks::task;
 use keswick_http_client::{RemoteResponse, Request};
 use keswick_wire::cluster::CLUSTER_ID_HEADER;
+use keswick_wire::status::parse_status;
 
 use super::{KesStore, STORE};
 use crate::StoreError;
@@ -32,12 +34,22 @@ impl KesStore {
 
     /// Returns the readiness check for the servers of the central cluster.
     pub(super) fn readiness_request(&self) -> Result<Request, StoreError> {
-        self.for_cluster(Request::new(Method::GET, "/v1/ready"))
+        self.for_cluster(self.health_check("/v1/ready"))
     }
 
     /// Returns the check that also passes at a central server that only decrypts (`cluster.without_quorum`).
     pub(super) fn decrypt_readiness_request(&self) -> Result<Request, StoreError> {
-        self.for_cluster(Request::new(Method::GET, "/v1/ready?decrypt"))
+        self.for_cluster(self.health_check("/v1/ready?decrypt"))
+    }
+
+    /// Returns a request for `path`, or for the status if this server may not call `path`.
+    fn health_check(&self, path: &str) -> Request {
+        let path = if self.shared.is_sidecar {
+            "/v1/status"
+        } else {
+            path
+        };
+        Request::new(Method::GET, path)
     }
 
     /// Remembers the cluster ID in the response to a readiness check, unless an ID is known already.
@@ -52,7 +64,7 @@ impl KesStore {
     pub(super) async fn compare_clusters(&self) -> bool {
         let (Some(known), Ok(request)) = (
             self.cluster_id(),
-            with_cluster_id(Request::new(Method::GET, "/v1/ready"), None),
+            with_cluster_id(self.health_check("/v1/ready"), None),
         ) else {
             return false;
         };
@@ -102,7 +114,14 @@ impl KesStore {
 }
 
 pub(super) fn is_ready(answer: &RemoteResponse) -> bool {
-    answer.status == 200
+    answer.status == 200 && unready_phase(answer).is_none()
+}
+
+/// Returns the phase in a response of `/v1/status`. Returns `None` if the server is ready, and for
+/// any other response.
+pub(super) fn unready_phase(answer: &RemoteResponse) -> Option<String> {
+    let phase = parse_status(&answer.body).ok()?.phase;
+    (!phase.is_empty() && phase != Phase::Ready.as_str()).then_some(phase)
 }
 
 fn with_cluster_id(request: Request, id: Option<&str>) -> Result<Request, StoreError> {

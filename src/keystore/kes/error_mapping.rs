@@ -9,6 +9,7 @@ use keswick_wire::error::{
 };
 
 use super::STORE;
+use super::endpoints::unready_phase;
 use crate::StoreError;
 use crate::remote::IntoStoreError as _;
 
@@ -116,13 +117,14 @@ pub(super) fn store_error(what: &str, answer: &RemoteResponse, identity: &Identi
 /// Converts a failed readiness check into a `StoreError`. A status below 500 may mean that this server's credentials
 /// are wrong.
 pub(super) fn not_ready(answer: &RemoteResponse, identity: &Identity) -> StoreError {
-    let what = "readiness check";
-    match answer.status {
-        CENTRAL_KEYSTORE_FAILED | 500.. => StoreError::Unavailable {
-            store: STORE,
-            source: format!("the central server is not ready: {}", message(answer)).into(),
-        },
-        _ => store_error(what, answer, identity),
+    let reason = match unready_phase(answer) {
+        Some(phase) => phase,
+        None if answer.status >= 500 => message(answer),
+        None => return store_error("readiness check", answer, identity),
+    };
+    StoreError::Unavailable {
+        store: STORE,
+        source: format!("the central server is not ready: {reason}").into(),
     }
 }
 

@@ -54,6 +54,9 @@ pub struct KesConfig {
     pub login: KesAuthMethod,
     /// File or directory with CA certificates, used instead of the system's.
     pub ca: Option<PathBuf>,
+    /// Whether this server has the identity of an object store. That identity may call `/v1/status`
+    /// but not `/v1/ready`, and its access may be interrupted, as during a restore.
+    pub is_sidecar: bool,
 }
 
 /// How this server authenticates to the central server.
@@ -85,6 +88,8 @@ struct KesStoreInner {
     client: HttpClient,
     /// Identity that this server presents to the central server.
     identity: Identity,
+    /// Value of [`KesConfig::is_sidecar`].
+    is_sidecar: bool,
     /// ID of the central cluster. `None` until a central server reports one.
     cluster_id: Published<Option<String>>,
     /// Whether a central server of another cluster has been logged.

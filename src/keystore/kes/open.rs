@@ -80,6 +80,7 @@ impl KesStore {
                 client,
                 identity,
                 credentials_setting,
+                is_sidecar: config.is_sidecar,
                 cluster_id: Published::new(None),
                 denied_aliases: Published::new(HashMap::new()),
                 has_logged_other_cluster: AtomicBool::new(false),
@@ -101,24 +102,20 @@ impl KesStore {
             answer = probe().await?;
         }
         self.record_cluster_id(&answer);
-        match answer.status {
-            200 => Ok(began.elapsed()),
-            _ => Err(error_mapping::not_ready(&answer, &self.shared.identity)),
+        match is_ready(&answer) {
+            true => Ok(began.elapsed()),
+            false => Err(error_mapping::not_ready(&answer, &self.shared.identity)),
         }
     }
 
-    /// Runs the readiness check at startup.
+    /// Checks at startup that a central server can at least decrypt.
     async fn check(&self) -> Result<(), RestOpenError> {
         let client = &self.shared.client;
         let invalid = |error: StoreError| setting_error("endpoint", error.to_string());
-        let request = self.readiness_request().map_err(invalid)?;
-        let mut answer = client
-            .probe_addresses_with_retries(&request, is_ready)
+        let request = self.decrypt_readiness_request().map_err(invalid)?;
+        let answer = client
+            .probe_addresses_with_retries(&request, |answer| answer.status == 200)
             .await;
-        if answer.as_ref().is_ok_and(|answer| answer.status == 503) {
-            let request = self.decrypt_readiness_request().map_err(invalid)?;
-            answer = client.probe_addresses(&request, is_ready).await;
-        }
         let answer = answer.map_err(|error| {
             setting_error("endpoint", error.to_string()).transient_if(error.may_end_by_itself())
         })?;
@@ -127,14 +124,16 @@ impl KesStore {
             return Ok(());
         }
         if error_mapping::is_not_allowed(&answer) {
+            let route = request.path.trim_end_matches("?decrypt");
             let problem = format!(
                 "access denied by the central server for identity {}: HTTP {}: {}; assign this \
-                 identity a policy there that allows /v1/ready and the key routes",
+                 identity a policy there that allows {route} and the key routes",
                 self.shared.identity,
                 answer.status,
                 error_mapping::message(&answer)
             );
-            return Err(setting_error(self.shared.credentials_setting, problem));
+            let error = setting_error(self.shared.credentials_setting, problem);
+            return Err(error.transient_if(self.shared.is_sidecar));
         }
         let error = error_mapping::not_ready(&answer, &self.shared.identity);
         Err(setting_error("endpoint", error.to_string()).transient_if(answer.status >= 500))

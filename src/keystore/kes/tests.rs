@@ -55,6 +55,7 @@ fn fake(pki: &TempCertificateDirectory) -> FakeServer {
 
 fn config(pki: &TempCertificateDirectory, servers: &[&FakeServer]) -> KesConfig {
     KesConfig {
+        is_sidecar: false,
         endpoints: servers.iter().map(|server| server.url()).collect(),
         login: KesAuthMethod::ApiKey(ApiKey::generate().expect("a key")),
         ca: Some(pki.path("ca.pem")),
