@@ -23,6 +23,9 @@ contents:
   - src: ${FILES}/kes.service
     dst: /usr/lib/systemd/system/kes.service
     expand: true
+  - src: ${FILES}/kes-sidecar@.service
+    dst: /usr/lib/systemd/system/kes-sidecar@.service
+    expand: true
   # The server reads its copy in /etc/kes, which postinstall.sh makes.
   - src: ${FILES}/config.yml
     dst: /usr/share/keswick/config.yml

@@ -20,8 +20,8 @@ if [ ! -d /var/backups/kes ]; then
     install -d -o kes -g kes -m 0700 /var/backups/kes
 fi
 
-# Restart a running server with the new release. Don't start a stopped one.
+# Restart a running server or sidecar with the new release. Don't start a stopped one.
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    systemctl try-restart kes.service
+    systemctl try-restart kes.service 'kes-sidecar@*.service'
 fi

@@ -6,6 +6,8 @@ case $1 in
 remove | 0)
     if [ -d /run/systemd/system ]; then
         systemctl disable --now kes.service
+        systemctl stop 'kes-sidecar@*.service'
+        systemctl disable kes-sidecar@.service
     fi
     ;;
 esac

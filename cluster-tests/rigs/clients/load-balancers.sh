@@ -29,7 +29,7 @@ start_nginx() { # SED-SCRIPT
     wait_for is_listening 8200
 }
 
-DEV_CLUSTER_CONFIG=$'  without_quorum: decrypt\n  stale_reads: 2s\n'$DEV_CLUSTER_CONFIG
+DEV_CLUSTER_CONFIG=$'  without_quorum: decrypt\n  stale_reads: 2s\n'$DEV_CLUSTER_CONFIG$(from_manual HAProxy yaml)
 start_cluster
 "$kes" key create k
 

@@ -58,6 +58,8 @@ set_up_for_production() {
     . kes-cluster/admin.env
     kes cluster status --wait
     follow deploy/minio.md "1. Grant access"
+    kes sidecar minio-access >sidecar.log 2>&1 &
+    until grep -qs 'up and running' sidecar.log; do sleep 0.1; done
 
     sed "s,/etc/kes-access/minio,$PWD/minio-access," minio-access/service.env >service.env
     export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password MC_HOST_store=http://admin:test-password@127.0.0.1:9000

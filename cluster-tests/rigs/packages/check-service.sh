@@ -42,6 +42,12 @@ check() {
     fi
     journalctl -u kes | grep -iE 'denied|not permitted|read-only' && fail "the sandbox is in its way"
 
+    step "the documented sidecar"
+    for title in "1. Grant access" "2. Start the sidecar"; do commands minio.md "$title"; done >sidecar.sh
+    bash -euxo pipefail sidecar.sh
+    retry 10 as_minio key create minio-default
+    sidecar=$(systemctl show -P MainPID kes-sidecar@minio)
+
     step "reload, restart, upgrade"
     systemctl reload kes
     systemctl restart kes
@@ -50,6 +56,15 @@ check() {
     ready
     [ "$(systemctl show -P MainPID kes)" != "$pid" ] || fail "it was not restarted"
     decrypt
+    [ "$(systemctl show -P MainPID kes-sidecar@minio)" != "$sidecar" ] || fail "the sidecar was not restarted"
+    retry 10 as_minio key dek minio-default
+}
+
+# Runs `kes` as a service of another user, with MinIO's variables.
+as_minio() {
+    # shellcheck disable=SC2016 # The service's shell expands the variables.
+    systemd-run --quiet --wait --uid nobody -p EnvironmentFile=/etc/kes-access/minio/service.env \
+        sh -c 'KES_CA_FILE=$MINIO_KMS_KES_CAPATH kes "$@"' sh "$@"
 }
 
 decrypt() {
@@ -62,6 +77,7 @@ step ".deb"
 install() { apt-get install -qq --reinstall --no-install-recommends ./*.deb; }
 check
 apt-get purge -qq keswick
+systemctl is-active kes-sidecar@minio && fail "the sidecar still runs"
 [ ! -e /usr/bin/kes ] || fail "the program is still there"
 ls -l /etc/kes /var/lib/kes/data
 [ -d /var/lib/kes/data/db ] || fail "the keys are gone"

@@ -23,9 +23,11 @@ for package in "$dist"/*.rpm; do rpm --checksig --nosignature "$package"; done
 
 step "exposure of the service, in tenths"
 mkdir -p "$work/unit"
-sed "s|^ExecStart=.*|ExecStart=/bin/true|; /^Documentation=/d" scripts/packages/kes.service >"$work/unit/kes.service"
-systemd-analyze verify "$work/unit/kes.service"
-systemd-analyze security --offline=true --threshold=20 --no-pager scripts/packages/kes.service | tail -1
+for unit in kes.service kes-sidecar@.service; do
+    sed "s|^ExecStart=.*|ExecStart=/bin/true|; /^Documentation=/d" "scripts/packages/$unit" >"$work/unit/kes.service"
+    systemd-analyze verify "$work/unit/kes.service"
+    systemd-analyze security --offline=true --threshold=20 --no-pager "$work/unit/kes.service" | tail -1
+done
 
 step "libraries: glibc 2.17 at most"
 for archive in "$dist"/*-linux-*.tar.gz; do
@@ -43,7 +45,7 @@ step "a minimal Debian with systemd"
 root=$work/debian
 create_debian "$root" rpm
 cp "$dist"/*"$(dpkg --print-architecture)".deb "$dist"/*"$(uname -m)".rpm $here/check-service.sh \
-    src/docs/start/installation.md "$root/release"
+    src/docs/start/installation.md src/docs/deploy/minio.md "$root/release"
 run_in_debian "$root" /release/check-service.sh
 
 step "the service after a power failure"
