@@ -7,8 +7,8 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from processes import TIMEOUT, Process, wait_for
@@ -147,6 +147,12 @@ class Cluster:
         self.replace_disk(machine)
         self.join(machine)
 
+    @contextmanager
+    def killed(self, machine: Machine) -> Iterator[None]:
+        machine.node.kill()
+        yield
+        machine.start()
+
     def replace_disk(self, machine: Machine) -> None:
         machine.node.stop()
         shell(f"rm -r kes-cluster/{machine.name}/data")
@@ -155,6 +161,10 @@ class Cluster:
 
     def join(self, machine: Machine) -> None:
         shell(f"kes cluster join --server {self.others(machine)[0].url} {machine.name} {machine.address}:7374")
+
+
+# An event begins when its context is entered, and is repaired when the context ends.
+Event = Callable[[Cluster, Machine], AbstractContextManager[None]]
 
 
 @contextmanager

@@ -6,15 +6,12 @@ Run it as root, through `scripts/testing/isolate.sh --loopback`.
 
 import argparse
 import random
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
-from machines import Cluster, Machine, shell, workspace
+from machines import Cluster, Event, Machine, shell, workspace
 from processes import wait_for
-from store import GRANT, Load, Store
-
-# An event begins when its context is entered, and is repaired when the context ends.
-Event = Callable[[Cluster, Machine], AbstractContextManager[None]]
+from store import GRANT, Load, Sidecar, Store
 
 
 @contextmanager
@@ -139,28 +136,22 @@ NO_CONFIGURATION: dict[str, Event] = {
     "disabled-version": commands(
         "kes key rotate minio-default; kes key version disable minio-default 1", "kes key version enable minio-default 1"
     ),
-    "no-decryption": commands("""kes policy create minio - <<<'{"allow": ["/v1/key/generate/*"]}'""", f"{GRANT} --force"),
+    "no-decryption": commands("""kes policy create minio - <<<'{"allow": ["/v1/key/generate/*", "/v1/status"]}'""", f"{GRANT} --force"),
 }
 
 
-@contextmanager
-def killed(_: Cluster, victim: Machine) -> Iterator[None]:
-    victim.node.kill()
-    yield
-    victim.start()
-
-
 # MinIO keeps running, and no S3 request may fail.
-UNDER_LOAD: dict[str, Event] = {"removed-under-load": Cluster.removed, "killed-under-load": killed}
+UNDER_LOAD: dict[str, Event] = {"removed-under-load": Cluster.removed, "killed-under-load": Cluster.killed}
 
 EVENTS = ONE_NODE | UNDER_LOAD | NO_ACCESS | NO_CONFIGURATION
 
 
 class Suite:
-    def __init__(self, processes: int, starts: int) -> None:
+    def __init__(self, processes: int, starts: int, has_sidecar: bool) -> None:
         self.starts = starts
         self.cluster = Cluster()
         shell(GRANT)
+        self.sidecar = Sidecar() if has_sidecar else None
         self.store = Store(processes)
         self.store.check()
 
@@ -170,6 +161,10 @@ class Suite:
         else:
             with EVENTS[name](self.cluster, victim):
                 self.start_during(name, victim)
+                if self.sidecar:
+                    # Repeat the start as after a reboot of MinIO's host.
+                    self.sidecar.restart()
+                    self.start_during(name, victim)
 
         for machine in self.cluster.machines:
             machine.until_ready()
@@ -192,11 +187,11 @@ class Suite:
                         self.store.write_marked("rule", port)
 
     def start_beside(self, victim: Machine) -> bool:
-        """Restarts and checks MinIO. Returns whether it has contacted the victim, because it picks nodes at random."""
+        """Restarts and checks MinIO. Returns whether it has contacted the victim, which is random without a sidecar."""
         assert self.store.restart(), "MinIO has exited"
         connections = shell(f"ss -Htn state established dst {victim.address}:7373")
         self.store.check()
-        return bool(connections)
+        return bool(connections or self.sidecar)
 
     def serve_during(self, event: Event) -> None:
         # Restart MinIO, because it avoids a node for 30 s after the previous event.
@@ -215,15 +210,17 @@ def main() -> None:
     parser.add_argument("--events", nargs="+", choices=EVENTS, default=list(EVENTS))
     parser.add_argument("--starts", type=int, default=1, help="number of starts during each event")
     parser.add_argument("--seed", type=int, help="plays four random events, with four MinIO processes")
+    parser.add_argument("--sidecar", action="store_true", help="connects MinIO through a sidecar")
     options = parser.parse_args()
 
     choices = random.Random(options.seed or 0)
     events = options.events if options.seed is None else choices.choices(options.events, k=4)
     with workspace(kes=options.kes, minio=options.minio, mc=options.mc):
-        suite = Suite(1 if options.seed is None else 4, options.starts)
+        suite = Suite(1 if options.seed is None else 4, options.starts, options.sidecar)
         for name in events:
             print("--", name, flush=True)
-            suite.play(name, choices.choice(suite.cluster.machines))
+            # A sidecar prefers the first node.
+            suite.play(name, choices.choice(suite.cluster.machines[: 1 if options.sidecar else None]))
     print(f"{len(events)} events gave no plain text")
 
 

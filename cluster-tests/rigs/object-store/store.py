@@ -12,6 +12,7 @@ from machines import OWN_ADDRESS, Service, shell, succeeds
 from processes import wait_for
 
 GRANT = "kes access grant minio --keys 'minio*' --preset object-store"
+AT_SIDECAR = "cd minio-access; curl -fsS --cacert sidecar.crt --cert client.crt --key client.key https://127.0.0.1:7370"
 FIRST_PORT = 9001
 
 # The bucket `auto` relies on MINIO_KMS_AUTO_ENCRYPTION. The bucket `rule` has its own encryption rule.
@@ -35,6 +36,27 @@ def is_healthy(port: int) -> bool:
         request("GET", "/minio/health/cluster", port=port)
         return True
     return False
+
+
+class Sidecar(Service):
+    """Grants MinIO access through a sidecar, and runs that sidecar."""
+
+    def __init__(self) -> None:
+        super().__init__("sidecar")
+        shell(f"{GRANT} --sidecar")
+        self.restart()
+        self.until_ready()
+
+    def restart(self) -> None:
+        self.kill()
+        self.run("exec kes sidecar minio-access")
+        wait_for("the sidecar's port", lambda: succeeds(f"{AT_SIDECAR}/version"))
+
+    def until_ready(self) -> None:
+        wait_for("the sidecar to be ready", lambda: succeeds(f"{AT_SIDECAR}/v1/ready"))
+
+    def hedges(self) -> int:
+        return int(shell(f"{AT_SIDECAR}/v1/metrics | sed -n 's/^kes_keystore_hedges_total //p'"))
 
 
 class Store:
@@ -100,12 +122,13 @@ class Store:
 class Load:
     """Starts GETs and PUTs at a fixed rate, whether or not the earlier ones have ended."""
 
-    def __init__(self, per_second: int = 20) -> None:
+    def __init__(self, per_second: int = 20, port: int = FIRST_PORT) -> None:
+        self.port = port
         self.durations: list[float] = []
         self.errors: list[str] = []
         self.ended = threading.Event()
 
-        request("PUT", "/auto/hello", b"hello")
+        request("PUT", "/auto/hello", b"hello", port)
         self.pacer = threading.Thread(target=self.pace, args=[1 / per_second], daemon=True)
         self.pacer.start()
 
@@ -122,8 +145,8 @@ class Load:
         began = time.monotonic()
         try:
             if number % 2:
-                request("PUT", f"/auto/load-{number}", b"hello")
-            elif request("GET", "/auto/hello") != b"hello":
+                request("PUT", f"/auto/load-{number}", b"hello", self.port)
+            elif request("GET", "/auto/hello", port=self.port) != b"hello":
                 self.errors.append("wrong content")
         except (OSError, http.client.HTTPException) as error:
             self.errors.append(repr(error))

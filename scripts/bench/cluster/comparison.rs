@@ -27,11 +27,10 @@ pub(super) enum Figure {
 }
 
 /// The figures of the chart, each with the direction that is better.
-const CHART_FIGURES: [(Figure, &str); 4] = [
+const CHART_FIGURES: [(Figure, &str); 3] = [
     (Figure::ManyClients, "more"),
     (Figure::OneClient, "more"),
     (Figure::TransitCpu, "less"),
-    (Figure::Pause, "less"),
 ];
 
 const COLORS: [&str; 2] = ["#2a6f97", "#999999"];
