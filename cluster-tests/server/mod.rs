@@ -10,4 +10,5 @@ mod pipelining;
 pub(crate) mod reload;
 pub(crate) mod reload_command;
 pub(crate) mod start_order;
+mod threads;
 pub(crate) mod timeouts_and_limits;

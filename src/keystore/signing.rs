@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use keswick_base::secret::SecretBytes;
 use keswick_base::tasks::pool::Pool;
+use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_crypto::any_key::AnyKey;
 use keswick_crypto::key_version::{DecodeError, KeyGenerationError};
 use keswick_crypto::signing::{SigningKeyType, SigningKeyVersion, VersionUse, VersionedSigningKey};
@@ -21,10 +22,14 @@ const GENERATIONS_WAITING_MAX: usize = 16;
 /// Time limit for generating a key, including the wait. The rest of `STORE_CALL_TIMEOUT` is for storing the key.
 const GENERATION_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The threads that sign and verify. They use at most half of the processors.
+/// The threads that sign and verify. There are half as many as HTTP workers.
 pub static SIGNING_THREADS: LazyLock<Pool> = LazyLock::new(|| {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    Pool::start("signing", (processors / 2).max(1), SIGNATURES_WAITING_MAX)
+    let threads = ThreadCounts::detect(ThreadCounts::WORKERS_MAX).unwrap_or(ThreadCounts::SMALLEST);
+    Pool::start(
+        "signing",
+        (threads.workers / 2).max(1),
+        SIGNATURES_WAITING_MAX,
+    )
 });
 
 /// The thread that generates RSA keys. That takes so long that signatures must not wait behind it.

@@ -4,6 +4,7 @@
 
 use std::future::Future;
 
+use keswick_base::tasks::thread_counts::ThreadCounts;
 use tokio::runtime::Builder;
 
 use super::error::NodeError;
@@ -15,10 +16,12 @@ const BACKGROUND_THREADS: usize = 2;
 ///
 /// # Errors
 ///
-/// [`NodeError::System`] if the runtime can't be built.
+/// [`NodeError`] if a limit of the process is too low, or the runtime can't be built.
 pub fn run_system<T>(main: impl Future<Output = T>) -> Result<T, NodeError> {
+    let threads = ThreadCounts::detect(ThreadCounts::WORKERS_MAX)?;
     let runtime = Builder::new_multi_thread()
         .worker_threads(BACKGROUND_THREADS)
+        .max_blocking_threads(threads.blocking)
         .thread_name("kes-core")
         .enable_all()
         .build()

@@ -10,6 +10,7 @@ use keswick_base::limits::MAILBOX_CAPACITY;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
+use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_telemetry::metrics::Metrics;
 
 use super::certificate_expiry::ExpiryWarningTracker;
@@ -46,7 +47,7 @@ impl IngressActor {
     /// Returns the OS error if a socket can't be used.
     pub fn start_with(
         listeners: Listeners,
-        workers: usize,
+        threads: ThreadCounts,
         api: Api,
         tls: Published<TlsState>,
         watch: ActorExitGuard,
@@ -54,7 +55,7 @@ impl IngressActor {
         let metrics = Arc::clone(&api.metrics);
         let mut expiry = ExpiryWarningTracker::default();
         expiry.check_expiry(tls.load().validity_seconds(), &metrics);
-        let server = server(listeners, workers, api, tls.clone())?;
+        let server = server(listeners, threads, api, tls.clone())?;
         let handle = server.handle();
         Ok(Self {
             server: Some(server),

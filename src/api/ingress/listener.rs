@@ -14,6 +14,7 @@ use actix_service::{Service, ServiceFactory};
 use keswick_base::limits::{KEEP_ALIVE, SHUTDOWN_GRACE, TLS_HANDSHAKE_TIMEOUT};
 use keswick_base::os::system;
 use keswick_base::tasks::published::Published;
+use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_crypto::tls::error_text::cause_text;
 use keswick_telemetry::metrics::{HandshakeOutcome, Metrics};
 use keswick_wire::error::TLS_ALERT_PREFIX;
@@ -45,6 +46,9 @@ const CONNECTION_MEMORY_PER_WORKER_MIN: usize = 8 << 20;
 
 /// Number of file descriptors reserved for key files, logs, the database and outgoing connections.
 const RESERVED_DESCRIPTORS: usize = 1024;
+
+/// Number of file descriptors of a worker thread's runtime.
+const DESCRIPTORS_PER_WORKER: usize = 4;
 
 /// Length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 2048;
@@ -104,16 +108,17 @@ impl From<TcpListener> for Listeners {
     }
 }
 
-/// Starts listening on the bound sockets and returns the server. Once polled, the server runs on `workers` dedicated
-/// threads.
+/// Starts listening on the bound sockets and returns the server. Once polled, the server runs on dedicated
+/// `threads`.
 ///
 /// Listening starts this late so that clients are refused during startup and try another server instead of waiting.
 pub(super) fn server(
     listeners: Listeners,
-    workers: usize,
+    threads: ThreadCounts,
     api: Api,
     tls: Published<TlsState>,
 ) -> io::Result<Server> {
+    let workers = threads.workers;
     let memory = MemoryBudget::new();
     let files = getrlimit(Resource::Nofile).current;
     let limits = WorkerLimits {
@@ -122,6 +127,7 @@ pub(super) fn server(
     };
     let mut server = Server::build()
         .workers(workers)
+        .worker_max_blocking_threads(threads.blocking / workers)
         .max_concurrent_connections(limits.connections)
         .shutdown_timeout(SHUTDOWN_GRACE.as_secs())
         .disable_signals();
@@ -150,7 +156,8 @@ pub(super) fn server(
 fn connections_per_worker(workers: usize, files: Option<u64>) -> usize {
     let files = files.and_then(|files| usize::try_from(files).ok());
     let files = files.unwrap_or(usize::MAX);
-    let for_clients = files - (files / 2).min(RESERVED_DESCRIPTORS);
+    let for_clients =
+        files - (files / 2).min(RESERVED_DESCRIPTORS + workers * DESCRIPTORS_PER_WORKER);
     (for_clients / workers.max(1)).clamp(1, CONNECTIONS_PER_WORKER_MAX)
 }
 
@@ -364,8 +371,9 @@ mod tests {
         for (workers, files, expected) in [
             (2, None, CONNECTIONS_PER_WORKER_MAX),
             (2, Some(1 << 20), CONNECTIONS_PER_WORKER_MAX),
-            (2, Some(20_000), 9488),
-            (4, Some(4096), 768),
+            (2, Some(20_000), 9484),
+            (4, Some(4096), 764),
+            (256, Some(65_536), 248),
             (2, Some(1024), 256),
             (2, Some(128), 32),
             (64, Some(10), 1),

@@ -12,6 +12,7 @@ use keswick_base::clock::Timestamp;
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
+use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_base::testing::polling;
 use keswick_crypto::tls::certificate::identity_of;
 use keswick_keys::cache::KeyCache;
@@ -96,7 +97,13 @@ impl RunningServer {
         let address = listener.local_addr().expect("an address");
         let server_key = PrivateKeyDer::try_from(key.clone()).expect("a key");
         let tls = TlsState::development(vec![certificate.clone()], server_key).expect("settings");
-        let running = server(listener.into(), 1, api, Published::new(tls)).expect("a server");
+        let running = server(
+            listener.into(),
+            ThreadCounts::SMALLEST,
+            api,
+            Published::new(tls),
+        )
+        .expect("a server");
         drop(tokio::task::spawn_local(running));
         Self {
             address,

@@ -52,7 +52,7 @@ pub fn parent_of(path: &Path) -> &Path {
 ///
 /// Fails if the directory can't be opened or synced.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    super::system::sync_file(&File::open(directory)?)
 }
 
 #[cfg(test)]

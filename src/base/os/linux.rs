@@ -5,14 +5,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::os::fd::BorrowedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::{Advice, FallocateFlags, Stat, fadvise, fallocate, fsync};
 use rustix::io::Errno;
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{
-    DumpableBehavior, Pid, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
+    DumpableBehavior, Pid, Resource, Rlimit, getrlimit, getuid, set_dumpable_behavior, setrlimit,
 };
 use rustix::time::ClockId;
 use socket2::Socket;
@@ -47,6 +47,12 @@ pub fn forbid_tracing() {
     let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
 }
 
+/// Opts out of transparent huge pages, with which an idle server needs several times its memory.
+pub fn disable_huge_pages() {
+    // Ignore the error: a sandbox may forbid this call.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 /// Locks all memory, but only if the memlock limit doesn't apply to this process. Under a limit, a later allocation
 /// would fail and abort the process. Returns whether memory is locked.
 ///
@@ -74,9 +80,20 @@ pub fn lock_memory() -> bool {
     is_locked
 }
 
-/// Returns whether the machine is known to have swap.
+/// Returns whether the machine is known to have swap that this process may use.
 pub fn has_swap() -> bool {
-    lists_swap_area(&std::fs::read_to_string("/proc/swaps").unwrap_or_default())
+    lists_swap_area(&read_or_empty(Path::new("/proc/swaps"))) && !group_forbids_swap(read_or_empty)
+}
+
+fn group_forbids_swap(read: impl Fn(&Path) -> String) -> bool {
+    control_groups(&read, "memory").iter().any(|group| {
+        let number = |file| read(&group.join(file)).trim().parse::<u64>().ok();
+
+        // Version 1 limits the sum of memory and swap, and shows "no limit" as a huge number.
+        let memory = number("memory.limit_in_bytes").filter(|bytes| *bytes < 1 << 62);
+        number("memory.swap.max") == Some(0)
+            || (memory.is_some() && memory == number("memory.memsw.limit_in_bytes"))
+    })
 }
 
 fn lists_swap_area(swaps: &str) -> bool {
@@ -121,6 +138,15 @@ pub fn children_of_thread() -> Option<Vec<Pid>> {
 /// The operating system's error if the data can't be written.
 pub fn sync_to_disk(file: BorrowedFd<'_>) -> Result<(), Errno> {
     fsync(file)
+}
+
+/// Makes a file or directory as durable as its file system allows.
+///
+/// # Errors
+///
+/// The operating system's error if the data can't be written.
+pub fn sync_file(file: &File) -> io::Result<()> {
+    file.sync_all()
 }
 
 /// Reserves disk space for `bytes` at `offset` without changing the file's length. Returns `false` if the file system
@@ -188,13 +214,7 @@ pub fn processors() -> Option<usize> {
 /// Returns the resource usage of this process, or `None` on a system where it isn't measured. Unreadable values are zero.
 pub fn process_stats() -> Option<ProcessStats> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let field = |name: &str| {
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-            .and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok())
-            .unwrap_or(0)
-    };
+    let field = |name| status_field(&status, name);
     Some(ProcessStats {
         heap_bytes: field("RssAnon") * 1024,
         stack_bytes: field("VmStk") * 1024,
@@ -218,18 +238,82 @@ fn processor_time(stat: &str) -> Duration {
 /// Returns the lowest memory limit of the machine and of this process's control groups in bytes, or `None` if no
 /// limit is known.
 pub fn memory_limit() -> Option<u64> {
-    lowest_limit(|path| std::fs::read_to_string(path).unwrap_or_default())
+    lowest_limit(read_or_empty)
+}
+
+/// Returns how many threads this process may have, or `None` if no limit is known. Limits that it
+/// shares with other processes count without the threads of those.
+pub fn thread_limit() -> Option<u64> {
+    let groups = control_groups(&read_or_empty, "pids").into_iter();
+    let left_in_groups = groups.filter_map(|group| {
+        let number = |file| read_or_empty(&group.join(file)).trim().parse::<u64>().ok();
+        Some(number("pids.max")?.saturating_sub(number("pids.current")?))
+    });
+
+    let of_user = getrlimit(Resource::Nproc)
+        .current
+        .filter(|_| !getuid().is_root());
+    let left_for_user = of_user.map(|limit| limit.saturating_sub(threads_of_user()));
+
+    let own = status_field(&read_or_empty(Path::new("/proc/self/status")), "Threads");
+    Some(left_in_groups.chain(left_for_user).min()? + own)
+}
+
+fn threads_of_user() -> u64 {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter(|entry| {
+            entry
+                .file_name()
+                .as_encoded_bytes()
+                .iter()
+                .all(u8::is_ascii_digit)
+        })
+        .map(|process| read_or_empty(&process.path().join("status")))
+        .filter(|status| status_field(status, "Uid") == u64::from(getuid().as_raw()))
+        .map(|status| status_field(&status, "Threads"))
+        .sum()
+}
+
+/// Returns the first number of the field `name` in a `status` file of `/proc`, or 0 if it has none.
+fn status_field(status: &str, name: &str) -> u64 {
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+        .and_then(|rest| rest.split_whitespace().next()?.parse().ok())
+        .unwrap_or(0)
+}
+
+fn read_or_empty(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+/// Returns the directories of this process's control groups and of their ancestors: those of
+/// version 2, and those of version 1 for `controller`. They need not exist.
+fn control_groups(read: &impl Fn(&Path) -> String, controller: &str) -> Vec<PathBuf> {
+    let memberships = read(Path::new("/proc/self/cgroup"));
+    let mut directories = Vec::new();
+    for hierarchy in ["", controller] {
+        let separator = format!(":{hierarchy}:/");
+        let own = memberships
+            .lines()
+            .find_map(|line| Some(line.split_once(&separator)?.1));
+
+        let root = Path::new("/sys/fs/cgroup").join(hierarchy);
+        directories.extend(
+            Path::new(own.unwrap_or_default())
+                .ancestors()
+                .map(|group| root.join(group)),
+        );
+    }
+    directories
 }
 
 /// Finds the lowest limit. `read` returns the content of a file, which is empty if the file can't be read.
 fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
-    let groups = read(Path::new("/proc/self/cgroup"));
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"));
-    let root = Path::new("/sys/fs/cgroup");
-    let version_2 = Path::new(own.unwrap_or_default())
-        .ancestors()
-        .map(|group| root.join(group).join("memory.max"));
-    let files = version_2.chain([root.join("memory/memory.limit_in_bytes")]);
+    let groups = control_groups(&read, "memory").into_iter();
+    let files = groups
+        .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|file| group.join(file)));
     let of_groups = files.filter_map(|file| read(&file).trim().parse().ok());
     let of_machine = read(Path::new("/proc/meminfo")).lines().find_map(|line| {
         let kib = line.strip_prefix("MemTotal:")?.split_whitespace().next()?;
@@ -243,6 +327,23 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+
+    #[test]
+    fn a_container_without_swap_is_recognized() {
+        let unlimited = "9223372036854771712";
+        for (file, content, is_forbidden) in [
+            ("memory.swap.max", "0", true),
+            ("memory.swap.max", "max", false),
+            ("limit_in_bytes", "1073741824", true),
+            ("limit_in_bytes", unlimited, false),
+            ("memory.limit_in_bytes", "1073741824", false),
+        ] {
+            let read = |path: &Path| {
+                String::from_iter(path.to_string_lossy().ends_with(file).then_some(content))
+            };
+            assert_eq!(group_forbids_swap(read), is_forbidden, "{file} {content}");
+        }
+    }
     use crate::tasks::background;
 
     #[test]

@@ -46,6 +46,9 @@ const OPEN_FILES_MAX: u64 = 10_240;
 /// Does nothing, because blocking debuggers would need `unsafe` code.
 pub fn forbid_tracing() {}
 
+/// Does nothing, because macOS has no transparent huge pages.
+pub fn disable_huge_pages() {}
+
 /// Returns `false`, because macOS doesn't implement `mlockall`.
 pub fn lock_memory() -> bool {
     false
@@ -90,6 +93,21 @@ pub fn children_of_thread() -> Option<Vec<Pid>> {
 /// The operating system's error if the data can't be written, or if the file system can't flush the drive's cache.
 pub fn sync_to_disk(file: BorrowedFd<'_>) -> Result<(), Errno> {
     fcntl_fullfsync(file)
+}
+
+/// Makes a file or directory as durable as its file system allows. An SMB share can't flush the
+/// drive's cache.
+///
+/// # Errors
+///
+/// The operating system's error if the data can't be written.
+pub fn sync_file(file: &File) -> io::Result<()> {
+    match fcntl_fullfsync(file) {
+        Err(Errno::NOTSUP | Errno::OPNOTSUPP | Errno::NOTTY | Errno::INVAL) => {
+            Ok(rustix::fs::fsync(file)?)
+        }
+        synced => Ok(synced?),
+    }
 }
 
 /// Reserves no space and returns `false`, because the `fallocate` of rustix would append zeros to the file.
@@ -141,5 +159,10 @@ pub fn process_stats() -> Option<ProcessStats> {
 
 /// Returns `None`, which means that the memory limit is unknown.
 pub fn memory_limit() -> Option<u64> {
+    None
+}
+
+/// Returns `None`, because the limit on processes does not count threads.
+pub fn thread_limit() -> Option<u64> {
     None
 }

@@ -97,7 +97,7 @@ impl OutputFile {
     /// Fails if the disk reports a failure, or if a file that must not be replaced has appeared. The final path is then
     /// unchanged.
     pub fn publish(mut self) -> io::Result<()> {
-        self.file.sync_all()?;
+        super::system::sync_file(&self.file)?;
         if let Some(temporary) = &self.temporary {
             match self.if_exists {
                 IfExists::Fail => rename_without_replacing(temporary, &self.path)?,

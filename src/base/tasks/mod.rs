@@ -8,3 +8,4 @@ pub mod published;
 pub mod pulse;
 pub mod supervision;
 pub mod task;
+pub mod thread_counts;

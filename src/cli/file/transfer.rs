@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use keswick_base::os::input_file;
 use keswick_base::os::output_file::{IfExists, OutputFile, PRIVATE};
+use keswick_base::os::system;
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
@@ -205,9 +206,9 @@ fn write_and_sync(
         let (writing, ended) = mpsc::channel::<()>();
         let sync = move || {
             while ended.recv_timeout(SYNC_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                file.sync_data()?;
+                system::sync_file(&file)?;
             }
-            file.sync_all()
+            system::sync_file(&file)
         };
         let sync = std::thread::Builder::new()
             .spawn_scoped(scope, sync)

@@ -36,9 +36,6 @@ use super::connect::dev_trust;
 use super::terminal::output::{ColorSupport, Output, Style, print_labeled_error};
 use super::version;
 
-/// Lowest acceptable open file limit. Enough for the server's and the cluster's files, plus a few connections.
-const OPEN_FILES_MIN: u64 = 64;
-
 /// Exit code used when an actor dies or a background task panics. MinIO KES doesn't use this code, so orchestrators
 /// can recognize the cause.
 const EXIT_INTERNAL_ERROR: u8 = 70;
@@ -61,15 +58,6 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
         rejected_credentials::remember_in(&cache);
     }
     let hardening = harden(!args.dev);
-    if let Some(files) = hardening.open_files
-        && files < OPEN_FILES_MIN
-    {
-        print_exit_reason(&format!(
-            "the limit for open files is {files}, and a server needs at least {OPEN_FILES_MIN}; \
-             raise the limit ('ulimit -n', 'LimitNOFILE=')"
-        ));
-        return ExitCode::FAILURE;
-    }
     let outcome = run_system(serve(args, hardening)).and_then(|outcome| outcome);
     match outcome {
         Ok(StopReason::Signal) => ExitCode::SUCCESS,

@@ -22,6 +22,11 @@ use crate::remote::IntoStoreError as _;
 pub(super) const FAIL_BACK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl KesStore {
+    /// Returns whether this server is the sidecar of an object store.
+    pub fn is_sidecar(&self) -> bool {
+        self.shared.is_sidecar
+    }
+
     /// Returns the ID of the central cluster, or `None` if no central server has reported one.
     pub fn cluster_id(&self) -> Option<String> {
         (**self.shared.cluster_id.load()).clone()

@@ -16,6 +16,7 @@ use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::pulse::ThreadHeartbeat;
 use keswick_base::tasks::task;
+use keswick_base::tasks::thread_counts::ThreadCounts;
 use keswick_cluster::{InMemoryKeyStore, KeyShareCollector};
 use keswick_keys::cache::KeyCache;
 use keswick_keys::cache::actor::KeyCacheActor;
@@ -23,7 +24,6 @@ use keswick_keys::gateway::KeystoreHandle;
 use keswick_keys::gateway::actor::GatewayActor;
 use keswick_keystore::connecting::ConnectingKeyStore;
 use keswick_telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
-use keswick_telemetry::process::usable_processors;
 use keswick_wire::diagnosis::RestartHistory;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -42,6 +42,9 @@ use crate::startup::restart_check;
 use crate::startup::restarts::RestartRecord;
 use crate::startup::server::{BlockedStartup, StartupServer};
 use crate::{audit_log, pulse};
+
+/// Maximum number of HTTP workers of a sidecar. A MinIO process usually has one connection.
+const SIDECAR_WORKERS: usize = 2;
 
 /// The parts of a node that need no keystore. A node whose startup is blocked has them too.
 struct CommonParts {
@@ -347,7 +350,17 @@ pub(crate) fn serve(
     tls: Published<TlsState>,
     watch: ActorExitGuard,
 ) -> Result<Addr<IngressActor>, NodeError> {
-    let started = IngressActor::start_with(listeners, usable_processors(), api, tls, watch);
+    let is_sidecar = api
+        .gateway
+        .central()
+        .is_some_and(|central| central.is_sidecar());
+    let threads = ThreadCounts::detect(if is_sidecar {
+        SIDECAR_WORKERS
+    } else {
+        ThreadCounts::WORKERS_MAX
+    })?;
+
+    let started = IngressActor::start_with(listeners, threads, api, tls, watch);
     started.map_err(|source| NodeError::System {
         what: "the HTTPS server",
         source,

@@ -8,8 +8,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 pub struct EnabledProtections {
     /// Whether memory is locked, so that it is never written to swap.
     pub memory_locked: bool,
-    /// Maximum number of open files, or `None` if unlimited.
-    pub open_files: Option<u64>,
 }
 
 impl EnabledProtections {
@@ -39,21 +37,19 @@ pub fn harden(lock_memory: bool) -> EnabledProtections {
     // Disable core dumps. Ignore the error: a sandbox may forbid this call.
     let _ = setrlimit(Resource::Core, no_core);
     system::forbid_tracing();
-    let open_files = raise_open_files();
+    system::disable_huge_pages();
+    raise_open_files();
     EnabledProtections {
         memory_locked: lock_memory && system::lock_memory(),
-        open_files,
     }
 }
 
-/// Raises the limit on open files to the maximum, because every connection needs a file descriptor. Returns the
-/// resulting limit, or `None` if unlimited.
-fn raise_open_files() -> Option<u64> {
+/// Raises the limit on open files to the maximum, because every connection needs a file descriptor.
+fn raise_open_files() {
     let limit = getrlimit(Resource::Nofile);
     let current = system::open_files_max(limit);
     // Ignore the error: if the limit can't be raised, the old one stays.
     let _ = setrlimit(Resource::Nofile, Rlimit { current, ..limit });
-    getrlimit(Resource::Nofile).current
 }
 
 #[cfg(test)]
@@ -67,10 +63,7 @@ mod tests {
             (true, true, false),
             (false, false, false),
         ] {
-            let hardening = EnabledProtections {
-                memory_locked,
-                open_files: None,
-            };
+            let hardening = EnabledProtections { memory_locked };
             let warning = hardening.warning_with(has_swap);
             assert_eq!(warning.is_some(), is_warned, "{memory_locked} {has_swap}");
         }

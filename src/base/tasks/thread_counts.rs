@@ -1,0 +1,236 @@
+//! Chooses the numbers of a server's threads, so that they fit the limits of its process.
+
+use std::num::NonZero;
+
+use rustix::process::{Resource, getrlimit};
+
+use crate::os::system;
+
+/// Variable that sets the number of HTTP workers.
+const WORKERS_VARIABLE: &str = "KES_WORKERS";
+
+/// Open files for each worker. It needs four itself, and the rest for its connections and requests.
+const FILES_PER_WORKER: usize = 64;
+
+/// Memory for each worker, with the buffers of its connections.
+const MEMORY_PER_WORKER: usize = 32 << 20;
+
+/// Threads whose number doesn't depend on the machine, such as those of the logs and the database.
+const FIXED_THREADS: usize = 16;
+
+/// Threads for each worker: itself, and its share of two blocking pools and of the signing threads.
+const THREADS_PER_WORKER: usize = 4;
+
+/// Maximum size of the runtime's blocking pool, and of the workers' pools together.
+const BLOCKING_THREADS_MAX: usize = 512;
+
+/// Why a server can't start its threads.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ThreadCountError {
+    /// `KES_WORKERS` has this invalid value.
+    #[error("{WORKERS_VARIABLE} must be a number from 1 to 512, but is {0:?}")]
+    InvalidWorkers(String),
+    /// The limit for open files is too low.
+    #[error(
+        "the limit for open files is {limit}, and a server needs at least {needed} \
+         ({FILES_PER_WORKER} for each of its {WORKERS_VARIABLE}); raise the limit ('ulimit -n', \
+         'LimitNOFILE=')"
+    )]
+    TooFewFiles {
+        /// The limit of the process.
+        limit: usize,
+        /// The lowest sufficient limit.
+        needed: usize,
+    },
+    /// The limit for processes and threads is too low.
+    #[error(
+        "the limit for processes leaves {limit} threads, and a server needs at least {needed} \
+         ({FIXED_THREADS}, and {THREADS_PER_WORKER} for each of its {WORKERS_VARIABLE}); raise the \
+         limit ('ulimit -u', 'TasksMax=', 'pids_limit')"
+    )]
+    TooFewThreads {
+        /// The number of threads that the process may have.
+        limit: usize,
+        /// The lowest sufficient number.
+        needed: usize,
+    },
+}
+
+/// What a process may use. `usize::MAX` stands for no limit.
+#[derive(Clone, Copy)]
+struct Resources {
+    processors: usize,
+    files: usize,
+    threads: usize,
+    memory: usize,
+}
+
+/// The numbers of the threads that depend on the machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ThreadCounts {
+    /// Number of HTTP workers, at least 1.
+    pub workers: usize,
+    /// Size of the runtime's blocking pool, and of the workers' pools together. At least `workers`.
+    pub blocking: usize,
+}
+
+impl ThreadCounts {
+    /// Largest number of workers that actix-server supports.
+    pub const WORKERS_MAX: usize = 512;
+
+    /// The counts under the lowest limits.
+    pub const SMALLEST: Self = Self {
+        workers: 1,
+        blocking: 4,
+    };
+
+    /// Returns the counts for this process. It gets a worker for each processor, up to `wanted`,
+    /// unless `KES_WORKERS` is set.
+    ///
+    /// # Errors
+    ///
+    /// [`ThreadCountError`] if `KES_WORKERS` is invalid, or a limit is too low.
+    pub fn detect(wanted: usize) -> Result<Self, ThreadCountError> {
+        let limit = |value: Option<u64>| {
+            value
+                .and_then(|value| value.try_into().ok())
+                .unwrap_or(usize::MAX)
+        };
+        let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
+        // The allocators reserve much more address space for a thread than it uses.
+        let by_address_space = limit(getrlimit(Resource::As).current) / 16;
+        let resources = Resources {
+            processors: processors.min(wanted),
+            files: limit(getrlimit(Resource::Nofile).current),
+            threads: limit(system::thread_limit()),
+            memory: limit(system::memory_limit()).min(by_address_space),
+        };
+
+        let setting = std::env::var_os(WORKERS_VARIABLE).unwrap_or_default();
+        Self::fit(resources, setting.to_string_lossy().trim())
+    }
+
+    fn fit(resources: Resources, setting: &str) -> Result<Self, ThreadCountError> {
+        let by_files = resources.files / FILES_PER_WORKER;
+        let by_threads = resources.threads.saturating_sub(FIXED_THREADS) / THREADS_PER_WORKER;
+        let by_memory = resources.memory / MEMORY_PER_WORKER;
+        let fitting = resources
+            .processors
+            .min(by_files)
+            .min(by_threads)
+            .min(by_memory);
+
+        let workers = match setting.parse() {
+            _ if setting.is_empty() => fitting.clamp(1, Self::WORKERS_MAX),
+            Ok(workers @ 1..=Self::WORKERS_MAX) => workers,
+            _ => return Err(ThreadCountError::InvalidWorkers(setting.to_owned())),
+        };
+
+        if workers > by_files {
+            return Err(ThreadCountError::TooFewFiles {
+                limit: resources.files,
+                needed: workers * FILES_PER_WORKER,
+            });
+        }
+        if workers > by_threads {
+            return Err(ThreadCountError::TooFewThreads {
+                limit: resources.threads,
+                needed: FIXED_THREADS + workers * THREADS_PER_WORKER,
+            });
+        }
+
+        let blocking = by_threads.clamp(Self::SMALLEST.blocking, BLOCKING_THREADS_MAX);
+        Ok(Self { workers, blocking })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LARGE: Resources = Resources {
+        processors: 256,
+        files: 65_536,
+        threads: usize::MAX,
+        memory: 64 << 30,
+    };
+
+    #[test]
+    fn the_scarcest_resource_limits_the_workers() {
+        for (resources, setting, workers) in [
+            (LARGE, "", 256),
+            (LARGE, "3", 3),
+            (
+                Resources {
+                    processors: 768,
+                    ..LARGE
+                },
+                "",
+                512,
+            ),
+            (
+                Resources {
+                    files: 1024,
+                    ..LARGE
+                },
+                "",
+                16,
+            ),
+            (
+                Resources {
+                    threads: 256,
+                    ..LARGE
+                },
+                "",
+                60,
+            ),
+            (
+                Resources {
+                    memory: 1 << 30,
+                    ..LARGE
+                },
+                "",
+                32,
+            ),
+            (
+                Resources {
+                    memory: 1 << 20,
+                    ..LARGE
+                },
+                "",
+                1,
+            ),
+        ] {
+            let counts = ThreadCounts::fit(resources, setting).expect("enough resources");
+            assert_eq!(counts.workers, workers);
+            assert!(FIXED_THREADS + 2 * counts.workers + 2 * counts.blocking <= resources.threads);
+        }
+    }
+
+    #[test]
+    fn what_cannot_fit_is_an_error() {
+        for (resources, setting, message) in [
+            (LARGE, "0", "from 1 to 512"),
+            (LARGE, "many", "from 1 to 512"),
+            (
+                Resources {
+                    files: 1024,
+                    ..LARGE
+                },
+                "17",
+                "at least 1088",
+            ),
+            (
+                Resources {
+                    threads: 19,
+                    ..LARGE
+                },
+                "",
+                "at least 20",
+            ),
+        ] {
+            let error = ThreadCounts::fit(resources, setting).expect_err(setting);
+            assert!(error.to_string().contains(message), "{error}");
+        }
+    }
+}
