@@ -8,6 +8,7 @@ mod links;
 #[path = "../proto/digest.rs"]
 mod proto_digest;
 mod real_time;
+mod shells;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;

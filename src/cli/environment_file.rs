@@ -31,7 +31,7 @@ pub(crate) const MINIO_VARIABLES: [&str; 3] = [
 
 /// Content of an environment file. In bash and zsh, it finds the credentials beside itself, so its directory can move.
 pub(crate) struct EnvironmentFile<'a> {
-    /// Text of the comment in the first line.
+    /// Text of the first line. It is an argument of `:`, because zsh has no comments at its prompt.
     pub(crate) purpose: &'a str,
     /// Absolute path of the directory, for shells that don't name the file that they read.
     pub(crate) directory: &'a str,
@@ -78,8 +78,9 @@ impl EnvironmentFile<'_> {
             None => format!("unset {ca}"),
         };
         format!(
-            r#"# {purpose}
+            r#": "{purpose}"
 kes_directory=${{BASH_SOURCE:-${{ZSH_VERSION:+$0}}}}
+[ -f "$kes_directory" ] || kes_directory=
 kes_directory=${{kes_directory:+$(dirname "$(realpath -- "$kes_directory")")}}
 [ -f "$kes_directory/{api_key_file}" ] || kes_directory={directory}
 unset {overridden}

@@ -13,3 +13,12 @@ commands() { # PAGE TITLE [LANGUAGE [NUMBER]]
         code { print substr($0, indent); found = 1 }
         END { if (!found) { print FILENAME ": no such block in the section " title >"/dev/stderr"; exit 1 } }' "$1"
 }
+
+# Runs commands as if they were pasted into SHELL, which is bash or zsh. Stops at the first failure. zsh is interactive,
+# because it then has other rules, and reads the whole text before it runs a command.
+paste_into() { # SHELL COMMANDS
+    case $1 in
+    bash) bash -euo pipefail -c "$2" ;;
+    zsh) printf '{\n%s\n} </dev/null; exit\nexit 1\n' "$2" | PS1='' PS2='' zsh -f -i -e +m +Z +o prompt_sp +o prompt_cr ;;
+    esac
+}

@@ -36,6 +36,14 @@ follow() { # PAGE TITLE [NUMBER]
     code=$(commands "$1" "$2" sh "${3:-}")
     quietly eval "$code"
 }
+# Pastes a section of the README into zsh, which has the functions of the other sections.
+follow_readme() { # TITLE
+    local code
+    code=$(commands README.md "$1")
+    quietly paste_into zsh "$readme_functions"$'\n'"$code"
+}
+readme_functions=$(grep '^[a-z]*() {' README.md)
+eval "$readme_functions"
 printed() { grep -qE "$1" "$logs/output" || { cat "$logs/output" && echo "not printed: $1" && return 1; }; }
 inspect_nodes() { docker compose ps -aq node1 node2 node3 | xargs docker inspect -f "$1" | xargs; }
 check_cluster() {
@@ -51,7 +59,7 @@ is_traced() { # KEY
 }
 
 step "the README: three nodes and a first key"
-follow README.md 'Three nodes with Docker Compose'
+follow_readme 'Three nodes with Docker Compose'
 printed '"ciphertext"'
 [ "$(inspect_nodes '{{.State.Health.Status}}')" = 'healthy healthy healthy' ]
 create_first_key
@@ -65,7 +73,7 @@ retry 60 is_traced first
 
 if [ -n "$has_object_store" ]; then
     step "the README: an encrypted object"
-    follow README.md 'Store an encrypted object'
+    follow_readme 'Store an encrypted object'
     printed 'SSE-KMS \(arn:aws:kms:minio-default\)'
     printed '^hello$'
 fi
@@ -82,7 +90,7 @@ compose start "$leader"
 check_cluster
 
 step "the README: stop"
-follow README.md 'Stop the containers'
+follow_readme 'Stop the containers'
 [ -z "$(docker compose --profile minio ps -aq)" ]
 [ "$1" = all ] || exit 0
 

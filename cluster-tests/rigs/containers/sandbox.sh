@@ -12,10 +12,12 @@
 
 cache=$(realpath -m "${CARGO_TARGET_DIR:-target}")/containers
 
-# Copies the files that a fresh clone would have if all changes were committed.
+# Copies the files that a fresh clone would have if all changes were committed, with the settings of Git for Windows.
 copy_checkout() { # DIRECTORY
-    mkdir -p "$1"
-    git ls-files -z --cached --others --exclude-standard | tar -c --null -T - --ignore-failed-read | tar -x -C "$1"
+    git init --quiet "$1"
+    git ls-files -z --cached --others --exclude-standard | git --git-dir "$1/.git" --work-tree . update-index --add --remove -z --stdin
+    git -C "$1" -c core.autocrlf=true checkout-index --all
+    rm -rf "$1/.git"
 }
 
 # Exits with code 77 and prints the reason if this machine can't start the sandbox.
@@ -42,7 +44,7 @@ require_sandbox() {
 # Downloads `base`, a minimal Debian, and `tools`, the unpacked engine, unless the cache has them.
 fetch_debian() {
     local packages=(docker.io docker-cli docker-buildx docker-compose containernetworking-plugins etcd-server etcd-client
-        iproute2 iptables nftables conntrack busybox-static jq curl procps)
+        iproute2 iptables nftables conntrack busybox-static jq curl procps zsh)
     ! grep -qsxF "${packages[*]}" "$cache/installed" || return 0
     echo "-- downloading Debian and Docker; see $cache/fetch.log"
     rm -rf --one-file-system "$cache"/{installed,base,tools,apt}

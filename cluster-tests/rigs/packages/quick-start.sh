@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Follows the README's sections on servers without Docker: cluster-tests/rigs/packages/quick-start.sh [ARCHIVE]
+# Follows the README's sections on servers without Docker: cluster-tests/rigs/packages/quick-start.sh [ARCHIVE|KES [SHELL]]
 #
-# With the ARCHIVE of a release, its program replaces `cargo run`. Needs jq. On macOS, which has Bash 3.2 and no namespaces,
+# The program KES, or that in the ARCHIVE of a release, replaces `cargo run`. SHELL is bash or zsh. Needs jq.
+# On macOS, which has Bash 3.2 and no namespaces,
 # the script needs a free port 7373, and leaves its temporary folder behind.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../../.." && pwd)
@@ -11,7 +12,7 @@ if [ "$(uname)" = Linux ] && [ -z "${KES_ISOLATED:-}" ]; then
     [ $# != 0 ] || cargo fetch --locked --manifest-path "$root/Cargo.toml"
     exec "$root/scripts/testing/isolate.sh" --loopback --caches "$0" "$@"
 fi
-work=$(mktemp -d) server=''
+work=$(mktemp -d) server='' shell=${2:-bash}
 stop() {
     [ -z "$server" ] || kill "$server" 2>/dev/null || true
     wait
@@ -30,7 +31,10 @@ if [ $# = 0 ]; then
     cd "$root"
 else
     mkdir -p "$work/target/debug"
-    tar -xf "$1" -C "$work/target/debug" --strip-components 1
+    case $1 in
+    *.tar.gz) tar -xf "$1" -C "$work/target/debug" --strip-components 1 ;;
+    *) cp "$1" "$work/target/debug/kes" ;;
+    esac
     cd "$work"
     start="target/debug/kes ${start#* -- }"
 fi
@@ -47,7 +51,7 @@ retry 2400 has_started_or_exited
 has_started || fail "the server did not start"
 
 step "a data key, and its decryption"
-output=$(bash -euo pipefail -c "$use")
+output=$(paste_into "$shell" "$use")
 echo "$output"
 jq -es 'map(.plaintext | strings) | length == 2 and .[0] == .[1]' <<<"$output" >/dev/null || fail "the plaintexts differ"
 
@@ -60,6 +64,13 @@ server=''
 if [ "$(uname)" = Linux ]; then
     step "a server that keeps its keys"
     keep=$(cd "$root" && commands README.md "A server that keeps its keys")
-    output=$(HOME=$work PATH=$PWD/target/debug:$PATH bash -euo pipefail -c "trap 'kill \$!; wait' EXIT; $keep; kes key ls")
+    # The shell still has the variables of the development server. The environment file must also work if it is pasted.
+    export HOME=$work PATH=$PWD/target/debug:$PATH KES_API_KEY=outdated
+    output=$(paste_into "$shell" "trap 'kill \$!; wait' EXIT; $keep; kes key ls")
     grep -qx my-key <<<"$output" || fail "the key is missing: $output"
+    [ "$(paste_into "$shell" "$(cat ~/kes-demo/admin.env); printenv KES_API_KEY")" = "$(cat ~/kes-demo/admin.apikey)" ]
+
+    step "the first command of 'Getting started'"
+    cd ~
+    paste_into "$shell" "$(commands "$root/src/docs/start/getting-started.md" "Start a server" | sed -n 1p)" >/dev/null
 fi

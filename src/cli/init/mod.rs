@@ -203,8 +203,9 @@ fn start_command(
     match home {
         Some(_) => format!("    kes server --config {directory}/{name}/config.yml\n"),
         None => format!(
-            "    sudo install --backup=numbered -o kes -g kes -m 0600 {directory}/{name}/* /etc/kes/ && \
-             sudo systemctl enable --now kes   # on {host}\n"
+            "  On {host}:\n    \
+             sudo install --backup=numbered -o kes -g kes -m 0600 {directory}/{name}/* /etc/kes/ && \
+             sudo systemctl enable --now kes\n"
         ),
     }
 }
@@ -225,12 +226,13 @@ fn start_steps(nodes: &[PlannedNode], directory: &str) -> String {
 
 fn save_id_step(nodes: &[PlannedNode], directory: &str) -> String {
     let command = match nodes[0].home {
-        Some(_) => &format!("kes cluster save-id {directory}"),
+        Some(_) => &format!(":\n\n    kes cluster save-id {directory}"),
         None => {
-            "sudo kes cluster save-id --id ID /etc/kes/config.yml   # on each machine, with the ID that 'kes cluster status' shows now"
+            ".\n   Run this on each machine, with the ID that 'kes cluster status' shows now:\n\n    \
+             sudo kes cluster save-id --id ID /etc/kes/config.yml"
         }
     };
-    format!("Prevent the nodes from ever founding another cluster:\n\n    {command}\n")
+    format!("Prevent the nodes from ever founding another cluster{command}\n")
 }
 
 /// Returns what was written, and the next commands. `directory` is quoted for a shell.
@@ -262,10 +264,13 @@ fn restore_instructions(
             "If the root key was rotated, wrapped or split after the directory was kept, begin again with '--root-key'.\n"
         }
     };
-    let enable = format!("sed -i 's/^{POSTPONED_MARKER}//'");
+    // The `sed` of macOS needs a suffix after `-i`.
+    let enable = format!("sed -i.postponed 's/^{POSTPONED_MARKER}//'");
     let on_machines = match nodes[0].home {
         Some(_) => "",
-        None => &format!("    sudo {enable} /etc/kes/config.yml   # on each machine\n"),
+        None => {
+            &format!("  On each machine:\n    sudo {enable} /etc/kes/config.yml\n  Then here:\n")
+        }
     };
     let last_step = match has_postponed_settings {
         true => &format!(
