@@ -103,8 +103,12 @@ impl TestDirectory {
 
     /// Builds a command that runs the shell command `first` and then executes `kes` with `args`.
     pub(crate) fn shell_command(&self, first: &str, args: &[String]) -> Command {
-        let script = format!("{first}; exec {} \"$@\"", env!("CARGO_BIN_EXE_kes"));
-        let shell = ["-c".to_owned(), script, "kes".to_owned()];
+        let script = format!(r#"{first}; exec "$0" "$@""#);
+        let shell = [
+            "-c".to_owned(),
+            script,
+            env!("CARGO_BIN_EXE_kes").to_owned(),
+        ];
         let args: Vec<String> = shell.into_iter().chain(args.iter().cloned()).collect();
         self.program("sh", &args)
     }
@@ -119,6 +123,8 @@ impl TestDirectory {
             .env("HOME", self.dir())
             .env("TMPDIR", self.path("tmp"))
             .env("TZ", "UTC")
+            // `rigs/other-machine` simulates its processors with a library.
+            .envs(std::env::var_os("LD_PRELOAD").map(|libraries| ("LD_PRELOAD", libraries)))
             .envs(NO_METADATA_SERVICES)
             .envs(&*self.variables.lock().expect("variables"))
             .stdin(Stdio::null());

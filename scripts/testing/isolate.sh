@@ -23,11 +23,14 @@ if [ "${1:-}" = --inside ]; then
     shift 2
     # Make the checkout a separate mount, so that it stays read-only even below a writable temporary directory.
     mount --rbind "$checkout" "$checkout"
-    findmnt --noheadings --raw --output TARGET | sort -u | while read -r escaped; do
+    findmnt --noheadings --raw --output TARGET | LC_ALL=C sort -u | while read -r escaped; do
         printf -v place %b "$escaped"
         case $place/ in /dev/* | /proc/* | /sys/*) continue ;; esac
-        # Skip mounts that are hidden by other mounts, or that this user can't access.
-        if mountpoint -q "$place"; then mount -o remount,bind,ro "$place"; fi
+        # This fails for a mount that the user can't access, or that another mount hides. That other mount is read-only by now.
+        if ! problem=$(mount -o remount,bind,ro "$place" 2>&1) && [ -w "$place" ]; then
+            echo "$problem" >&2
+            exit 1
+        fi
     done
     while [ "$1" != -- ]; do
         mount --rbind "$1" "$1"

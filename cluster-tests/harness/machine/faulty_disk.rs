@@ -50,7 +50,9 @@ pub(crate) fn preload_library(runs: &[&TestDirectory]) {
         WAIT_TIMEOUT,
     );
     assert!(compiled.status.success(), "{compiled:?}");
+
+    let others = std::env::var("LD_PRELOAD").unwrap_or_default();
     for run in runs {
-        run.set_variable("LD_PRELOAD", library.to_str().expect("a path"));
+        run.set_variable("LD_PRELOAD", &format!("{} {others}", library.display()));
     }
 }

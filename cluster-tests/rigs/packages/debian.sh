@@ -22,8 +22,10 @@ StandardOutput=append:/release/output
 StandardError=append:/release/output
 END
     # Boot the container with its own network, and with options that don't require systemd on the host.
-    local code=0
-    SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 unshare --mount --cgroup sh -c 'mount -t tmpfs tmpfs /run && exec "$@"' sh \
+    local code=0 own_cgroup=--cgroup
+    # With cgroup v2, systemd-nspawn fails in a cgroup namespace whose root has other processes, as in a service.
+    [ ! -e /sys/fs/cgroup/cgroup.controllers ] || own_cgroup=
+    SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 unshare --mount $own_cgroup sh -c 'mount -t tmpfs tmpfs /run && exec "$@"' sh \
         systemd-nspawn --quiet --keep-unit --register=no --link-journal=no --private-network --directory="$1" \
         --console=pipe --boot -- --unit=check.service </dev/null || code=$?
     cat "$1/release/output"
