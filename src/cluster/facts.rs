@@ -117,6 +117,15 @@ impl ClusterAdmin {
             .with_state(|state| state.key(name).is_some())
     }
 
+    /// Returns whether this node's state has a current key `name` that is not disabled.
+    pub fn has_enabled_key(&self, name: &str) -> bool {
+        self.has_key(name)
+            && !self
+                .raft()
+                .local()
+                .with_state(|state| state.settings(name).is_disabled)
+    }
+
     /// Returns when the key `name` was last removed, and for how many more hours it can be restored. Returns `None` if no
     /// key with this name can be restored.
     pub fn latest_removal(&self, name: &str) -> Option<(Timestamp, u64)> {

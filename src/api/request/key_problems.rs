@@ -34,10 +34,7 @@ pub(crate) fn explain(
         },
         // The KES API rejects a name with dots as invalid if no current key has it.
         KeyError::InvalidName(_) if removal(api, name).is_some() => missing_key(api, name),
-        KeyError::Disabled => (
-            ClientProblemKind::DisabledKey,
-            format!("key '{name}' is disabled; 'kes key enable {name}' enables it"),
-        ),
+        KeyError::Disabled => (ClientProblemKind::DisabledKey, disabled_key_message(name)),
         KeyError::VersionDisabled(number) => (
             ClientProblemKind::DisabledKey,
             unusable_version(api, name, *number),
@@ -77,6 +74,7 @@ pub(crate) fn explain(
 pub(crate) fn update_summaries(api: &Api, summaries: &mut Vec<ClientProblemSummary>) {
     summaries.retain_mut(|summary| {
         update_removed_key(api, summary);
+        update_disabled_key(api, summary);
         update_version(api, summary);
         summary.kind != ClientProblemKind::MissingKey || retain_missing_keys(api, summary)
     });
@@ -103,6 +101,19 @@ fn retain_missing_keys(api: &Api, summary: &mut ClientProblemSummary) -> bool {
         summary.message = missing_key_message(name);
     }
     true
+}
+
+/// Marks a problem with one disabled key as resolved if that key is enabled now.
+fn update_disabled_key(api: &Api, summary: &mut ClientProblemSummary) {
+    if let Some(cluster) = &api.cluster
+        && let Some(name) = summary.keys.first().filter(|_| summary.keys.len() == 1)
+        && summary.message == disabled_key_message(name)
+        && cluster.has_enabled_key(name)
+    {
+        summary.is_resolved = true;
+        summary.message =
+            format!("key '{name}' was requested while it was disabled, and is enabled now");
+    }
 }
 
 /// Marks a problem with a version of one key as resolved if that version is usable now.
@@ -145,6 +156,10 @@ fn update_removed_key(api: &Api, summary: &mut ClientProblemSummary) {
 fn removal(api: &Api, name: &str) -> Option<(Timestamp, u64)> {
     let (at, hours) = api.cluster.as_ref()?.latest_removal(name)?;
     Some((Timestamp::from_seconds(at.seconds), hours))
+}
+
+fn disabled_key_message(name: &str) -> String {
+    format!("key '{name}' is disabled; 'kes key enable {name}' enables it")
 }
 
 fn missing_key_message(name: &str) -> String {
