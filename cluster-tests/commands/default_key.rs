@@ -88,6 +88,15 @@ fn a_service_gets_literal_values_and_keeps_its_own_lines() {
     cluster.succeeds(
         ". minio-access/service.env; [ $OWN$MINIO_KMS_KES_CAPATH = 1/etc/a/servers.crt ]",
     );
+
+    let overridden = cluster.output(&format!(
+        "MINIO_KMS_KES_KEY_NAME=minio-own {GRANT} --out new"
+    ));
+    assert!(
+        overridden.contains("WARNING: this shell has"),
+        "{overridden}"
+    );
+    cluster.succeeds("grep =/etc/a/servers.crt new/service.env");
 }
 
 #[test]
@@ -116,4 +125,7 @@ fn one_request_for_a_missing_version_is_a_warning_until_the_version_is_back() {
 
     restored.succeeds("kes cluster snapshot merge new");
     restored.succeeds("kes diagnose | grep '^note.*version 2.*usable now'");
+
+    restored.fails("kes key disable key; kes key dek key", "disabled");
+    restored.succeeds("kes key enable key; kes diagnose | grep '^note.*is enabled now'");
 }

@@ -74,6 +74,14 @@ fn a_grant_gains_keeps_and_loses_its_sidecar() {
     );
     assert_eq!(files(), with_sidecar);
 
+    grant("--out replacement");
+    cluster.succeeds("grep :7000 replacement/service.env; kes sidecar --check replacement");
+    let insecure = cluster.output("unset KES_CA_FILE; kes access grant minio -k");
+    assert!(
+        insecure.contains("WARNING: changed which certificates"),
+        "{insecure}"
+    );
+
     assert!(!grant("--no-sidecar").contains("WARNING"));
     assert_eq!(files(), direct);
 }

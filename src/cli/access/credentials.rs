@@ -7,7 +7,7 @@ use keswick_crypto::api_key::ApiKey;
 use keswick_crypto::tls::pem;
 
 use super::args::GrantArgs;
-use super::service_file::{SERVICE_FILE, ServiceFile};
+use super::service_file::{self, SERVICE_FILE, ServiceFile};
 use super::sidecar::{self, Sidecar};
 use crate::environment_file::{
     DEFAULT_KEY, EnvironmentFile, SERVER_CERTIFICATES, WrittenEnvironment, absolute_directory,
@@ -21,6 +21,8 @@ use crate::{connect, files};
 
 const API_KEY_FILE: &str = "apikey";
 
+const TRUST_ORIGIN: &str = "they are those of KES_CA_FILE, or else those of the system";
+
 /// An application's API key, and the directory for its files.
 pub(super) struct Credentials {
     pub(super) key: ApiKey,
@@ -30,6 +32,8 @@ pub(super) struct Credentials {
     pub(super) environment: Option<WrittenEnvironment>,
     /// The sidecar that the application gets or keeps, if any.
     pub(super) sidecar: Option<Sidecar>,
+    /// Path of the directory on the application's hosts, or `None` if it is not copied.
+    service_directory: Option<String>,
     directory: PathBuf,
     /// `directory` as text.
     directory_text: String,
@@ -57,9 +61,17 @@ impl Credentials {
             is_new,
             environment: read_environment(&directory)?,
             sidecar: Sidecar::wanted(&directory, args)?,
+            service_directory: service_directory(&directory, args)?,
             directory,
             directory_text,
         })
+    }
+
+    /// Gives a new identity the sidecar and the service directory of the identity in `first`.
+    pub(super) fn inherit_from(&mut self, first: &Path, args: &GrantArgs) -> Result<(), Failure> {
+        self.sidecar = Sidecar::wanted(first, args)?;
+        self.service_directory = service_directory(first, args)?;
+        Ok(())
     }
 
     /// Creates the files of the identity that are missing, and replaces the files that describe the `servers`.
@@ -105,7 +117,7 @@ impl Credentials {
             environment: &file,
             api_key: &self.key,
             default_key,
-            directory: args.service_dir.as_deref(),
+            directory: self.service_directory.as_deref(),
         })?);
 
         if args.no_sidecar && sidecar::remove(&self.directory)? {
@@ -169,6 +181,13 @@ impl Credentials {
         direct: &EnvironmentFile<'_>,
     ) -> Result<Vec<String>, Failure> {
         let mut changes = Vec::new();
+        if sidecar.has_other_ca_file(direct.ca_file) {
+            changes.push(warn_of(
+                "changed which certificates the sidecar trusts",
+                TRUST_ORIGIN,
+            ));
+        }
+
         if sidecar::create_certificate(&self.directory)? {
             changes.push(format!("created {}", sidecar::CERTIFICATE_FILE));
         }
@@ -212,7 +231,9 @@ impl Credentials {
             && let Some(key) = file.default_key.filter(|key| *key != former)
         {
             let warning = format!(
-                "changed the default key in '{SERVICE_FILE}' from '{former}' to '{key}', as in 'env'"
+                "changed the default key in '{SERVICE_FILE}' from '{former}' to '{key}', as in \
+                 'env'. If MinIO has ever run with '{former}', keep that key and the access to it, \
+                 or MinIO may store new objects unencrypted"
             );
             print_labeled_error("WARNING:", &warning);
         }
@@ -220,7 +241,13 @@ impl Credentials {
         let old = old.as_ref().map_or("", |old| old.0.expose());
         let new = file.text(old);
         replace_or_create(&path, new.expose())?;
-        Ok((old != new.expose()).then(|| format!("updated {SERVICE_FILE}")))
+
+        Ok(match file.default_key {
+            Some(key) if old.is_empty() => Some(format!(
+                "created {SERVICE_FILE}; check that MinIO has used the default key {key} so far"
+            )),
+            _ => (old != new.expose()).then(|| format!("updated {SERVICE_FILE}")),
+        })
     }
 
     /// Returns the text of `file`, followed by the last lines of the existing environment file.
@@ -253,6 +280,13 @@ pub(super) fn read_environment(directory: &Path) -> Result<Option<WrittenEnviron
     read_variables(&directory.join("env"))
 }
 
+/// Returns the value of `--service-dir` in `args`, or else in an earlier command for `directory`.
+fn service_directory(directory: &Path, args: &GrantArgs) -> Result<Option<String>, Failure> {
+    let old = read_variables(&directory.join(SERVICE_FILE))?;
+    let kept = old.and_then(|old| service_file::kept_directory(old.0.expose()));
+    Ok(args.service_dir.clone().or(kept))
+}
+
 /// Reads a file with variables. Returns `None` if it doesn't exist.
 fn read_variables(path: &Path) -> Result<Option<WrittenEnvironment>, Failure> {
     let content = files::exists(path)?
@@ -283,7 +317,7 @@ fn compare(old: &WrittenEnvironment, new: &WrittenEnvironment) -> Vec<String> {
     if old.ca_file() != new.ca_file() && !has_sidecar {
         changes.push(warn_of(
             "changed which certificates 'env' trusts",
-            "they are those of KES_CA_FILE, or else those of the system",
+            TRUST_ORIGIN,
         ));
     }
 

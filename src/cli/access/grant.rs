@@ -28,7 +28,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let keys = preset::key_patterns(&args.keys).map_err(|message| arguments.usage(message))?;
     let usual_directory = PathBuf::from(format!("{name}-access"));
     let directory = args.out.as_ref().unwrap_or(&usual_directory);
-    let credentials = Credentials::read_or_generate(directory, args)?;
+    let mut credentials = Credentials::read_or_generate(directory, args)?;
     if credentials.is_new && keys.is_empty() && args.preset.is_none() && args.out.is_none() {
         return Err(arguments.usage(format!(
             "there are no credentials in '{name}-access'; use '--keys' for a new application, or '--out' for another directory"
@@ -50,6 +50,10 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let usual = policy
         .as_ref()
         .and_then(|_| read_environment(&usual_directory).ok()?);
+    if credentials.is_new && usual.is_some() {
+        credentials.inherit_from(&usual_directory, args)?;
+    }
+
     let environment = credentials.environment.as_ref().or(usual.as_ref());
     let wanted = Wanted::new(args.preset, keys, policy.as_ref(), environment)
         .map_err(|message| arguments.usage(message))?;
@@ -90,6 +94,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     }
     changes.extend(written?);
     wanted.warn_if_default_key_is_denied();
+    wanted.warn_if_default_key_is_overridden();
     wanted.warn_of_wrong_purposes(&client).await;
     let roles = login_roles_of(&client, name).await;
     if !roles.is_empty() {
@@ -193,10 +198,28 @@ impl Wanted {
             print_labeled_error(
                 "WARNING:",
                 &format!(
-                    "the policy does not allow MinIO's default key '{key}'. If objects use that key, add it to '--keys'. Otherwise \
-                 change {DEFAULT_KEY} in 'env', and repeat this command. Then restart MinIO"
+                    "the policy does not allow MinIO's default key '{key}'. If MinIO has ever run \
+                     with that key, add the key to '--keys', and restart MinIO, whose settings \
+                     need it. Only a new MinIO can have another {DEFAULT_KEY} in 'env'"
                 ),
             );
+        }
+    }
+
+    /// Warns if this shell has another default key. `env` keeps that one, but `service.env` doesn't.
+    fn warn_if_default_key_is_overridden(&self) {
+        let own = std::env::var(DEFAULT_KEY).unwrap_or_default();
+        if let Some(key) = self
+            .default_key
+            .as_ref()
+            .filter(|key| !own.is_empty() && **key != own)
+        {
+            let warning = format!(
+                "this shell has {DEFAULT_KEY}={own}, but 'service.env' and '--protect' use \
+                 '{key}'. If MinIO runs with '{own}', put that name into the last lines of 'env', \
+                 and repeat this command"
+            );
+            print_labeled_error("WARNING:", &warning);
         }
     }
 

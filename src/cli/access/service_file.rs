@@ -22,6 +22,13 @@ pub(super) fn parse_directory(text: &str) -> Result<String, &'static str> {
     }
 }
 
+/// Returns the value of `--service-dir` with which the file `text` was written, if it was given.
+pub(super) fn kept_directory(text: &str) -> Option<String> {
+    text.lines()
+        .find_map(|line| line.strip_prefix(DIRECTORY_LINE))
+        .map(str::to_owned)
+}
+
 /// Content of the file.
 pub(super) struct ServiceFile<'a> {
     /// The shell file with the same values.
@@ -29,7 +36,7 @@ pub(super) struct ServiceFile<'a> {
     pub(super) api_key: &'a ApiKey,
     /// MinIO's default key, or `None` if the application is no object store.
     pub(super) default_key: Option<&'a str>,
-    /// Value of `--service-dir`, if it is given.
+    /// Value of `--service-dir`, if this or an earlier command has given it.
     pub(super) directory: Option<&'a str>,
 }
 
@@ -37,10 +44,7 @@ impl ServiceFile<'_> {
     /// Returns the text of the file, with the lines that the user has added to the `old` text.
     pub(super) fn text(&self, old: &str) -> SecretString {
         let [server, ca, api_key] = self.default_key.map_or(KES_VARIABLES, |_| MINIO_VARIABLES);
-        let old_directory = old
-            .lines()
-            .find_map(|line| line.strip_prefix(DIRECTORY_LINE));
-        let directory = self.directory.or(old_directory);
+        let directory = self.directory;
 
         let mut start = assignment(server, &self.environment.servers.join(","));
         if let Some(file) = self.environment.ca_file {

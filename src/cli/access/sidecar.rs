@@ -56,6 +56,12 @@ impl Sidecar {
         serde_json::from_str(value_after(&self.old_config, "    endpoint: ")?).ok()
     }
 
+    /// Returns whether the existing configuration trusts other certificates than `ca_file`.
+    pub(super) fn has_other_ca_file(&self, ca_file: Option<&str>) -> bool {
+        let new = json!(ca_file.unwrap_or_default()).to_string();
+        value_after(&self.old_config, "      ca: ").is_some_and(|old| old != new)
+    }
+
     /// Returns the configuration, or `None` if the existing one is current.
     pub(super) fn new_config(
         &self,
