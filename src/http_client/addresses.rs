@@ -69,7 +69,8 @@ impl Addresses {
 
     /// Prefers the address at `next` to the one at `failed`. Does nothing if another request has already switched.
     pub(crate) fn fail_over(&self, failed: usize, next: usize) {
-        let (failed, next) = (failed % self.count(), next % self.count());
+        let failed = failed % self.count();
+        let next = next % self.count();
         if failed == next || !self.switch(failed, next) {
             return;
         }

@@ -247,10 +247,8 @@ impl HttpClient {
     /// Sends `request` to the addresses that are configured before the one in use. Further requests go to the first of
     /// them whose response `is_good` accepts.
     pub async fn fail_back(&self, request: &Request, is_good: impl Fn(&RemoteResponse) -> bool) {
-        let (current, deadline) = (
-            self.addresses.preferred(),
-            Instant::now() + self.settings.request_timeout,
-        );
+        let current = self.addresses.preferred();
+        let deadline = Instant::now() + self.settings.request_timeout;
         for earlier in 0..current {
             let result = self
                 .attempt(request, self.addresses.get(earlier), true, deadline)
@@ -304,7 +302,8 @@ impl HttpClient {
         is_probe: bool,
     ) -> Result<RemoteResponse, RemoteError> {
         let (_slots, deadline) = self.acquire_slot().await?;
-        let (addresses, first) = (self.addresses.count(), self.addresses.preferred());
+        let addresses = self.addresses.count();
+        let first = self.addresses.preferred();
         let attempts = match is_probe {
             true => addresses,
             false => addresses.max(REMOTE_ATTEMPTS_MAX),
@@ -313,18 +312,17 @@ impl HttpClient {
             true => first,
             false => self.addresses.first_for_change(),
         };
+        let mut may_have_been_done = false;
         // `rejection` is the last response of a server that works, but can't serve this request.
-        let (mut may_have_been_done, mut rejection) = (false, None);
+        let mut rejection = None;
         for attempt in 1.. {
             let (responder, result) = self
                 .hedged_attempt(request, at, attempt > addresses, deadline)
                 .await;
             at = responder;
 
-            let (failure, is_allowed) = (
-                self.failure_of(&result),
-                retry::is_retry_allowed(request.repeat, &result),
-            );
+            let failure = self.failure_of(&result);
+            let is_allowed = retry::is_retry_allowed(request.repeat, &result);
             match failure {
                 None if result.is_ok() => {
                     self.addresses.fail_over(first, at);
@@ -386,7 +384,8 @@ impl HttpClient {
     /// Waits until the concurrency limit allows another request, and returns the deadline of the request. Fails if the
     /// queue is full or the wait takes too long.
     async fn acquire_slot(&self) -> Result<([SemaphorePermit<'_>; 2], Instant), RemoteError> {
-        let (began, timeout) = (Instant::now(), self.settings.request_timeout);
+        let began = Instant::now();
+        let timeout = self.settings.request_timeout;
         let place = self.places.try_acquire();
         let place = place.map_err(|_| RemoteError::Overloaded)?;
         // Stop waiting early enough that an attempt still ends before the gateway's timeout. The semaphore is never closed.

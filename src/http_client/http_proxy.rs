@@ -63,7 +63,8 @@ impl ProxySettings {
             "https" => self.https.as_ref(),
             _ => self.http.as_ref(),
         }?;
-        let (host, port) = (url.host_str()?, url.port_or_known_default()?);
+        let host = url.host_str()?;
+        let port = url.port_or_known_default()?;
         let is_local =
             host == "localhost" || parse_ip(host).is_some_and(|ip| ip.to_canonical().is_loopback());
         let is_exempt = |entry: &String| matches_entry(entry, host, port);

@@ -36,7 +36,8 @@ impl RemoteResponse {
     /// [`RemoteError::Malformed`] if parsing fails. The error doesn't quote the body.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, RemoteError> {
         serde_json::from_slice(&self.body).map_err(|error| {
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             RemoteError::Malformed(format!(
                 "unexpected content in a response of {} bytes, at line {line} column {column}",
                 self.body.len()

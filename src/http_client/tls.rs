@@ -211,7 +211,8 @@ fn client_certificate(
         Credentials::None => return Ok(None),
         Credentials::Certificate { chain, key } => (chain, key),
         Credentials::Files { chain, key } => {
-            let (paths, provider) = (vec![chain.clone(), key.clone()], Arc::clone(provider));
+            let paths = vec![chain.clone(), key.clone()];
+            let provider = Arc::clone(provider);
             let read = move || {
                 let (chain, key) = files::client_certificate(&chain, &key)?;
                 certified_key(chain, key, &provider)

@@ -169,7 +169,8 @@ impl Keys {
             self.load_for_server(clients_key).await?;
             return self.refresh_aws_secrets(clients_key).await;
         };
-        let (age, started) = (known.started.elapsed(), Instant::now());
+        let age = known.started.elapsed();
+        let started = Instant::now();
         if age >= REFRESH_AGE {
             self.refresh_in_background(clients_key);
         }
@@ -197,7 +198,8 @@ impl Keys {
         if known.is_refreshing.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (keys, clients_key) = (self.clone(), OwnedKeyName::from(clients_key));
+        let keys = self.clone();
+        let clients_key = OwnedKeyName::from(clients_key);
         drop(task::spawn_on(self.gateway().runtime(), async move {
             // Ignore the error: a later request searches again.
             let _ = keys.refresh_aws_secrets(clients_key.borrowed()).await;
@@ -206,7 +208,8 @@ impl Keys {
     }
 
     async fn refresh_aws_secrets(&self, clients_key: KeyName<'_>) -> Result<Search, KeyError> {
-        let (started, seen) = (Instant::now(), self.aws_secrets.seen(clients_key));
+        let started = Instant::now();
+        let seen = self.aws_secrets.seen(clients_key);
         let mut entries = Vec::new();
         let error = self
             .read_records(clients_key, seen, &mut entries)
@@ -251,7 +254,8 @@ impl Keys {
             ));
         }
         self.cache.load(clients_key).await?;
-        let (seen, mut entries) = (self.aws_secrets.seen(clients_key), Vec::new());
+        let seen = self.aws_secrets.seen(clients_key);
+        let mut entries = Vec::new();
         self.read_records(clients_key, seen, &mut entries).await?;
         let last = LastRecord::of(&entries).or_lost(seen);
         let next = match last.salts {

@@ -46,7 +46,8 @@ impl Keys {
         permission: Permission<'r, R>,
         request: R,
     ) -> Result<ChangeOutcome, KeyError> {
-        let (name, client) = (permission.target, permission.identity());
+        let name = permission.target;
+        let client = permission.identity();
         let is_new = matches!(R::OPERATION, Operation::Create | Operation::Import);
         // Record a fixed creator for the key used to derive AWS KMS client secrets. Every server then recognizes the
         // key, regardless of its own configuration.

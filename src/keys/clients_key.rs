@@ -112,7 +112,8 @@ impl UseRequest for HmacWithCreator {
     }
 
     fn run(&self, key: &VersionedKey) -> Result<MacWithCreator, KeyError> {
-        let (mac, created_by) = (self.0.run(key)?, key.hmac_created_by().to_owned());
+        let mac = self.0.run(key)?;
+        let created_by = key.hmac_created_by().to_owned();
         Ok(MacWithCreator { mac, created_by })
     }
 

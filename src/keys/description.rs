@@ -37,7 +37,8 @@ impl Keys {
         permission: Permission<'_, Describe>,
         with_versions: bool,
     ) -> Result<KeyDescription, KeyError> {
-        let (name, gateway) = (permission.target, self.gateway());
+        let name = permission.target;
+        let gateway = self.gateway();
         let describe = |cached: &CachedKey| first_version(name, cached.key().first());
         if let Some(stored) = self.key_without_quorum(permission.request, Operation::Describe, name)
         {
@@ -116,8 +117,8 @@ impl Keys {
         let Some(key) = self.describe_before_change(permission).await? else {
             return Ok(None);
         };
-        let (has_schedule, is_protected) =
-            (key.rotate_every_hours.is_some(), key.deletion_protected);
+        let has_schedule = key.rotate_every_hours.is_some();
+        let is_protected = key.deletion_protected;
         Ok(Some(Configure {
             every: wanted.every.filter(|hours| *hours > 0 || has_schedule),
             is_protected: wanted

@@ -148,7 +148,8 @@ impl Keys {
             version: request.version(),
             client: Some(permission.identity()),
         };
-        let (client, name) = (permission.request, permission.target);
+        let client = permission.request;
+        let name = permission.target;
         self.use_cached_or_load(used, request, move || {
             self.key_without_quorum(client, R::OPERATION, name)
         })
@@ -220,7 +221,8 @@ impl Keys {
         request: R,
         stored: Result<StoredKey, KeyError>,
     ) -> Result<R::Output, KeyError> {
-        let (key, request) = (CachedKey::uncached(&stored?)?, Arc::new(request));
+        let key = CachedKey::uncached(&stored?)?;
+        let request = Arc::new(request);
         self.run_with(&key, used, &request).await
     }
 
@@ -235,7 +237,8 @@ impl Keys {
         let output = if is_small(request.bytes()) {
             request.run(key)?
         } else {
-            let (cached, request) = (Arc::clone(cached), Arc::clone(request));
+            let cached = Arc::clone(cached);
+            let request = Arc::clone(request);
             on_blocking_pool(move || request.run(encryption_key(cached.key())?)).await??
         };
         self.record_use(

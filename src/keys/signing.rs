@@ -97,7 +97,8 @@ impl Keys {
         options: SignatureOptions,
         work: Work<T>,
     ) -> Result<(u32, T), KeyError> {
-        let (name, request) = (permission.target, Arc::new(request));
+        let name = permission.target;
+        let request = Arc::new(request);
         let mut cached = match self.cache.with_cached(name, Arc::clone) {
             Some(cached) => cached,
             None => {
@@ -141,7 +142,8 @@ async fn run<T: Send + 'static>(
     {
         return work(key, request, options).map_err(KeyError::Signature);
     }
-    let (cached, request) = (Arc::clone(cached), Arc::clone(request));
+    let cached = Arc::clone(cached);
+    let request = Arc::clone(request);
     let job = move || {
         work(enabled_signing_key(cached.key())?, &request, options).map_err(KeyError::Signature)
     };

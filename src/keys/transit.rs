@@ -98,7 +98,8 @@ impl<R> Transit<R> {
                 false => Err(KeyError::NotAuthentic),
             };
         }
-        let (number, fields) = (self.named_version(), split_context(combined, self.1));
+        let number = self.named_version();
+        let fields = split_context(combined, self.1);
         match fields.and_then(|fields| key.open_for_transit(number, ciphertext, fields)) {
             Some(plaintext) => Ok(plaintext),
             None if key.has_disabled_version(number) => Err(KeyError::VersionDisabled(number)),

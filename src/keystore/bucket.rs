@@ -225,7 +225,8 @@ impl<'a> ObjectWriter<'a> {
         let differs =
             || RemoteError::Malformed("the object differs from what was written".to_owned());
         let reader = ObjectReader::open(self.bucket, self.name).await?;
-        let (mut reader, mut digest) = (reader.ok_or_else(differs)?, Sha256::new());
+        let mut reader = reader.ok_or_else(differs)?;
+        let mut digest = Sha256::new();
         loop {
             match reader.next_part().await? {
                 part if part.is_empty() => break,

@@ -72,7 +72,8 @@ impl QuotaWaiter {
     where
         F: Future<Output = Result<T, StoreError>>,
     {
-        let (mut throttled_at, mut pause) = (None, QUOTA_PAUSE_FIRST);
+        let mut throttled_at = None;
+        let mut pause = QUOTA_PAUSE_FIRST;
         loop {
             let error = match call().await {
                 Ok(result) => {

@@ -76,7 +76,8 @@ impl PublicKey {
             }
             _ => return None,
         };
-        let (kind, bytes) = (&info.algorithm.algorithm, &*info.subject_public_key.data);
+        let kind = &info.algorithm.algorithm;
+        let bytes = &*info.subject_public_key.data;
         let curve = info
             .algorithm
             .parameters

@@ -228,7 +228,8 @@ impl WrappingKey for Pkcs11WrappingKey {
         Box::pin(async move {
             let parts = wrapped.split_first_chunk::<IV_BYTES>();
             let (iv, encrypted) = parts.ok_or_else(|| failed("what was wrapped is too short"))?;
-            let (mut iv, encrypted) = (*iv, encrypted.to_vec());
+            let mut iv = *iv;
+            let encrypted = encrypted.to_vec();
             let decrypt = move |session: &Session, key| {
                 let parameters = GcmParams::new(&mut iv, &[], Ulong::new(TAG_BITS))?;
                 session.decrypt(&Mechanism::AesGcm(parameters), key, &encrypted)

@@ -58,7 +58,8 @@ impl KeystoreHandle {
     ) -> Result<StoredKey, StoreError> {
         // Check before the read, because the creation may finish while the read is in flight.
         let is_pending = self.is_pending(name);
-        let (health, key) = (Arc::clone(&current.health), OwnedKeyName::from(name));
+        let health = Arc::clone(&current.health);
+        let key = OwnedKeyName::from(name);
         let call = async move { current.store.get_all(key.borrowed(), wanted).await };
         let span = keystore_span("get", Some(name));
         let result = self
@@ -82,7 +83,8 @@ impl KeystoreHandle {
         start: Option<String>,
         limit: usize,
     ) -> Result<Page, StoreError> {
-        let (current, prefix) = (self.current(), prefix.to_owned());
+        let current = self.current();
+        let prefix = prefix.to_owned();
         let call = async move { current.store.list(&prefix, start.as_deref(), limit).await };
         self.read(StoreCall::List, "list", None, call).await
     }
@@ -98,7 +100,8 @@ impl KeystoreHandle {
         start: Option<String>,
         limit: usize,
     ) -> Result<DeletedPage, StoreError> {
-        let (current, prefix) = (self.current(), prefix.to_owned());
+        let current = self.current();
+        let prefix = prefix.to_owned();
         let call = async move {
             current
                 .store
@@ -267,6 +270,7 @@ fn record_span_outcome(span: &Span, outcome: CallOutcome) {
 }
 
 fn failed(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> StoreError {
-    let (store, source) = (SHORT_NAME, source.into());
+    let store = SHORT_NAME;
+    let source = source.into();
     StoreError::Failed { store, source }
 }

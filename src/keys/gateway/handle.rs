@@ -404,7 +404,8 @@ pub(super) fn timed_out(timeout: Duration) -> StoreError {
 
 /// Returns the error for a call that is skipped because the keystore's last probe failed.
 fn offline_error(last: CallOutcome) -> StoreError {
-    let (store, source) = (SHORT_NAME, "keystore is offline".into());
+    let store = SHORT_NAME;
+    let source = "keystore is offline".into();
     match last {
         CallOutcome::Unavailable => StoreError::Unavailable { store, source },
         CallOutcome::Failed => StoreError::Failed { store, source },

@@ -41,7 +41,8 @@ impl KeystoreHandle {
         names: Vec<String>,
         creator: KeyCreationSettings,
     ) {
-        let (store, names) = (Arc::downgrade(store), Arc::new(names));
+        let store = Arc::downgrade(store);
+        let names = Arc::new(names);
         self.shared.pending_keys.publish(Arc::downgrade(&names));
         drop(task::spawn(async move {
             let mut logged = String::new();

@@ -59,7 +59,8 @@ impl KeyCreationSettings {
     }
 
     fn is_clients_key(&self, name: KeyName<'_>, ignores_case: bool) -> bool {
-        let (clients_key, name) = (self.clients_key.as_str(), name.as_str());
+        let clients_key = self.clients_key.as_str();
+        let name = name.as_str();
         clients_key == name || ignores_case && clients_key.eq_ignore_ascii_case(name)
     }
 }

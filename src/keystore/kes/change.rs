@@ -140,7 +140,8 @@ fn restore_request(deleted: Deleted, how: &RestoreMode) -> RestoreOrPurgeRequest
     match deleted {
         Deleted::Version(version) => request.version = Some(version),
         Deleted::AddedVersion(id, version) => {
-            (request.id, request.version) = (Some(format!("{id:032x}")), Some(version));
+            request.id = Some(format!("{id:032x}"));
+            request.version = Some(version);
         }
         Deleted::Key(id) => request.id = Some(format!("{id:032x}")),
     }

@@ -98,10 +98,8 @@ impl LiveMigration {
     /// Starts a migration and returns a keystore that serves the keys in `from`. A background task on `runtime` copies
     /// them to `to` until the returned keystore is closed or dropped.
     pub fn open(from: Arc<dyn KeyStore>, to: Arc<dyn KeyStore>, runtime: &Handle) -> Arc<Self> {
-        let (uses, lag) = (
-            Arc::new(KeyUseTracker::of(&*from, &*to)),
-            from.properties().listing_lag,
-        );
+        let uses = Arc::new(KeyUseTracker::of(&*from, &*to));
+        let lag = from.properties().listing_lag;
         let migration = Arc::new(Self {
             from,
             to,

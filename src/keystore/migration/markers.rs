@@ -308,7 +308,8 @@ pub(super) async fn ensure_in_use_with(
     }
     for (name, text) in [KeyName::INCOMPLETE, KeyName::MOVED].into_iter().zip(notes) {
         if let Some(note) = text.as_ref().map(MigrationMarker::parse) {
-            let (used, other) = (describe_store(store), note.other);
+            let used = describe_store(store);
+            let other = note.other;
             match note.is_perhaps {
                 true => tracing::warn!(
                     "{used} is used from now on instead of {other}. Both had the same keys when \

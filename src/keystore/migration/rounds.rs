@@ -148,7 +148,8 @@ impl<C: KeyCopier> Round<'_, C> {
     /// Copies the named keys, several at a time. Waits if a quota is used up. Stops when a keystore fails, because the
     /// remaining keys would fail too.
     async fn copy(&mut self, names: Vec<String>) -> Result<(), StoreError> {
-        let (copying, progress) = (self.copying, self.progress);
+        let copying = self.copying;
+        let progress = self.progress;
         let waiter = &QuotaWaiter::default();
         let copied = stream::iter(names).map(|name| async move {
             let Some(parsed) = KeyName::parse(&name) else {

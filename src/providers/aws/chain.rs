@@ -41,7 +41,8 @@ pub(super) type Lookup = oneshot::Receiver<Result<Credentials, RemoteError>>;
 
 /// Starts a lookup on a thread of its own. It ends within [`LOOKUP_TIMEOUT`], even if its result is not awaited.
 pub(super) fn start(region: &str) -> Lookup {
-    let (region, (sender, lookup)) = (Region::new(region.to_owned()), oneshot::channel());
+    let region = Region::new(region.to_owned());
+    let (sender, lookup) = oneshot::channel();
     let work = move || {
         if let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
             .enable_all()

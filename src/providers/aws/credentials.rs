@@ -55,7 +55,8 @@ impl Credentials {
     pub(super) fn for_sdk(&self) -> SdkCredentials {
         let text = |secret: &SecretString| secret.expose().to_owned();
         let token = Some(text(&self.0.session_token)).filter(|token| !token.is_empty());
-        let (access_key, secret_key) = (text(&self.0.access_key), text(&self.0.secret_key));
+        let access_key = text(&self.0.access_key);
+        let secret_key = text(&self.0.secret_key);
         SdkCredentials::new(access_key, secret_key, token, None, "keswick")
     }
 }

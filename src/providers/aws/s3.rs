@@ -134,7 +134,9 @@ impl S3Bucket {
         let request = complete(request)?;
         let (client, session) = self.client().await?;
         let send = |token: Arc<Token>| {
-            let (mut request, method, url) = (request.clone(), &method, &url);
+            let mut request = request.clone();
+            let method = &method;
+            let url = &url;
             async move {
                 let credentials = Credentials::unpack(token.expose())?;
                 let scope = (S3, self.settings.region.as_str());
@@ -151,7 +153,8 @@ impl S3Bucket {
                 client.send(&request).await
             }
         };
-        let (deadline, mut pause) = (Instant::now() + RETRY_TIME_MAX, FIRST_RETRY_PAUSE);
+        let deadline = Instant::now() + RETRY_TIME_MAX;
+        let mut pause = FIRST_RETRY_PAUSE;
         loop {
             let response = session.call(send).await?;
             // Always repeat once, because a store may take all of the time to report a timeout.
@@ -204,7 +207,8 @@ impl Bucket for S3Bucket {
                 Request::path_of([self.bucket.as_str()]),
                 encode(&format!("{}{prefix}", self.folder))
             );
-            let (mut path, mut objects) = (first.clone(), Vec::new());
+            let mut path = first.clone();
+            let mut objects = Vec::new();
             for _ in 0..PAGES_MAX {
                 let response = self.send(Method::GET, path, Ok).await?;
                 let page = xml::object_page(&successful(response, "list the objects")?.body);

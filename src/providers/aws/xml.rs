@@ -34,7 +34,8 @@ pub(super) fn object_page(body: &[u8]) -> Option<ObjectPage> {
         _ => Some(field(body, ROOT, "NextContinuationToken")?),
     };
     let mut document = Document::try_from(body).ok()?;
-    let (mut root, mut objects) = (document.root_element().ok()?, Vec::new());
+    let mut root = document.root_element().ok()?;
+    let mut objects = Vec::new();
     while let Some(mut child) = root.next_tag() {
         if child.start_el().local() == "Contents" {
             objects.push(listed_object(&mut child)?);
@@ -44,7 +45,9 @@ pub(super) fn object_page(body: &[u8]) -> Option<ObjectPage> {
 }
 
 fn listed_object(element: &mut ScopedDecoder<'_, '_>) -> Option<ListedObject> {
-    let (mut name, mut bytes, mut modified) = (None, None, None);
+    let mut name = None;
+    let mut bytes = None;
+    let mut modified = None;
     while let Some(mut child) = element.next_tag() {
         match child.start_el().local() {
             "Key" => name = text(&mut child),

@@ -71,7 +71,8 @@ impl Purges {
         if tasks.len() >= AZURE_PURGES_MAX {
             return warn_not_purged(name.as_str(), &"too many purges in progress");
         }
-        let (name, pause) = (name.as_str().to_owned(), self.pause);
+        let name = name.as_str().to_owned();
+        let pause = self.pause;
         tasks.spawn_on(async move { purge(&api, &name, pause).await }, &runtime);
     }
 

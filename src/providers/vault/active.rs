@@ -88,7 +88,8 @@ impl Api {
         if address.scheme() != "https" && configured.scheme() == "https" {
             return Err(unusable("is not https"));
         }
-        let (here, there) = (self.health(configured).await?, self.health(&address).await?);
+        let here = self.health(configured).await?;
+        let there = self.health(&address).await?;
         match here.cluster_id == there.cluster_id {
             true => Ok(address),
             false => Err(unusable("leads to a different Vault from this server")),

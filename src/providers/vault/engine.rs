@@ -155,7 +155,8 @@ impl Engine {
             _ => KvVersion::V1,
         };
         if version != self.version {
-            let (version, wanted) = (version.as_str(), self.version.as_str());
+            let version = version.as_str();
+            let wanted = self.version.as_str();
             return MountLookup::Wrong {
                 setting: "version",
                 problem: format!("the engine '{name}' has version {version}, not {wanted}"),

@@ -24,7 +24,8 @@ impl KeyCache {
         if !self.contains(name) || !self.checked_names().insert(name.as_str().to_owned()) {
             return;
         }
-        let (cache, name) = (self.clone(), OwnedKeyName::from(name));
+        let cache = self.clone();
+        let name = OwnedKeyName::from(name);
         drop(task::spawn_unsupervised_on(
             self.shared.gateway.runtime(),
             async move {
@@ -35,7 +36,8 @@ impl KeyCache {
     }
 
     async fn drop_if_deleted(&self, name: KeyName<'_>) {
-        let (gateway, mut confirmations) = (&self.shared.gateway, 0);
+        let gateway = &self.shared.gateway;
+        let mut confirmations = 0;
         while confirmations < CONFIRMATIONS && self.contains(name) {
             match gateway
                 .get_from(gateway.current(), name, FIRST_VERSION)

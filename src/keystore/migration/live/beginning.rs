@@ -126,7 +126,8 @@ pub async fn ensure_pair(
 ///
 /// [`MigrationStartError`] if the check fails or a keystore can't be read. The message says what to do.
 pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), MigrationStartError> {
-    let (from_text, to_text) = (describe_store(from), describe_store(to));
+    let from_text = describe_store(from);
+    let to_text = describe_store(to);
     let marker = perhaps_moved_marker(from).await?;
     match &marker {
         None => markers::check_in_use(from).await?,

@@ -179,7 +179,8 @@ impl LiveMigration {
             return next;
         }
         self.is_source_in_fallback.store(true, Ordering::Release);
-        let (old, uses) = (Arc::clone(&self.from), Arc::clone(&self.uses));
+        let old = Arc::clone(&self.from);
+        let uses = Arc::clone(&self.uses);
         Arc::new(FallbackKeyStore::new(next, old, uses))
     }
 

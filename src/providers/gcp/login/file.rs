@@ -63,7 +63,8 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
         "authorized_user" => {
             let file: UserFile = json(bytes)?;
             let uri = file.token_uri.as_deref();
-            let (secret, token) = (file.client_secret.0, file.refresh_token.0);
+            let secret = file.client_secret.0;
+            let token = file.refresh_token.0;
             Source::User(UserAccount::new(file.client_id, secret, token, uri)?)
         }
         "external_account" => {
@@ -84,7 +85,8 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
 /// Parses a credentials file as JSON. Errors report only the line and column, because the content is secret.
 fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CredentialsError> {
     serde_json::from_slice(bytes).map_err(|error| {
-        let (line, column) = (error.line(), error.column());
+        let line = error.line();
+        let column = error.column();
         unusable(format!(
             "invalid or incomplete credentials file, at line {line} column {column}"
         ))
