@@ -15,7 +15,8 @@ pub struct RespondingVoterCount {
 impl fmt::Display for RespondingVoterCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { answering, missing } = self;
-        let (voters, missing) = (answering + missing.len(), missing.join(", "));
+        let voters = answering + missing.len();
+        let missing = missing.join(", ");
         let verb = if *answering == 1 { "answers" } else { "answer" };
         write!(
             f,

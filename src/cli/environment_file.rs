@@ -68,10 +68,8 @@ impl EnvironmentFile<'_> {
             api_key_file,
             ..
         } = self;
-        let (directory, servers) = (
-            shell_word(self.directory),
-            shell_word(&self.servers.join(",")),
-        );
+        let directory = shell_word(self.directory);
+        let servers = shell_word(&self.servers.join(","));
         let trust = match self.ca_file {
             Some(path) if path.starts_with('/') => format!("export {ca}={}", shell_word(path)),
             Some(name) => format!("export {ca}=\"$kes_directory/{name}\""),

@@ -61,7 +61,8 @@ impl Glob {
     /// Returns whether the pattern matches the whole of `name`.
     pub(crate) fn matches(&self, name: &str) -> bool {
         let name: Vec<char> = name.chars().collect();
-        let (mut token, mut at) = (0, 0);
+        let mut token = 0;
+        let mut at = 0;
         // Position to backtrack to if the last `*` has to consume one more character.
         let mut retry = None;
         loop {

@@ -13,10 +13,8 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
             source,
         })
     };
-    let (mut interrupt, mut terminate) = (
-        listen(SignalKind::interrupt())?,
-        listen(SignalKind::terminate())?,
-    );
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     // A handler would end the protection of `nohup`.
     let hangup = (!system::may_ignore_hangup()).then(|| listen(SignalKind::hangup()));
     let hangup = hangup.transpose()?;

@@ -46,12 +46,15 @@ fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io:
     // written.
     let _ = file.sync_all();
     let length = file.metadata()?.len();
-    let (mut cached, mut stored) = (vec![0; PART_BYTES], vec![0; PART_BYTES]);
-    let (mut offset, mut rewritten) = (0, 0);
+    let mut cached = vec![0; PART_BYTES];
+    let mut stored = vec![0; PART_BYTES];
+    let mut offset = 0;
+    let mut rewritten = 0;
     while offset < length {
         let bytes =
             usize::try_from(length - offset).map_or(PART_BYTES, |rest| rest.min(PART_BYTES));
-        let (cached, stored) = (&mut cached[..bytes], &mut stored[..bytes]);
+        let cached = &mut cached[..bytes];
+        let stored = &mut stored[..bytes];
         // Skip unreadable chunks, because the page cache has no copy to repair them from. The caller sees the error if
         // it reads such a chunk later.
         if file.read_exact_at(cached, offset).is_ok() {

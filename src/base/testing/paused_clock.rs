@@ -16,7 +16,8 @@ const STEP: Duration = Duration::from_millis(25);
 /// the current-thread runtime.
 pub async fn with_paused_clock<T>(call: impl Future<Output = T>) -> (T, Duration) {
     pause();
-    let (began, mut call) = (Instant::now(), pin!(call));
+    let began = Instant::now();
+    let mut call = pin!(call);
     loop {
         if let Ok(result) = timeout(STEP, &mut call).await {
             let took = began.elapsed();

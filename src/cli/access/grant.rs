@@ -108,7 +108,8 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         );
     }
 
-    let (output, shown) = (Output::detect(), directory.to_string_lossy());
+    let output = Output::detect();
+    let shown = directory.to_string_lossy();
     if args.json {
         let report = json!({
             "policy": name, "identity": identity.as_str(), "allow": wanted.rules.allow.0, "directory": shown, "granted": is_granted,

@@ -79,10 +79,8 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
 
 /// Returns all applications, sorted by name.
 async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
-    let (names, mut all) = (
-        client.list_policies("*").await?,
-        BTreeMap::<_, Application>::new(),
-    );
+    let names = client.list_policies("*").await?;
+    let mut all = BTreeMap::<_, Application>::new();
     let mut policies = stream::iter(names.iter().map(|name| client.get_policy(name)))
         .buffered(CONCURRENT_REQUESTS);
     while let Some(policy) = policies.next().await {
@@ -91,10 +89,8 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
             Err(error) if error.is_api(404, POLICY_NOT_FOUND) => continue,
             policy => policy?,
         };
-        let (preset, application) = (
-            Preset::of(&policy),
-            all.entry(policy.name.clone()).or_default(),
-        );
+        let preset = Preset::of(&policy);
+        let application = all.entry(policy.name.clone()).or_default();
         application.preset = Some(preset.map_or("custom", Preset::name));
         application.keys = preset
             .iter()

@@ -29,7 +29,8 @@ const SYNONYMS: [(&str, &[&str]); 14] = [
 
 /// Returns what `typed`, which is no subcommand of `parent`, probably stands for. Names two commands if both fit.
 pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
-    let (root, mut paths) = (Cli::command(), Vec::new());
+    let root = Cli::command();
+    let mut paths = Vec::new();
     let mut pending = VecDeque::<(_, &Command)>::from([("kes".to_owned(), &root)]);
     while let Some((path, command)) = pending.pop_front() {
         pending.extend(

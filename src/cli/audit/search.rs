@@ -73,7 +73,8 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
 
 /// Prints the records of all `logs`, merged by time.
 async fn print_records(logs: &mut [SearchedLog]) -> Result<(), Failure> {
-    let (output, mut text) = (Output::detect(), String::new());
+    let output = Output::detect();
+    let mut text = String::new();
     loop {
         for log in &mut *logs {
             while log.records.is_empty() && log.receive().await.is_some() {

@@ -90,7 +90,8 @@ pub(super) fn compare(logs: &mut Vec<SearchedLog>) {
 
 /// Starts a thread for each log at `paths`.
 pub(super) fn in_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog> {
-    let (mut logs, mut files) = (Vec::new(), BTreeSet::new());
+    let mut logs = Vec::new();
+    let mut files = BTreeSet::new();
     for path in paths {
         let name = path.to_string_lossy();
         match path.canonicalize().and_then(|path| logs_at(&path)) {
@@ -103,8 +104,9 @@ pub(super) fn in_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog
         }
     }
     for file in files {
-        let (name, query, (sender, mut parts)) =
-            (file.display().to_string(), query.clone(), mpsc::channel(2));
+        let name = file.display().to_string();
+        let query = query.clone();
+        let (sender, mut parts) = mpsc::channel(2);
         std::thread::spawn(move || {
             search(&file, &query, |part| sender.blocking_send(Ok(part)).is_ok());
         });

@@ -326,7 +326,8 @@ impl<'a> Plan<'a> {
 }
 
 fn join_request<'a>(args: &'a JoinArgs, rest: &mut Arguments<'a>) -> Result<Request<'a>, Failure> {
-    let (name, address) = (name(rest)?, rest.required("address")?);
+    let name = name(rest)?;
+    let address = rest.required("address")?;
     if address.contains("://") {
         return Err(rest.usage(
             "the address must be HOST:PORT, with the port for other nodes (7374 by default)",

@@ -50,12 +50,14 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
         Err(reason) => return Err(Failure::Refused(reason)),
         Ok(()) => {
             let kept = move_aside(path).map_err(|error| {
-                let (path, reason) = (path.display(), os_error::reason(&error));
+                let path = path.display();
+                let reason = os_error::reason(&error);
                 Failure::Refused(format!(
                     "failed to move '{path}': {reason}; move what is in it elsewhere"
                 ))
             })?;
-            let (path, kept) = (path.display(), kept.display());
+            let path = path.display();
+            let kept = kept.display();
             print_stderr(&format!(
                 "moved '{path}', the data of a removed member, to '{kept}'\n"
             ));

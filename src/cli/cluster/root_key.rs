@@ -44,7 +44,8 @@ pub(super) fn print_key(
     advice: Advice,
     json: bool,
 ) -> Result<(), Failure> {
-    let (protection, key) = (KeyProtection::Plain(key.id()), key.to_text());
+    let protection = KeyProtection::Plain(key.id());
+    let key = key.to_text();
     let text = match out {
         None if json => return output.print_fields(&[("root_key", key.expose())]),
         Some(path) => {

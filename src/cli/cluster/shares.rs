@@ -35,7 +35,8 @@ const COMBINED_KEY_ADVICE: Advice = Advice {
 /// Runs `kes cluster root-key split`.
 pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster root-key split", &args.rest).finish()?;
-    let (threshold, count) = (args.threshold, args.shares);
+    let threshold = args.threshold;
+    let count = args.shares;
     if !is_valid_split(threshold, count) {
         return Err(Failure::Refused(format!(
             "{threshold} of {count} shares cannot open a root key: '--threshold' must be at least 2, and not more than \

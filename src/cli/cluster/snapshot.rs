@@ -41,7 +41,8 @@ pub(super) async fn save(
     print_warnings(&saved);
     let summary = saved.summary.as_ref();
     if json {
-        let (file, may_be_old) = (path.to_string_lossy(), saved.old.is_some());
+        let file = path.to_string_lossy();
+        let may_be_old = saved.old.is_some();
         let report = serde_json::json!({ "file": file, "bytes": saved.bytes, "may_be_old": may_be_old, "content": summary });
         return json_text(output, &report);
     }
@@ -85,7 +86,8 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
 
 fn print_warnings(saved: &SavedSnapshot) {
     if let Some(kept) = &saved.kept {
-        let (path, reason) = (kept.path.display(), &kept.reason);
+        let path = kept.path.display();
+        let reason = &kept.reason;
         let warning = format!("the old snapshot is kept as {path} until you remove it: {reason}");
         print_labeled_error("WARNING:", &warning);
     }

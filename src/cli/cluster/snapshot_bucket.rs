@@ -94,8 +94,8 @@ impl BucketPath {
         client: &Client,
         force: bool,
     ) -> Result<SavedSnapshot, Failure> {
-        let (mut writer, stop_signal) =
-            (ObjectWriter::new(&*self.bucket, &self.name), stop_signal()?);
+        let mut writer = ObjectWriter::new(&*self.bucket, &self.name);
+        let stop_signal = stop_signal()?;
         let saved = tokio::select! {
             saved = self.upload(client, &mut writer, force) => saved.or_failure(SAVE_CONTEXT),
             () = stop_signal => Err(Failure::Interrupted { context: None }),
@@ -122,7 +122,8 @@ impl BucketPath {
         writer: &mut ObjectWriter<'_>,
         force: bool,
     ) -> Result<SavedSnapshot, ClientError> {
-        let (bucket, failed) = (&*self.bucket, |error| self.error("write", error));
+        let bucket = &*self.bucket;
+        let failed = |error| self.error("write", error);
         let marker = snapshot_marker(&self.name, SnapshotState::Verified);
         let similar = bucket.list(&self.name).await;
         let similar = similar.map_err(|error| self.error("list", error))?;

@@ -81,7 +81,8 @@ struct File {
 
 impl File {
     fn line(&self) -> String {
-        let (time, size) = (format_in_local_zone(&self.time), size(self.bytes));
+        let time = format_in_local_zone(&self.time);
+        let size = size(self.bytes);
         match self.state.name() {
             state if self.state == SnapshotState::Verified || self.path.ends_with(state) => {
                 format!("{time}  {size:>10}  {}", self.path)

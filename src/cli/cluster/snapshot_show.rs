@@ -70,7 +70,8 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
                 path.display()
             ))
         })?;
-        let (output, content) = (Output::detect(), Content::of(&state));
+        let output = Output::detect();
+        let content = Content::of(&state);
         output.print(&match args.json {
             true => json_text(&output, &content)?,
             false => content.text(&output),

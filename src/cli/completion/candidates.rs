@@ -68,7 +68,9 @@ fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>)
         words.pop().unwrap_or_default()
     };
     let root = Cli::command();
-    let (mut command, mut path, mut arguments) = (&root, Vec::new(), 0);
+    let mut command = &root;
+    let mut path = Vec::new();
+    let mut arguments = 0;
     // The flag whose value is the next word.
     let mut open_flag = None;
     for word in words {

@@ -87,7 +87,8 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
             ));
         }
     };
-    let (name, mut start) = (input.name.clone(), Vec::new());
+    let name = input.name.clone();
+    let mut start = Vec::new();
     let read = input
         .by_ref()
         .take(HEADER_BYTES_MAX)

@@ -63,7 +63,8 @@ impl Input {
 
     /// Makes the end of a pipe wait for the returned future. If the future is dropped, reading fails instead.
     fn hold_back_end(&mut self) -> impl Future<Output = ()> + use<> {
-        let ((report, reported), (confirm, confirmed)) = (oneshot::channel(), oneshot::channel());
+        let (report, reported) = oneshot::channel();
+        let (confirm, confirmed) = oneshot::channel();
         let is_file = self
             .file
             .metadata()
@@ -145,7 +146,8 @@ pub(super) async fn run(
             input.name.display()
         )));
     }
-    let (name, details) = (input.name.clone(), progress_details(&input));
+    let name = input.name.clone();
+    let details = progress_details(&input);
     // Don't use the blocking pool: after a signal, the runtime would wait for its threads.
     let (sender, result) = oneshot::channel();
     let end_of_input = input.hold_back_end();
@@ -192,7 +194,8 @@ pub(super) async fn run(
 
 /// Returns whether both handles refer to one regular file. A terminal or a socket can safely be input and output.
 fn is_same_regular_file(one: &File, other: &File) -> io::Result<bool> {
-    let (one, other) = (one.metadata()?, other.metadata()?);
+    let one = one.metadata()?;
+    let other = other.metadata()?;
     Ok(one.is_file() && (one.dev(), one.ino()) == (other.dev(), other.ino()))
 }
 

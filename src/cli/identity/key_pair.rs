@@ -108,7 +108,8 @@ impl KeyPairFiles<'_> {
         certificate: &str,
         force: bool,
     ) -> Result<(), Failure> {
-        let (key, certificate) = (key.expose().as_bytes(), certificate.as_bytes());
+        let key = key.expose().as_bytes();
+        let certificate = certificate.as_bytes();
         if files::is_same_file(self.key, self.cert) {
             let both = SecretBytes::new([key, certificate].concat());
             return Ok(files::write_private(self.key, both.expose(), force)?);

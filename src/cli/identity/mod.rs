@@ -117,7 +117,8 @@ pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
 
 /// Prints an identity. A pipe gets the bare value.
 fn print_identity(identity: &Identity, json: bool) -> Result<(), Failure> {
-    let (output, identity) = (Output::detect_captured(), identity.as_str());
+    let output = Output::detect_captured();
+    let identity = identity.as_str();
     match output.terminal {
         _ if json => output.print_fields(&[("identity", identity)]),
         true => output.print(&format!(

@@ -107,10 +107,8 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         root_key.as_deref(),
     );
 
-    let (output, directory) = (
-        Output::detect(),
-        shell_word(args.directory.to_string_lossy().trim_end_matches('/')),
-    );
+    let output = Output::detect();
+    let directory = shell_word(args.directory.to_string_lossy().trim_end_matches('/'));
     let start = start_command(&node, &directory);
     output.print(&format!("The files of {name} are in {directory}/{name}. Start the node, unless it runs:\n\n{start}\n"))?;
     let Some(client) = client else {

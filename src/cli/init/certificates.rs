@@ -83,10 +83,8 @@ pub(super) fn encode_certificates(certificates: &[Certificate]) -> String {
 pub(super) fn add_trusted(directory: &Path, certificate: &Certificate) -> Result<(), Failure> {
     let path = directory.join(SERVER_CERTIFICATES);
     if !read_certificates(&path)?.contains(certificate) {
-        let (old, new) = (
-            files::read_text(&path)?,
-            pem::encode_certificate(certificate),
-        );
+        let old = files::read_text(&path)?;
+        let new = pem::encode_certificate(certificate);
         files::rewrite(&path, &format!("{}\n{new}", old.expose().trim_end()))?;
     }
     Ok(())
@@ -172,10 +170,8 @@ pub(super) fn expiry(certificate: &Certificate) -> Result<Timestamp, IdentityErr
 
 /// Fails if `authority` has expired, and warns if it shortens the lifetime of a new certificate.
 fn check_lifetime(authority: &Authority) -> Result<(), Failure> {
-    let (end, advice) = (
-        expiry(authority.certificate())?,
-        "replace it with 'kes cert renew --new-authority'",
-    );
+    let end = expiry(authority.certificate())?;
+    let advice = "replace it with 'kes cert renew --new-authority'";
     let seconds_left = end.seconds - Timestamp::now().seconds;
     if seconds_left <= 0 {
         return Err(Failure::Refused(format!(

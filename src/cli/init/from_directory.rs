@@ -299,14 +299,10 @@ impl NewDirectory<'_> {
         for (folder, spelled) in [(config.directory.clone(), home)].into_iter().chain(shared) {
             for entry in fs::read_dir(&folder).map_err(files::failed("open", &folder))? {
                 let entry = entry.map_err(files::failed("read", &folder))?;
-                let (file, path) = (
-                    entry.file_name().to_string_lossy().into_owned(),
-                    spelled.join(entry.file_name()),
-                );
-                let (old, target) = (
-                    escaped(&path.to_string_lossy()),
-                    Path::new(&node.name).join(&file),
-                );
+                let file = entry.file_name().to_string_lossy().into_owned();
+                let path = spelled.join(entry.file_name());
+                let old = escaped(&path.to_string_lossy());
+                let target = Path::new(&node.name).join(&file);
                 let is_needed = config.text.expose().contains(&old)
                     && Some(path) != audit_log
                     && !file.ends_with(AUTHORITY_FILE);

@@ -125,10 +125,8 @@ fn generate(
     root_key: &SecretString,
     has_audit: bool,
 ) -> Result<Vec<(PathBuf, SecretString)>, Failure> {
-    let (admin, authority) = (
-        ApiKey::generate().map_err(IdentityError::from)?,
-        new_authority()?,
-    );
+    let admin = ApiKey::generate().map_err(IdentityError::from)?;
+    let authority = new_authority()?;
     let mut files = Vec::new();
     let mut add = |name: &str, text: &str| {
         files.push((
@@ -137,10 +135,8 @@ fn generate(
         ));
     };
     for node in nodes {
-        let (name, (key, chain)) = (
-            &node.name,
-            new_key_pair(Some(&authority), &names_for(&node.host))?,
-        );
+        let name = &node.name;
+        let (key, chain) = new_key_pair(Some(&authority), &names_for(&node.host))?;
         add(
             &format!("{name}/{CONFIG_FILE}"),
             &node.config(nodes, &admin.identity(), has_audit),

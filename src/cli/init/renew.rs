@@ -132,8 +132,10 @@ impl<'a> Directory<'a> {
     }
 
     fn read_node(&self, config: NodeConfig) -> Result<Node, Failure> {
-        let (place, file) = (config.node()?, config.directory.join(CERTIFICATE_FILE));
-        let (name, mut chain) = (&place.name, read_certificates(&file)?);
+        let place = config.node()?;
+        let file = config.directory.join(CERTIFICATE_FILE);
+        let name = &place.name;
+        let mut chain = read_certificates(&file)?;
         let reads = |setting, file| {
             config.get(setting).is_some_and(|path| {
                 files::is_same_file(path.as_ref(), &config.directory.join(file))
@@ -177,12 +179,10 @@ impl<'a> Directory<'a> {
     /// Returns the certificate that `node` presents, or `None` if it is not reached. Fails if the certificate is not from
     /// this directory.
     fn check_running_node(&self, node: &Node) -> Result<Option<Certificate>, Failure> {
-        let (
-            PlannedNode {
-                name, host, port, ..
-            },
-            url,
-        ) = (&node.place, node.place.url());
+        let PlannedNode {
+            name, host, port, ..
+        } = &node.place;
+        let url = node.place.url();
         let presented = match presented_certificate(host, *port, CONNECT_TIMEOUT) {
             Ok(presented) => presented,
             Err(error) => {
@@ -251,10 +251,8 @@ impl<'a> Directory<'a> {
 
     /// Makes the next authority the current one, and renews the certificates with it.
     fn switch_authority(&self) -> Result<String, Failure> {
-        let (from, to) = (
-            self.path.join(NEXT_AUTHORITY_FILE),
-            self.path.join(AUTHORITY_FILE),
-        );
+        let from = self.path.join(NEXT_AUTHORITY_FILE);
+        let to = self.path.join(AUTHORITY_FILE);
         let next = read_authority(&from)?.ok_or_else(|| refused("there is no new authority"))?;
         self.check_trusted(&next)?;
         fs::rename(&from, &to).map_err(files::failed("rename", &from))?;

@@ -64,7 +64,8 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
             output.print_json(&json!({ "name": name, "every_hours": every }), false)?;
             continue;
         }
-        let (name, every) = (quote(name), format_hours(u64::from(every)));
+        let name = quote(name);
+        let every = format_hours(u64::from(every));
         output.print(&match args.every {
             Some(0) => format!("Key {name} is not rotated by itself any more\n"),
             _ => format!("Key {name} is rotated every {every}, for the first time in {every}\n"),
@@ -310,7 +311,8 @@ pub(crate) async fn removal_text(client: &Client, name: &str) -> Option<String> 
     let page = client.deleted_keys_page(name).await.ok()?;
     let mut removed = page.keys.iter().filter(|key| key.name == name);
     let (at, hours) = removed.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))?;
-    let (at, left) = (time::format_in_server_zone(at), format_hours(hours));
+    let at = time::format_in_server_zone(at);
+    let left = format_hours(hours);
     Some(format!(
         "It was removed at {at}, and can be restored for {left}: kes key restore {name}"
     ))
@@ -567,7 +569,8 @@ pub(crate) fn status_text(key: &KeyDescription) -> String {
         line("State", &escape_for_display(&key.state));
     }
     if let (Some(every), Some(next)) = (key.rotate_every_hours, key.rotate_in_hours) {
-        let (every, next) = (format_hours(u64::from(every)), format_hours(next));
+        let every = format_hours(u64::from(every));
+        let next = format_hours(next);
         line("Rotation", &format!("every {every}, next in {next}"));
     }
     if key.last_use.is_some() {

@@ -110,10 +110,8 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let name = arguments.required("key name")?;
     arguments.finish()?;
     let client = connect::connect(&args.connection)?.client;
-    let (key, context) = (
-        client.describe_key_with_versions(name).await,
-        "failed to describe keys: ",
-    );
+    let key = client.describe_key_with_versions(name).await;
+    let context = "failed to describe keys: ";
     if key
         .as_ref()
         .is_err_and(|error| error.is_api(404, KEY_NOT_FOUND))
@@ -155,12 +153,15 @@ fn versions_text(versions: &[KeyVersionDescription]) -> String {
             "" => "enabled",
             state => state,
         };
-        let (number, state) = (version.version, escape_for_display(state));
+        let number = version.version;
+        let state = escape_for_display(state);
         let last_use = last_use_text(version.last_use.as_ref());
         format!("\n{number:<11} {date:<19} {state:<9} {last_use}")
     };
     let lines: String = versions.iter().rev().map(line).collect();
-    let (version, date, state) = ("Version", "Date", "State");
+    let version = "Version";
+    let date = "Date";
+    let state = "State";
     format!("\n\n{version:<11} {date:<19} {state:<9} Last use{lines}")
 }
 

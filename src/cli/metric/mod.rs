@@ -156,7 +156,8 @@ impl Sample {
             .filter_map(|(bound, count)| Some((bound.parse().ok()?, *count)))
             .collect();
         buckets.sort_unstable();
-        let (mut sum, mut below) = (0_u128, 0);
+        let mut sum = 0_u128;
+        let mut below = 0;
         for &(bound, count) in &buckets {
             sum += u128::from(bound) * u128::from(count.saturating_sub(below));
             below = below.max(count);

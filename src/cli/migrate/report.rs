@@ -61,7 +61,8 @@ pub(crate) fn summary_json(migration: &Migration<'_>) -> serde_json::Value {
 /// Formats the final summary. After a successful migration, scripts match its first line.
 pub(crate) fn summary(migration: &Migration<'_>) -> String {
     let counts = &migration.counts;
-    let (migrated, same) = (counts.migrated.get(), counts.same.get());
+    let migrated = counts.migrated.get();
+    let same = counts.same.get();
     let is_all = !counts.has_unmigrated_keys(migration.on_conflict);
     let mut text = match (migration.dry_run, migrated) {
         (true, _) => format!("Would migrate {migrated:6} keys. Nothing was changed.\n"),

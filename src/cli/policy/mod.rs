@@ -75,7 +75,8 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
         false => None,
     };
     if args.json {
-        let (policy, identities) = (&policy, identities.as_deref());
+        let policy = &policy;
+        let identities = identities.as_deref();
         return output.print_json(&PolicyInfo { policy, identities }, true);
     }
     let row = |label: &str, value: &str| {

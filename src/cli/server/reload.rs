@@ -165,7 +165,8 @@ fn report_of(applied: &AppliedReload) -> ReloadReport {
 
 /// Loads the configuration on a blocking thread, so that file reads don't stall the actors.
 async fn prepare_off_thread(path: &Path, node: &Node) -> Result<PreparedConfig, NodeError> {
-    let (path, applied) = (path.to_owned(), node.applied_settings());
+    let path = path.to_owned();
+    let applied = node.applied_settings();
     let runtime = Handle::current();
     task::spawn_blocking(move || runtime.block_on(PreparedConfig::load(&path, &applied)))
         .await

@@ -40,7 +40,9 @@ pub(crate) async fn with_progress_details<T>(
     if !io::stderr().is_terminal() {
         return request.await;
     }
-    let (began, mut request, mut is_shown) = (Instant::now(), pin!(request), false);
+    let began = Instant::now();
+    let mut request = pin!(request);
+    let mut is_shown = false;
     loop {
         if let Ok(result) = timeout(UPDATE_INTERVAL, &mut request).await {
             if is_shown {

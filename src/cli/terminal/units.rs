@@ -22,7 +22,8 @@ pub(crate) fn uptime(seconds: u64) -> String {
 
 /// Returns `value / unit` rounded to the nearest integer, with ties to even.
 fn div_round_ties_even(value: u64, unit: u64) -> u64 {
-    let (whole, rest) = (value / unit, value % unit);
+    let whole = value / unit;
+    let rest = value % unit;
     let up = rest * 2 > unit || (rest * 2 == unit && whole % 2 == 1);
     whole + u64::from(up)
 }
@@ -35,7 +36,8 @@ pub(crate) fn size(bytes: u64) -> String {
     if bytes == 0 {
         return "0B".to_owned();
     }
-    let (mut unit, mut index) = (1_u64, 0);
+    let mut unit = 1_u64;
+    let mut index = 0;
     while index + 1 < UNITS.len() && bytes / unit >= 1000 {
         unit *= 1000;
         index += 1;

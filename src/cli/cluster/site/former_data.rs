@@ -59,7 +59,8 @@ async fn member_facts(
     client: &Client,
     node: &str,
 ) -> Result<BTreeMap<String, MemberFacts>, NotYet> {
-    let (mut members, mut failure) = (BTreeMap::new(), None);
+    let mut members = BTreeMap::new();
+    let mut failure = None;
     for response in client.survey_all(false).await {
         match response {
             Ok(survey) => {

@@ -44,7 +44,8 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
             status.node
         )));
     }
-    let (name, data) = (&node.name, node.path.display());
+    let name = &node.name;
+    let data = node.path.display();
     let member = status.members.iter().find(|member| member.name == *name);
     // The member was silent during a forced takeover, and has returned with newer data.
     let has_rejected = |member: &&MemberStatus| {
@@ -195,7 +196,8 @@ async fn save_directory(
 }
 
 async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result<(), Failure> {
-    let (name, address) = (node.name.clone(), node.advertise.clone());
+    let name = node.name.clone();
+    let address = node.advertise.clone();
     if !is_running {
         print_line(&format!(
             "Start {name} now. If its root key has key shares, enter them with 'kes cluster unseal'."

@@ -35,7 +35,8 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     for damage in &node.damage {
         print_labeled_error("WARNING:", damage);
     }
-    let (name, labels) = (&node.remains.member.name, &node.state.sites().labels);
+    let name = &node.remains.member.name;
+    let labels = &node.state.sites().labels;
     if node.state.level() < SITES_LEVEL || labels.get(&node.id) != Some(&site) {
         return Err(Failure::Refused(format!(
             "the cluster has not recorded that {name} belongs to site {site}; use another node of the site, or see 'A lost \
@@ -75,7 +76,8 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
 }
 
 fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
-    let (name, path) = (&node.name, &node.path);
+    let name = &node.name;
+    let path = &node.path;
     if matches!(PreparedTakeover::read(path), Ok(None)) {
         return print_line(&format!(
             "No takeover is prepared on {name}. One that a start has carried out cannot be cancelled."
@@ -98,7 +100,8 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
             .filter(|(id, _, _)| own_site.contains(id) == are_kept);
         Vec::from_iter(members.map(|(_, member, _)| member.name.as_str())).join(", ")
     };
-    let (name, last) = (&node.remains.member.name, node.remains.last);
+    let name = &node.remains.member.name;
+    let last = node.remains.last;
     let mut steps = vec![
         format!("exclude {} from the cluster for good", names(false)),
         format!(

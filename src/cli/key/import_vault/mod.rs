@@ -66,7 +66,8 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
         .iter()
         .map(async |(name, mount)| (name, copiers[mount].copy(name).await));
     let mut copies = stream::iter(copies).buffered(CONCURRENT_KEYS).enumerate();
-    let (output, mut counts) = (Output::detect(), BTreeMap::<_, usize>::new());
+    let output = Output::detect();
+    let mut counts = BTreeMap::<_, usize>::new();
     while let Some((index, (name, copied))) = copies.next().await {
         let (result, reason) = match copied {
             Ok((result, losses)) => (result, losses.to_owned()),

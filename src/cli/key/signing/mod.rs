@@ -129,7 +129,8 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
             key.version
         ));
     }
-    let (output, text) = (Output::detect(), pem::encode_public_key(&key.der));
+    let output = Output::detect();
+    let text = pem::encode_public_key(&key.der);
     match args.call.json {
         true => output.print_json(
             &json!({ "type": key_type.as_str(), "version": key.version, "public_key": text }),
