@@ -38,7 +38,8 @@ impl Client {
         &self,
         prefix: &str,
     ) -> Result<Vec<DeletedKeyDescription>, ClientError> {
-        let (mut keys, mut seen) = (Vec::new(), HashSet::new());
+        let mut keys = Vec::new();
+        let mut seen = HashSet::new();
         let mut pattern = prefix.to_owned();
         loop {
             let page = self.deleted_keys_page(&pattern).await?;

@@ -47,7 +47,8 @@ impl Client {
         &self,
         next_part: impl AsyncFnMut() -> Result<Vec<u8>, ClientError>,
     ) -> Result<RestoreSummary, ClientError> {
-        let (begin, commit) = ("/v1/cluster/restore/begin", "/v1/cluster/restore/commit/");
+        let begin = "/v1/cluster/restore/begin";
+        let commit = "/v1/cluster/restore/commit/";
         let answer = self.upload(next_part, begin, commit).await?;
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_restore_summary).await
     }

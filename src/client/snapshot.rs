@@ -73,7 +73,8 @@ async fn download(
     mut answer: ServerResponse,
     mut write: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>,
 ) -> Result<(u64, Vec<u8>), ClientError> {
-    let (mut bytes, mut head) = (0, Vec::new());
+    let mut bytes = 0;
+    let mut head = Vec::new();
     while let Some(chunk) = answer.chunk_with_timeout(STALL_TIMEOUT).await? {
         bytes += chunk.len() as u64;
         if bytes > SNAPSHOT_BYTES_MAX {

@@ -223,7 +223,8 @@ fn reason_not_to_replace(
     old_data: Option<&StaleSnapshot>,
 ) -> Option<String> {
     let keys = |known: &SnapshotInfo| known.summary.as_ref().map(|summary| summary.keys);
-    let (old_keys, new_keys) = (keys(old), keys(new));
+    let old_keys = keys(old);
+    let new_keys = keys(new);
     if old_keys == Some(0) {
         return None;
     }

@@ -289,7 +289,8 @@ impl ServerResponse {
             return Err(ClientError::NotClustered);
         }
         if status == 404 && message == ROUTE_NOT_FOUND && is_newer_key_path(&self.path) {
-            let (message, server) = (message.trim_end(), &self.endpoint.text);
+            let message = message.trim_end();
+            let server = &self.endpoint.text;
             let message =
                 format!("{message}: {server} runs an older release without this operation");
             return Err(ClientError::Api { status, message });

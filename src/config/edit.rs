@@ -119,13 +119,15 @@ pub fn comment_out(
     key: &str,
     marker: &str,
 ) -> Result<SecretString, EditError> {
-    let (old, path) = (parse_document(text)?.root, [section, &[key]].concat());
+    let old = parse_document(text)?.root;
+    let path = [section, &[key]].concat();
     let siblings = find(&old, section).map_or(&[][..], entries);
     let Some((name, _)) = siblings.iter().find(|(name, _)| is_named(name, key)) else {
         return Ok(SecretString::new(text.to_owned()));
     };
+    let mut parts = Vec::new();
     // The indentation of the setting, while its lines last.
-    let (mut parts, mut setting_indent) = (Vec::new(), None);
+    let mut setting_indent = None;
     for (number, line) in (1..).zip(text.split_inclusive('\n')) {
         let content = line.trim_start();
         if !content.is_empty() && !content.starts_with('#') {

@@ -253,7 +253,8 @@ fn read_patterns(reader: &mut Reader<'_>, policy: &mut Section, key: &'static st
             );
         }
         if pattern.contains(is_deceptive) {
-            let (path, pattern) = (policy.path_of(key), escape_for_display(&pattern));
+            let path = policy.path_of(key);
+            let pattern = escape_for_display(&pattern);
             reader.warn(
                 at,
                 format!(

@@ -111,7 +111,8 @@ fn read_kubernetes(
     mount: &mut Section,
     mut access: IssuerAccess,
 ) -> Result<Method, String> {
-    let (mut address, variable) = (optional(reader, mount, "address"), reader.environment());
+    let mut address = optional(reader, mount, "address");
+    let variable = reader.environment();
     // Another API server must not get the pod's token by default.
     if let (None, Some(host), Some(port)) = (
         &address,
@@ -177,10 +178,8 @@ fn read_jwt(
 fn read_role(reader: &mut Reader<'_>, role: &mut Section, method: &str) -> Result<Role, String> {
     let accounts = (method != "jwt").then(|| read_service_accounts(reader, role));
     let claims = (method != "kubernetes").then(|| read_claims(reader, role));
-    let (audience, policy) = (
-        optional(reader, role, "audience"),
-        reader.string(role, "policy"),
-    );
+    let audience = optional(reader, role, "audience");
+    let policy = reader.string(role, "policy");
     let ttl = reader.optional_duration(role, "ttl");
     let ttl = ttl.map_or(TTL_DEFAULT, |ttl| {
         ttl.to_std().unwrap_or_default().as_secs()
@@ -223,7 +222,8 @@ fn read_service_accounts(reader: &mut Reader<'_>, role: &mut Section) -> Result<
 }
 
 fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, String> {
-    let (subject, mut claims) = (role.take("subject"), BTreeMap::new());
+    let subject = role.take("subject");
+    let mut claims = BTreeMap::new();
     for (name, node) in reader
         .subsection(role, "claims")
         .into_iter()

@@ -157,7 +157,8 @@ impl Node {
     /// Returns a fingerprint of this subtree, or `None` if the subtree is too large. Formatting doesn't affect the
     /// fingerprint.
     pub(crate) fn fingerprint(&self) -> Option<YamlSubtreeFingerprint> {
-        let (mut hash, mut budget) = (Sha256::new(), FINGERPRINT_NODES_MAX);
+        let mut hash = Sha256::new();
+        let mut budget = FINGERPRINT_NODES_MAX;
         self.hash_into(&mut hash, &mut budget)?;
         Some(YamlSubtreeFingerprint(hash.finalize().into()))
     }

@@ -121,7 +121,8 @@ impl Section {
     /// Returns an error message for each misplaced `keystore`, `migrate` or `cluster` section.
     pub(crate) fn misplaced_section_errors(&self) -> impl Iterator<Item = (Position, String)> {
         self.unknown_entries().filter_map(|(key, name, value)| {
-            let (path, right) = (self.path_of(name), placement_advice(name, value)?);
+            let path = self.path_of(name);
+            let right = placement_advice(name, value)?;
             let text = format!("'{path}' has no effect here, and keys would be missing; {right}");
             Some((key.at, text))
         })
@@ -130,7 +131,8 @@ impl Section {
     /// Returns an error message for each unknown key, for sections in which ignoring a key would be unsafe.
     pub(crate) fn unknown_key_errors(&self) -> impl Iterator<Item = (Position, String)> {
         self.unknown_entries().map(|(key, name, _)| {
-            let (path, known) = (self.path_of(name), self.taken.join(", "));
+            let path = self.path_of(name);
+            let known = self.taken.join(", ");
             (
                 key.at,
                 format!("unknown key '{path}'; expected one of: {known}"),
@@ -144,7 +146,8 @@ impl Section {
         let others = unknown.filter(|(_, name, value)| placement_advice(name, value).is_none());
         others.map(|(key, name, _)| {
             let path = self.path_of(name);
-            let (advice, known) = (legacy_advice(&path), self.similar_known_key(name));
+            let advice = legacy_advice(&path);
+            let known = self.similar_known_key(name);
             let explains = advice.is_some_and(|advice| advice != RETRY_ADVICE);
             // A misspelled keystore type may be the cause of the error "no keystore specified".
             let is_hint = explains || known.is_some() || self.path == "keystore";

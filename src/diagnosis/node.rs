@@ -105,10 +105,8 @@ fn failed_reload(report: &NodeReport) -> Option<Finding> {
 }
 
 fn other_cluster_id(report: &NodeReport) -> Option<Finding> {
-    let (actual, configured) = (
-        &report.cluster.as_ref()?.cluster_id,
-        report.config.cluster_id.as_ref()?,
-    );
+    let actual = &report.cluster.as_ref()?.cluster_id;
+    let configured = report.config.cluster_id.as_ref()?;
     let message = format!("belongs to the cluster {actual}, but `cluster.id` is {configured}");
     let action = "check that the right volume is mounted; then restore the snapshot of that cluster, or correct the setting";
     (!actual.is_empty() && actual != configured)
@@ -224,7 +222,8 @@ fn audit_path_conflict(report: &NodeReport) -> Option<Finding> {
 }
 
 fn restarts(report: &NodeReport) -> Option<Finding> {
-    let (now, history) = (report.time?, &report.restarts);
+    let now = report.time?;
+    let history = &report.restarts;
     let crashes = history.recent_crashes(now);
     let uptime = display_seconds(report.uptime);
     let (severity, code, mut message) = if crashes >= CRASH_LOOP_RESTARTS {
@@ -284,7 +283,8 @@ pub(crate) fn pauses(paused: u64) -> Option<Finding> {
 
 /// Describes the free and the required space of a node's disk.
 pub(crate) fn free_space(facts: &MemberFacts) -> String {
-    let (free, needed) = (facts.free_bytes >> 20, facts.needed_bytes >> 20);
+    let free = facts.free_bytes >> 20;
+    let needed = facts.needed_bytes >> 20;
     format!(
         "{} has {free} MiB free, and changes need {needed} MiB",
         facts.directory

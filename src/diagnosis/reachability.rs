@@ -156,7 +156,8 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
             (None, Some(AbsenceCause::Stopped)) => return Some(stopped_member(member)),
             (None, None) => "check the machine and the network; if the node runs, include its address in --server",
         };
-        let (callers, address) = (Vec::from_iter(callers).join(", "), &member.address);
+        let callers = Vec::from_iter(callers).join(", ");
+        let address = &member.address;
         let message = format!("cannot be reached at {address} from {callers}: {}", member.error);
         Some(Finding::new(Warning, "member_unreachable", message, action).on([name]))
     });

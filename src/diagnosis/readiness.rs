@@ -19,7 +19,8 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 
 /// Returns the finding for a node in the phase `name`, or `None` if another rule reports the cause in more detail.
 fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> {
-    let (phase, facts) = (Phase::parse(name), report.cluster.as_ref());
+    let phase = Phase::parse(name);
+    let facts = report.cluster.as_ref();
     let (code, message, action) = match phase {
         Some(Phase::Unrecorded) if report.audit.is_some() => return None,
         Some(Phase::StoreUnreachable | Phase::StoreUnavailable) if report.keystore.is_some() => {

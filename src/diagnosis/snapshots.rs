@@ -80,7 +80,8 @@ fn uncertainty(facts: &MemberFacts, verified: u64) -> Option<&'static str> {
 
 impl fmt::Display for KeyBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (keys, missing) = (self.keys, self.without_verified_backup);
+        let keys = self.keys;
+        let missing = self.without_verified_backup;
         match self.uncertainty {
             _ if keys == 0 => f.write_str("the cluster stores no keys"),
             None => write!(f, "keys without a backup: {missing} of {keys}"),
@@ -134,10 +135,8 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 
 /// Reports files that no node removes, and a bucket that approaches the limit of a listing.
 fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option<Finding> {
-    let (directory, count) = (
-        &scheduled.directory,
-        scheduled.files.len() + scheduled.more_files,
-    );
+    let directory = &scheduled.directory;
+    let count = scheduled.files.len() + scheduled.more_files;
     let action = "check with 'kes cluster snapshot merge --dry-run FILE' which files you need, and move or remove them; see \
                   'Scheduled snapshots' in operate/backup.md";
     if directory.starts_with("s3://") && count >= MANY_SNAPSHOTS_IN_BUCKET {

@@ -57,7 +57,8 @@ async fn forward_requests(
     let mut preface = [0; PREFACE_BYTES];
     client.read_exact(&mut preface).await?;
     server.write_all(&preface).await?;
-    let (mut decoder, mut encoder) = (Decoder::new(), Encoder::new());
+    let mut decoder = Decoder::new();
+    let mut encoder = Encoder::new();
     decoder.set_max_allowed_table_size(TABLE_BYTES_MAX);
     loop {
         let mut frame = Frame::read(&mut client).await?;
@@ -101,7 +102,8 @@ fn fields_with_valid_authority(
     decoder: &mut Decoder<'_>,
     block: &[u8],
 ) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-    let (mut fields, mut bytes) = (Vec::new(), 0);
+    let mut fields = Vec::new();
+    let mut bytes = 0;
     let decoded = decoder.decode_with_cb(block, |name, value| {
         let value = if *name == *b":authority" {
             b"localhost"

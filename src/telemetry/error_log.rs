@@ -203,10 +203,8 @@ impl<S: Subscriber> Layer<S> for EventLayer {
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let (severity, target) = (
-            severity_of(*event.metadata().level()),
-            event.metadata().target(),
-        );
+        let severity = severity_of(*event.metadata().level());
+        let target = event.metadata().target();
         let levels = self.log.0.levels.load();
         if severity < levels.threshold(Module::of_target(target)) {
             return;

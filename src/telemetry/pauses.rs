@@ -26,7 +26,8 @@ pub struct Pauses {
 impl Pauses {
     /// Measures pauses, and logs when they add up. Never returns.
     pub async fn watch(&self) {
-        let (mut ticked_at, warnings) = (Instant::now(), LogThrottle::default());
+        let mut ticked_at = Instant::now();
+        let warnings = LogThrottle::default();
         loop {
             sleep(TICK).await;
             let delay = std::mem::replace(&mut ticked_at, Instant::now())

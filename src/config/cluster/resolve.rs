@@ -309,14 +309,10 @@ fn resolve_timing(
 ) -> Result<(Duration, Duration), ConfigError> {
     const HEARTBEAT: &str = "cluster.timing.heartbeat";
     const ELECTION: &str = "cluster.timing.election";
-    let (heartbeat, election) = (
-        heartbeat.unwrap_or(HEARTBEAT_DEFAULT),
-        election.unwrap_or(ELECTION_DEFAULT),
-    );
-    let (beat, wait) = (
-        duration(HEARTBEAT, heartbeat)?,
-        duration(ELECTION, election)?,
-    );
+    let heartbeat = heartbeat.unwrap_or(HEARTBEAT_DEFAULT);
+    let election = election.unwrap_or(ELECTION_DEFAULT);
+    let beat = duration(HEARTBEAT, heartbeat)?;
+    let wait = duration(ELECTION, election)?;
     if beat < HEARTBEAT_MIN {
         let problem = format!("is less than {}ms", HEARTBEAT_MIN.as_millis());
         return Err(invalid_value(HEARTBEAT, &heartbeat.to_string(), &problem));

@@ -154,7 +154,8 @@ fn resolve_vault_login(
             "more than one authentication method specified",
         )),
         (Some(role), None) => {
-            let (id, secret) = (role.id.expose(), role.secret.expose());
+            let id = role.id.expose();
+            let secret = role.secret.expose();
             require_non_empty(
                 VAULT,
                 &[

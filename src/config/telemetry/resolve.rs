@@ -65,7 +65,8 @@ impl RawTelemetryConfig {
     ///
     /// [`ConfigError::Telemetry`] if a setting of the file is inconsistent with another setting.
     pub(crate) fn resolve(self) -> Result<TelemetryConfig, ConfigError> {
-        let (environment, mut ignored) = (self.environment, IgnoredVariables::default());
+        let environment = self.environment;
+        let mut ignored = IgnoredVariables::default();
         let traces = self.traces.export;
         let traces = traces.resolve(&environment.traces, &TRACES, &mut ignored)?;
         let metrics = self.metrics.export;

@@ -135,7 +135,8 @@ impl ShareSetMetadata {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (numbers, tags) = text.split_once('=')?;
         let (threshold, count) = numbers.split_once('/')?;
-        let (threshold, count): (u8, u8) = (threshold.parse().ok()?, count.parse().ok()?);
+        let threshold: u8 = threshold.parse().ok()?;
+        let count: u8 = count.parse().ok()?;
         let tags = URL_SAFE_NO_PAD.decode(tags).ok()?;
         let (tags, rest) = tags.as_chunks();
         let fits = rest.is_empty() && tags.len() == usize::from(count);

@@ -192,7 +192,8 @@ pub(super) fn open_in_place(
 ) -> bool {
     let opened = (|| {
         let cipher = Aes256Gcm::new_from_slice(key.as_slice()).ok()?;
-        let (nonce, tag) = (nonce.try_into().ok()?, tag.try_into().ok()?);
+        let nonce = nonce.try_into().ok()?;
+        let tag = tag.try_into().ok()?;
         let buffer = (&mut *buffer).into();
         cipher.decrypt_inout_detached(nonce, aad, buffer, tag).ok()
     })();

@@ -62,7 +62,8 @@ impl WrappedRootKey {
             .filter(|id| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
         let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
         let id = RootKeyId(id.ok_or(InvalidWrappedKey)?.to_be_bytes());
-        let (mut copies, mut shares) = (Vec::new(), None);
+        let mut copies = Vec::new();
+        let mut shares = None;
         for part in parts {
             if shares.is_some() {
                 return Err(InvalidWrappedKey);

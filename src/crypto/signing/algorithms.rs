@@ -99,7 +99,8 @@ impl Curve {
         if ![28, 32, 48, 64].contains(&digest.len()) {
             return Err(WRONG_DIGEST_LENGTH);
         }
-        let (length, mut padded) = (self.hash.output_len(), [0; digest::MAX_OUTPUT_LEN]);
+        let length = self.hash.output_len();
+        let mut padded = [0; digest::MAX_OUTPUT_LEN];
         let kept = digest.len().min(length);
         padded[length - kept..length].copy_from_slice(&digest[..kept]);
         Digest::import_less_safe(&padded[..length], self.hash).map_err(|_| SignatureError::Failed)

@@ -129,7 +129,8 @@ impl ServerNames {
     ///
     /// [`CertificateError`] if the certificate is malformed.
     pub fn of(der: &[u8]) -> Result<Self, CertificateError> {
-        let (parsed, mut names) = (parse(der)?, Self::default());
+        let parsed = parse(der)?;
+        let mut names = Self::default();
         let extension = parsed
             .subject_alternative_name()
             .map_err(|_| CertificateError::InvalidExtension("SubjectAltName"))?;

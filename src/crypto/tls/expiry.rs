@@ -68,7 +68,8 @@ impl Expiry {
         chain: &[CertificateDer<'_>],
         authorities: &[CertificateDer<'_>],
     ) -> Option<Self> {
-        let (chain, mut issuers) = (parse_all(chain), parse_all(authorities));
+        let chain = parse_all(chain);
+        let mut issuers = parse_all(authorities);
         let (own, others) = chain.split_first()?;
         issuers.retain(|issuer| {
             issuer.subject() != own.subject()

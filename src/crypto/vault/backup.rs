@@ -379,10 +379,8 @@ impl Entry {
     /// Decodes the version. Returns `None` if a field is invalid.
     fn decode(&self, format: VaultFormat) -> Option<KeyVersion> {
         let decode = |text: &String, length: usize| {
-            let (bytes, mut padded) = (
-                Zeroizing::new(base64::decode(text.as_bytes()).ok()?),
-                Zeroizing::new([0; 32]),
-            );
+            let bytes = Zeroizing::new(base64::decode(text.as_bytes()).ok()?);
+            let mut padded = Zeroizing::new([0; 32]);
             (bytes.len() == length).then(|| {
                 padded[..length].copy_from_slice(&bytes);
                 Key256::new(*padded)

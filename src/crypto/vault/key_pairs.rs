@@ -98,7 +98,8 @@ pub(super) fn private_key(
             .ok()
             .map(PrivateKey::MlDsa),
         Algorithm::Rsa(size) => {
-            let (rsa, bytes) = (rsa?, |number: &Decimal| number.to_bytes(size.len()));
+            let rsa = rsa?;
+            let bytes = |number: &Decimal| number.to_bytes(size.len());
             let key = RsaKeyPair::from_components(&KeyPairComponents {
                 public_key: PublicKeyComponents {
                     n: bytes(&rsa.n)?,

@@ -90,7 +90,8 @@ impl MetricsSnapshot {
 fn parse_range(range: &str) -> Option<(Format, f64)> {
     let mut parts = range.split(';').map(str::trim);
     let media = parts.next()?;
-    let (mut version, mut quality) = (None, 1.0);
+    let mut version = None;
+    let mut quality = 1.0;
     for part in parts {
         let Some((name, value)) = part.split_once('=') else {
             continue;

@@ -104,7 +104,9 @@ fn histogram(metric: &proto::Metric, span: TimeRange) -> HistogramDataPoint {
     let count = histogram.get_sample_count();
     let finite = histogram.get_bucket().iter();
     let finite = finite.filter(|bucket| bucket.upper_bound().is_finite());
-    let (mut bounds, mut counts, mut below) = (Vec::new(), Vec::new(), 0);
+    let mut bounds = Vec::new();
+    let mut counts = Vec::new();
+    let mut below = 0;
     for bucket in finite {
         bounds.push(bucket.upper_bound());
         counts.push(bucket.cumulative_count().saturating_sub(below));

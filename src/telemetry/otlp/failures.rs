@@ -33,7 +33,8 @@ impl ExportFailureLog {
         self.items += items;
         self.last = Some(Instant::now());
         if self.warnings.allow(EXPORT_FAILURE_LOG_INTERVAL) {
-            let (what, items) = (self.what, self.items);
+            let what = self.what;
+            let items = self.items;
             tracing::warn!(endpoint, items, "failed to export {what}: {reason}");
             self.items = 0;
         }

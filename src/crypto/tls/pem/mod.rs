@@ -80,7 +80,8 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
         return Ok(vec![CertificateDer::from(pem.to_vec())]);
     }
     let (blocks, is_cut_off) = block::read(pem);
-    let (mut certificates, mut others) = (Vec::new(), Vec::new());
+    let mut certificates = Vec::new();
+    let mut others = Vec::new();
     for mut block in blocks {
         match block.label == CERTIFICATE {
             true => certificates.push(CertificateDer::from(std::mem::take(&mut *block.der))),
@@ -114,7 +115,8 @@ pub fn files_at(path: &Path) -> impl Iterator<Item = (PathBuf, Zeroizing<Vec<u8>
 
 /// Returns which parts of a file are skipped without an error, or `None` if all its blocks can be used.
 pub fn skipped_parts(pem: &[u8]) -> Option<String> {
-    let (blocks, text) = (blocks(pem), decoding::utf8(pem));
+    let blocks = blocks(pem);
+    let text = decoding::utf8(pem);
     let count = |marker: &[u8]| {
         text.windows(marker.len())
             .filter(|window| *window == marker)
