@@ -116,11 +116,10 @@ impl Guard {
         E: Failure + From<Overloaded> + From<AuditLogUnwritable> + Send + 'static,
     {
         let received = request.info.received;
-        let (method, path) = (
-            request.info.method.to_owned(),
-            request.info.path.clone().into_owned(),
-        );
-        let (ip, identity) = (request.info.peer.ip, request.identity().clone());
+        let method = request.info.method.to_owned();
+        let path = request.info.path.clone().into_owned();
+        let ip = request.info.peer.ip;
+        let identity = request.identity().clone();
         let event = move |done: &T| {
             Some(AuditEvent {
                 time: Timestamp::now(),

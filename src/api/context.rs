@@ -89,7 +89,8 @@ impl Api {
         let guard = Guard::new(context.authorizer.clone(), context.audit.clone(), runtime);
         let gateway = context.gateway.clone();
         let guard = guard.with_ignore_case_check(move || gateway.ignores_case());
-        let (gateway, routes) = (context.gateway.clone(), context.routes.clone());
+        let gateway = context.gateway.clone();
+        let routes = context.routes.clone();
         let is_reserved = move |name: &str| {
             routes
                 .load()

@@ -86,7 +86,8 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
             ..NodeReport::default()
         };
     }
-    let (config, process) = (api.config.load(), system::process_stats());
+    let config = api.config.load();
+    let process = system::process_stats();
     let (mut clients, more_clients) = api.client_problems().summaries(Instant::now());
     key_problems::update_summaries(api, &mut clients);
     let ResourceFacts {

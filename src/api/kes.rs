@@ -61,7 +61,8 @@ pub(crate) async fn respond(
         error => (Cow::Borrowed(client.peer), error),
     };
     let mut request = RoutedRequest::new(api, head, &peer, index, path);
-    let (operation, expected) = (request.route.operation, request.route.method);
+    let operation = request.route.operation;
+    let expected = request.route.method;
     let is_method_allowed = head.method == expected
         || match head.method {
             "POST" => expected == "PUT",

@@ -140,7 +140,8 @@ impl<'de> Members<'de> for ImportRequest {
         // Current field names override legacy ones, whichever comes first.
         if is_field(name, "key") {
             self.key = object::secret(map)?;
-            (self.has_key, self.is_legacy) = (true, false);
+            self.has_key = true;
+            self.is_legacy = false;
         } else if is_field(name, "cipher") {
             self.cipher = object::text(map)?;
             self.has_cipher = true;

@@ -200,7 +200,8 @@ impl Verifier {
             } else if !self.verify_line(&line)?
                 && let Some(last) = &self.last
             {
-                let (at, text) = (line.at.clone(), line.text.to_vec());
+                let at = line.at.clone();
+                let text = line.text.to_vec();
                 let key = self.public_key.unwrap_or_default();
                 return Err(diagnosis::broken_link(last, &at, &text, &key, &mut source));
             }
@@ -220,7 +221,8 @@ impl Verifier {
         let fields = header
             .fields()
             .ok_or_else(|| changed("the header is no JSON"))?;
-        let (mut key, mut chain) = ([0; 32], [0; 16]);
+        let mut key = [0; 32];
+        let mut chain = [0; 16];
         let text = |name: &str| {
             fields
                 .get(name)
@@ -393,7 +395,9 @@ impl Verifier {
         let place = format!("{} line {}", line.at.file.display(), line.at.line);
         if envelope.kind == LineType::Lost {
             let number = |name| number(name).unwrap_or(0);
-            let (lost, refused, denied) = (number("lost"), number("refused"), number("denied"));
+            let lost = number("lost");
+            let refused = number("refused");
+            let denied = number("denied");
             if lost + refused > 0 {
                 self.report.notes.push(format!(
                     "{place}: the node could not write: {lost} requests have no record, {refused} were refused"

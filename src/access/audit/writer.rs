@@ -115,10 +115,8 @@ fn open(
     };
     let mut public_key = Vec::new();
     line::hex(&mut public_key, &log.public_key());
-    let (file, public_key) = (
-        path.display().to_string(),
-        String::from_utf8_lossy(&public_key),
-    );
+    let file = path.display().to_string();
+    let public_key = String::from_utf8_lossy(&public_key);
     // Log filters that were written for released versions expect this record in the module `node`.
     tracing::info!(target: "keswick_node", file, public_key = &*public_key, "audit log opened");
     let mut writer = Writer {
@@ -145,7 +143,8 @@ fn retry_open(
     mut syslog: Option<Syslog>,
 ) -> Result<Writer, StopRequest> {
     let failed_at = Instant::now();
-    let (mut retry_at, mut logged_at) = (failed_at + AUDIT_RETRY_INTERVAL, failed_at);
+    let mut retry_at = failed_at + AUDIT_RETRY_INTERVAL;
+    let mut logged_at = failed_at;
     loop {
         shared.intake.fail_waiters();
         if let Some(request) = shared.take_stop_request() {
@@ -329,7 +328,8 @@ impl Writer {
         // Requests that timed out while this thread was blocked on the disk have responded with 503.
         self.group.mark_abandoned_as_withheld();
         let missing = self.unrecorded_to_report();
-        let (group, since) = (&self.group, self.lost_since);
+        let group = &self.group;
+        let since = self.lost_since;
         let began = Instant::now();
         self.log.write(|chain, out| {
             append_lost_line(chain, out, missing, since);
@@ -428,7 +428,8 @@ impl Writer {
             // the short closing lines.
             (true, Mode::BestEffort) => self.drop_records(),
         };
-        let (missing, since) = (self.shared.unrecorded_counts(), self.lost_since);
+        let missing = self.shared.unrecorded_counts();
+        let since = self.lost_since;
         if missing != UnrecordedRequestCounts::default() {
             // Ignore the error: there may still be space for the `close` line.
             let _ = self

@@ -86,7 +86,8 @@ impl<'a> ArnScope<'a> {
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         };
         let mut parts = arn.strip_prefix("arn:")?.split(':').take_while(is_plain);
-        let (partition, _service) = (parts.next()?, parts.next()?);
+        let partition = parts.next()?;
+        let _service = parts.next()?;
         Some(Self {
             partition,
             region: parts.next()?,

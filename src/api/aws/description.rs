@@ -196,7 +196,8 @@ pub(super) async fn list_aliases(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<List>::of(&request.common)?;
     let routes = api.routes.load_full();
-    let (mut items, scope) = (Vec::new(), ArnScope::of(None, routes.aws_settings()));
+    let mut items = Vec::new();
+    let scope = ArnScope::of(None, routes.aws_settings());
     if let Some(start) = body
         .marker
         .as_deref()

@@ -42,7 +42,8 @@ pub(super) async fn handle_operation(
         return Err(invalid_request(message));
     }
     let arn = |name| key_arn(api, body.key_id.as_deref(), name);
-    let (keys, common) = (api.keys(), &request.common);
+    let keys = api.keys();
+    let common = &request.common;
     let path = call.policy_path();
     let name = common.info.path.strip_prefix(path).unwrap_or_default();
     match call {
@@ -172,7 +173,8 @@ fn edit_of(call: AwsOperation, body: &AwsRequest) -> Result<KeyEdit, ApiError> {
             .map(|tag| (tag.tag_key.clone(), tag.tag_value.clone()))
             .collect()
     });
-    let (mut edit, description) = (KeyEdit::default(), body.description.clone());
+    let mut edit = KeyEdit::default();
+    let description = body.description.clone();
     match call {
         AwsOperation::TagResource => edit.tags = tags.ok_or(invalid_request("Tags is missing"))?,
         AwsOperation::UntagResource => {

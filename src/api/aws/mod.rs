@@ -244,7 +244,8 @@ async fn derive_secret(
     client: &Identity,
     message: Vec<u8>,
 ) -> Result<(SecretString, bool), KeyError> {
-    let (keys, hmac) = (api.keys(), Hmac { message });
+    let keys = api.keys();
+    let hmac = Hmac { message };
     if !api.guard().is_admin(client) {
         let mac = keys.hmac_for_server(clients_key, hmac).await?;
         return Ok((secret_of(&mac.sum), true));

@@ -33,7 +33,8 @@ pub(crate) async fn search_log(
     let query: AuditQuery =
         serde_json::from_slice(&body.complete()?).map_err(|_| ApiError::InvalidBody)?;
     let permit = SEARCHES.acquire().await.map_err(|_| ApiError::Overloaded)?;
-    let (log, mut gaps) = (api.audit.audit_log().cloned(), Vec::new());
+    let log = api.audit.audit_log().cloned();
+    let mut gaps = Vec::new();
     if log.as_ref().is_some_and(|log| log.facts().error.is_some())
         || request.common.succeeded_and_written().await.is_err()
     {

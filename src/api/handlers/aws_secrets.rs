@@ -27,7 +27,8 @@ pub(crate) async fn change(
     let body = serde_json::from_slice::<AwsSecretsRequest>(&body.complete()?);
     let body =
         body.map_err(|error| ApiError::Unusable(format!("invalid request body: {error}").into()))?;
-    let (keys, clients_key) = (api.keys().clone(), clients_key(api)?);
+    let keys = api.keys().clone();
+    let clients_key = clients_key(api)?;
     let expected = request
         .head
         .query

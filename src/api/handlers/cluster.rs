@@ -104,7 +104,8 @@ pub(crate) async fn join(
     if !is_valid_name(&member.name) || member.address.is_empty() {
         return Err(ApiError::InvalidBody);
     }
-    let (name, address) = (member.name, member.address);
+    let name = member.name;
+    let address = member.address;
     run_membership_change(api, request, "add member", name, move |cluster, name| {
         Box::pin(async move { cluster.join(name, &address, !member.learner).await })
     })
@@ -116,7 +117,8 @@ pub(crate) async fn promote(
     request: &RoutedRequest<'_>,
     body: &Body,
 ) -> Result<Reply, ApiError> {
-    let (name, force) = (request.resource().to_owned(), is_forced(body));
+    let name = request.resource().to_owned();
+    let force = is_forced(body);
     run_membership_change(
         api,
         request,
@@ -165,7 +167,8 @@ pub(crate) async fn add_essential_key(
     api: &Api,
     request: &RoutedRequest<'_>,
 ) -> Result<Reply, ApiError> {
-    let (keystore, name) = (cluster(api)?.keystore(), key_name(request)?);
+    let keystore = cluster(api)?.keystore();
+    let name = key_name(request)?;
     let change = async move { essential_key_reply(keystore.add_essential_key(&name).await) };
     run_recorded(api, request, change).await
 }
@@ -175,7 +178,8 @@ pub(crate) async fn remove_essential_key(
     request: &RoutedRequest<'_>,
     body: &Body,
 ) -> Result<Reply, ApiError> {
-    let (keystore, name) = (cluster(api)?.keystore(), key_name(request)?);
+    let keystore = cluster(api)?.keystore();
+    let name = key_name(request)?;
     let check = match is_forced(body) {
         true => PurgePrecondition::Skipped,
         false => PurgePrecondition::Required,
@@ -203,7 +207,8 @@ pub(crate) async fn remove(
     request: &RoutedRequest<'_>,
     body: &Body,
 ) -> Result<Reply, ApiError> {
-    let (name, force) = (request.resource().to_owned(), is_forced(body));
+    let name = request.resource().to_owned();
+    let force = is_forced(body);
     run_membership_change(api, request, "remove member", name, move |cluster, name| {
         Box::pin(cluster.remove(name, force))
     })
@@ -215,7 +220,8 @@ pub(crate) async fn leave(
     request: &RoutedRequest<'_>,
     body: &Body,
 ) -> Result<Reply, ApiError> {
-    let (name, force) = ("this node".to_owned(), is_forced(body));
+    let name = "this node".to_owned();
+    let force = is_forced(body);
     run_membership_change(api, request, "remove", name, move |cluster, _| {
         Box::pin(cluster.leave(force))
     })

@@ -20,7 +20,8 @@ pub(crate) async fn check(
     if request.head.headers.text(DOTTED_NAMES_HEADER).is_some() {
         return Ok(());
     }
-    let (keys, target) = (api.keys(), request.resource());
+    let keys = api.keys();
+    let target = request.resource();
     if matches!(operation, Operation::List | Operation::ListDeleted) {
         let pattern = ListPattern::parse(target).filter(|pattern| has_dots(pattern.prefix));
         return match pattern {

@@ -27,7 +27,8 @@ pub(crate) async fn handle_operation(
     operation: keswick_keys::Operation,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    let (keys, request) = (api.keys(), &request.common);
+    let keys = api.keys();
+    let request = &request.common;
     let record_version = |version: Option<u32>| {
         version.inspect(|number| request.add_detail("version", Detail::Text(number.to_string())))
     };

@@ -64,12 +64,14 @@ fn stream_reply<T: Clone + Send + 'static>(
     to_line: impl Fn(T, Option<u64>) -> Vec<u8> + Send + 'static,
 ) -> Reply {
     let chunks = until_drained(events, api.draining.clone(), to_line);
-    let (guard, path) = (api.guard().clone(), request.route.path);
+    let guard = api.guard().clone();
+    let path = request.route.path;
     // A route that `skip_auth` opens needs no right.
     let client = Some(request.common.identity().clone());
     let client = client.filter(|_| request.common.is_authorized());
     let chunks = chunks.take_while(move |_| {
-        let (guard, client) = (guard.clone(), client.clone());
+        let guard = guard.clone();
+        let client = client.clone();
         async move {
             match client {
                 Some(client) => guard.still_allows(&client, path).await,

@@ -87,10 +87,8 @@ pub(crate) async fn write(
     if let Some(pattern) = patterns.find(|pattern| pattern.contains(is_deceptive)) {
         return Err(ApiError::DeceptivePattern(pattern.clone()));
     }
-    let (policies, by) = (
-        policy_admin(api)?.clone(),
-        request.common.identity().clone(),
-    );
+    let policies = policy_admin(api)?.clone();
+    let by = request.common.identity().clone();
     let message = format!("policy '{name}' written");
     let allow: Vec<String> = rules.allow.0.into_iter().collect();
     let deny: Vec<String> = rules.deny.0.into_iter().collect();
@@ -125,10 +123,8 @@ pub(crate) async fn assign(
         return Err(ApiError::InvalidIdentity(parsed.identity));
     }
     let identity = Identity::from_user_input(&parsed.identity);
-    let (policies, by) = (
-        policy_admin(api)?.clone(),
-        request.common.identity().clone(),
-    );
+    let policies = policy_admin(api)?.clone();
+    let by = request.common.identity().clone();
     let message = format!("policy '{name}' assigned to identity '{identity}'");
     request
         .common
@@ -173,7 +169,8 @@ pub(crate) async fn policies_for_lookup(
     find: impl Fn(&PolicySet) -> Option<Source>,
 ) -> Result<Arc<PolicySet>, ApiError> {
     let known = api.authorizer.policies();
-    let (found, cluster) = (find(&known), api.policies.as_ref());
+    let found = find(&known);
+    let cluster = api.policies.as_ref();
     let Some(cluster) = cluster.filter(|_| found != Some(Source::Configuration)) else {
         return Ok(known);
     };

@@ -166,7 +166,8 @@ pub(crate) fn metrics(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, A
 }
 
 pub(crate) fn routes(api: &Api) -> Reply {
-    let (table, has_cluster) = (api.routes.load(), api.is_clustered());
+    let table = api.routes.load();
+    let has_cluster = api.is_clustered();
     let routes: Vec<ApiRoute> = table
         .iter()
         .filter(|(route, _)| {

@@ -97,7 +97,8 @@ pub(crate) async fn use_key(
     query: TransitQuery,
     body: Body,
 ) -> Result<Reply, ApiError> {
-    let (keys, request) = (api.keys(), &request.common);
+    let keys = api.keys();
+    let request = &request.common;
     match operation {
         Operation::Encrypt => {
             let body = parse_body(body, parse_encrypt).await?;

@@ -71,10 +71,8 @@ impl IngressActor {
 
     /// Checks the TLS files periodically, and switches to renewed ones. `read_at` is when they were last read.
     fn watch_tls_files(&self, read_at: Instant, context: &mut Context<Self>) {
-        let (current, is_forced) = (
-            self.tls.load_full(),
-            read_at.elapsed() >= TLS_RELOAD_INTERVAL,
-        );
+        let current = self.tls.load_full();
+        let is_forced = read_at.elapsed() >= TLS_RELOAD_INTERVAL;
         let generation = current.generation;
         let checked = task::spawn_blocking(move || current.reload_if_changed(is_forced));
         context.spawn(
@@ -155,7 +153,8 @@ impl Handler<Drain> for IngressActor {
     fn handle(&mut self, message: Drain, context: &mut Self::Context) {
         self.is_draining = true;
         self.watch.disarm();
-        let (stopped, metrics) = (self.handle.stop(true), Arc::clone(&self.metrics));
+        let stopped = self.handle.stop(true);
+        let metrics = Arc::clone(&self.metrics);
         let drained = async move {
             tokio::select! {
                 () = stopped => {}

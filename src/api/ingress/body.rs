@@ -111,7 +111,8 @@ async fn receive_all(
         return discard(source, IGNORED_BODY_BYTES_MAX).await;
     }
     let mut kept = BufferedChunks::Nothing;
-    let (mut total, mut values) = (0_usize, 0);
+    let mut total = 0_usize;
+    let mut values = 0;
     while let Some(chunk) = source.next_chunk().await {
         let Ok(chunk) = chunk else {
             return Body::Aborted;

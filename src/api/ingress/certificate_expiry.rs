@@ -62,7 +62,8 @@ fn notice(valid: &RangeInclusive<i64>, now: i64, told: &mut Option<i64>) -> Opti
     }
     let text_of = |seconds| Timestamp { seconds, nanos: 0 }.to_rfc3339();
     if days == NOT_YET_VALID {
-        let (start, now) = (text_of(*valid.start()), text_of(now));
+        let start = text_of(*valid.start());
+        let now = text_of(now);
         let text = format!(
             "the certificate in 'tls.cert' is not valid before {start}; clients reject this server \
              until then (local clock: {now})"

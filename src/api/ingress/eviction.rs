@@ -76,7 +76,8 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
     serve: S,
 ) -> impl Future<Output = ()> + use<F, S> {
     let limit = limits.connections;
-    let ((task, abort), state) = (AbortHandle::new_pair(), ConnectionSlot::default());
+    let (task, abort) = AbortHandle::new_pair();
+    let state = ConnectionSlot::default();
     let served = Abortable::new(serve(Rc::clone(&state)), abort);
     let registration = CONNECTIONS.with(|all| {
         let id = all.next_id.replace(all.next_id.get() + 1);
@@ -167,7 +168,8 @@ impl WorkerConnections {
         let handshakes = open
             .values()
             .filter(|connection| connection.state.get().is_none());
-        let (spares_known, now) = (handshakes.count() > limit.div_ceil(10), Instant::now());
+        let spares_known = handshakes.count() > limit.div_ceil(10);
+        let now = Instant::now();
         let idle = open.iter().filter_map(|(id, connection)| {
             let state = connection.state.get()?;
             let since = state

@@ -30,7 +30,8 @@ impl RequestHeadTimer {
         // `began` may still refer to the previous head, if `is_overdue` wasn't called after that head completed.
         let is_old = |began| has_become_request(began, connection);
         if self.began.is_none_or(is_old) {
-            (self.began, self.timer) = (Some(Instant::now()), None);
+            self.began = Some(Instant::now());
+            self.timer = None;
         }
     }
 
@@ -44,7 +45,8 @@ impl RequestHeadTimer {
             return false;
         };
         if connection.is_active() || has_become_request(began, connection) {
-            (self.began, self.timer) = (None, None);
+            self.began = None;
+            self.timer = None;
             return false;
         }
         let left = REQUEST_HEAD_TIMEOUT.saturating_sub(began.elapsed());

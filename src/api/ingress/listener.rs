@@ -190,7 +190,8 @@ impl ServiceFactory<TcpStream> for WorkerFactory {
 
     fn new_service(&self, (): ()) -> Self::Future {
         let http1 = http1::Connections::new(self.exchange.clone());
-        let (exchange, limits) = (Rc::new(self.exchange.clone()), self.limits);
+        let exchange = Rc::new(self.exchange.clone());
+        let limits = self.limits;
         Box::pin(async move {
             let http1 = http1.await?;
             Ok(Worker {
@@ -286,7 +287,8 @@ async fn handshake(
     address: Option<SocketAddr>,
     api: &Api,
 ) -> Option<TlsStream<TcpStream>> {
-    let (started, metrics) = (Instant::now(), &api.metrics);
+    let started = Instant::now();
+    let metrics = &api.metrics;
     let has_data = Cell::new(false);
     let accept = async {
         let mut first = [0; 5];

@@ -79,9 +79,10 @@ impl ReadAhead {
     }
 
     fn begin_turn(&mut self, expected: Expected) {
-        (self.is_in_turn, self.has_backlog) = (true, false);
-        (self.is_busy, self.may_end_head) =
-            (expected == Expected::Nothing, expected == Expected::Lines);
+        self.is_in_turn = true;
+        self.has_backlog = false;
+        self.is_busy = expected == Expected::Nothing;
+        self.may_end_head = expected == Expected::Lines;
         (self.bytes_left, self.is_data) = match expected {
             // Use up the rest, so that a stray line break doesn't hide that the client has disconnected.
             Expected::Nothing => (self.bytes_left, false),
@@ -92,7 +93,8 @@ impl ReadAhead {
 
     /// Returns the length of `input` up to the line feed that would end one head too many.
     fn take_lines(&mut self, input: &[u8]) -> usize {
-        let (mut start, mut end) = (0, input.len());
+        let mut start = 0;
+        let mut end = input.len();
         for at in memchr::memchr_iter(b'\n', input) {
             // A blank line may have a carriage return.
             let is_blank = self.line_bytes + (at - start) <= 1;
@@ -100,7 +102,9 @@ impl ReadAhead {
                 end = at;
                 break;
             }
-            (self.follows_text, self.line_bytes, start) = (!is_blank, 0, at + 1);
+            self.follows_text = !is_blank;
+            self.line_bytes = 0;
+            start = at + 1;
         }
         self.line_bytes += end - start;
         end

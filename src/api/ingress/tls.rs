@@ -420,7 +420,8 @@ fn client_verifier(
     let mut issuers = None;
     if clients.verified {
         let fallback = FallbackVerifier::new(&roots, provider);
-        let (roots, provider) = (Arc::new(roots), Arc::clone(provider));
+        let roots = Arc::new(roots);
+        let provider = Arc::clone(provider);
         let webpki = WebPkiClientVerifier::builder_with_provider(roots, provider).build()?;
         issuers = Some(TrustedIssuers { webpki, fallback });
     }

@@ -35,8 +35,10 @@ pub(super) async fn respond(
 ) -> Result<Reply, ApiError> {
     let items = take_items(&mut body)?;
     let partial_status = partial_failure_status(&body)?;
-    let (mut results, mut failures) = (Vec::with_capacity(items.len()), 0);
-    let (mut bytes, mut yielded_at) = (0, 0);
+    let mut results = Vec::with_capacity(items.len());
+    let mut failures = 0;
+    let mut bytes = 0;
+    let mut yielded_at = 0;
     for item in items {
         let result = match run(item.request).await {
             Err(error) if concerns_only_the_item(&error) => {

@@ -69,7 +69,8 @@ pub(super) async fn decrypt(
         .await;
     }
     let output = api.keys().use_key(permission, decrypt_input(body)?).await?;
-    let (id, plaintext) = (request.common.info.trace.request, output.plaintext);
+    let id = request.common.info.trace.request;
+    let plaintext = output.plaintext;
     let bytes = plaintext.expose().len();
     let write = move || secret_reply(plaintext_response(&id, plaintext.expose()));
     Ok(offload_if_large(bytes, write).await?)

@@ -302,10 +302,8 @@ fn key_data(known: &KeyDescription) -> Value {
     let times = versions
         .iter()
         .map(|(version, time)| (version.to_string(), Value::from(*time)));
-    let (kind, signing_type) = (
-        key_type_name(&known.algorithm),
-        SigningKeyType::parse(&known.algorithm),
-    );
+    let kind = key_type_name(&known.algorithm);
+    let signing_type = SigningKeyType::parse(&known.algorithm);
     let keys = signing_type.map_or_else(
         || times.collect(),
         |key_type| describe_versions(known, key_type),

@@ -91,10 +91,8 @@ pub(crate) async fn respond(
     let lacks_certificate = !client.has_certificate() && requires_certificate(api);
     let token = login::api_key_token(head.headers).filter(|_| !lacks_certificate);
     if let Some(token) = token.filter(|token| !(logs_in && token.is_empty())) {
-        let (ip, identity) = (
-            peer.ip,
-            client.last_token.identify(token, &api.routes.load().logins),
-        );
+        let ip = peer.ip;
+        let identity = client.last_token.identify(token, &api.routes.load().logins);
         peer = Cow::Owned(Peer { ip, identity });
     }
     let Some((index, found)) = found.and_then(|found| Some((index_of(found.operation)?, found)))

@@ -69,7 +69,8 @@ pub(super) async fn sign_or_verify(
             let run = async |item| {
                 // Quick signatures are made on this thread. Let its other connections continue between them.
                 tokio::task::yield_now().await;
-                let (item, options) = (validate_request(item)?, options.clone());
+                let item = validate_request(item)?;
+                let options = options.clone();
                 match signs {
                     true => sign(api, request, item, options, is_jws)
                         .await

@@ -58,9 +58,8 @@ pub(super) async fn respond(
         .await
     {
         Body::Complete(bytes) => {
-            let (length, parse) = (bytes.len(), move || {
-                (Body::Complete(bytes.clone()), parse_verified_fields(&bytes))
-            });
+            let length = bytes.len();
+            let parse = move || (Body::Complete(bytes.clone()), parse_verified_fields(&bytes));
             offload_if_large(length, parse)
                 .await
                 .unwrap_or((Body::Overloaded, VerifiedFields::default()))

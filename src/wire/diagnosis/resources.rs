@@ -80,7 +80,8 @@ impl FolderFacts {
     /// Returns a warning, or `None` if there is enough space.
     pub fn warning(&self) -> Option<String> {
         let Self { kind, path, .. } = self;
-        let (free, low) = (self.free_bytes >> 20, self.low_bytes >> 20);
+        let free = self.free_bytes >> 20;
+        let low = self.low_bytes >> 20;
         (self.free_bytes < self.low_bytes).then(|| {
             format!("the {kind} folder '{path}' has {free} MiB free, and should have {low} MiB")
         })

@@ -54,8 +54,10 @@ impl RotatedFileArchiver {
         if self.is_busy.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (path, compress) = (self.path.clone(), self.compress);
-        let (keep_files, keep_bytes) = (self.keep_files, self.keep_bytes);
+        let path = self.path.clone();
+        let compress = self.compress;
+        let keep_files = self.keep_files;
+        let keep_bytes = self.keep_bytes;
         let is_busy = Arc::clone(&self.is_busy);
         let started = background::spawn("audit-archive", move || {
             let tidied = compress_and_prune(&path, compress, keep_files, keep_bytes);
@@ -191,7 +193,8 @@ fn rotated_file_is_compressed(name: &OsString, prefix: &OsString) -> Option<bool
 
 /// Replaces a file with its compressed version.
 fn compress_file(path: &Path) -> io::Result<()> {
-    let (temporary, target) = (with_suffix(path, ".zst.new"), with_suffix(path, ".zst"));
+    let temporary = with_suffix(path, ".zst.new");
+    let target = with_suffix(path, ".zst");
     let mut source = File::open(path)?;
     let copied = atomic_file::replace(&target, &temporary, 0o640, |out| {
         compress(&mut source, out)?;

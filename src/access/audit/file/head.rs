@@ -37,7 +37,8 @@ impl Head {
         let fields: serde_json::Map<String, serde_json::Value> =
             serde_json::from_slice(line).ok()?;
         let text = |name: &str| fields.get(name)?.as_str().map(str::as_bytes);
-        let (mut chain, mut hash) = ([0; 16], [0; 32]);
+        let mut chain = [0; 16];
+        let mut hash = [0; 32];
         from_hex(text("chain")?, &mut chain)?;
         from_hex(text("hash")?, &mut hash)?;
         let seq = fields.get("seq")?.as_u64()?;

@@ -54,7 +54,8 @@ impl LogLocation {
 
     /// Returns a warning if the log is not at its configured path.
     pub fn conflict(&self) -> Option<String> {
-        let (path, configured) = (self.path.display(), self.configured.display());
+        let path = self.path.display();
+        let configured = self.configured.display();
         (self.path != self.configured).then(|| {
             format!("writes its audit log to {path}, because another server has used {configured}")
         })

@@ -76,7 +76,9 @@ impl Chain {
 
     /// Appends the header, which is the first line of a file.
     pub(in crate::audit) fn header(&mut self, out: &mut Vec<u8>, reason: &str) {
-        let (id, key, node) = (self.id, self.public_key(), self.node.clone());
+        let id = self.id;
+        let key = self.public_key();
+        let node = self.node.clone();
         self.append_signed(out, LineType::Header, |out| {
             line::number_field(out, "format", 1);
             line::hex_field(out, "chain", &id);

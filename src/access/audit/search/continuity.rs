@@ -116,7 +116,8 @@ impl Continuity {
             }
             _ => {}
         }
-        (self.next_seq, self.is_closed) = (seq.saturating_add(1), kind == b"close");
+        self.next_seq = seq.saturating_add(1);
+        self.is_closed = kind == b"close";
         if self.previous != time {
             self.covered.include(time);
             if kind != b"header" || self.previous.is_empty() {

@@ -186,7 +186,8 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
 
     fn read_lines(&mut self, file: &Path, mut source: Source) -> io::Result<ControlFlow<()>> {
         while let Some(line) = source.next()? {
-            let (number, start) = (line.at.line, LineStart::parse(line.text));
+            let number = line.at.line;
+            let start = LineStart::parse(line.text);
             let is_readable = match &start {
                 Some(start)
                     if number == 1
