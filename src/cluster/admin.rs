@@ -293,7 +293,8 @@ impl ClusterAdmin {
             (root.epoch, RootKeyId(root.key_id), is_rotating)
         });
         let is_restoring = state.restore_in_progress().is_some();
-        let (root_problem, problem) = (self.kept.problem(), self.problem());
+        let root_problem = self.kept.problem();
+        let problem = self.problem();
         let problem = problem.or_else(|| self.kept.join_secret_problem());
         let old_records = match state.current_root() {
             Some(root) => {
@@ -435,7 +436,8 @@ impl ClusterAdmin {
         let Ok(permit) = Arc::clone(&self.rotation).try_acquire_owned() else {
             return Err(RotationError::Busy);
         };
-        let (raft, seals) = (self.raft.clone(), Arc::clone(&self.seals));
+        let raft = self.raft.clone();
+        let seals = Arc::clone(&self.seals);
         let rotation = task::spawn_unsupervised_on(
             &self.runtime,
             with_current_request(async move {

@@ -52,7 +52,8 @@ impl ClusterAdmin {
 
     /// Returns the facts about this node's secrets, or `None` if the cluster has no root key yet.
     fn secret_facts(&self, state: &State) -> Option<SecretFacts> {
-        let (root, raft) = (state.current_root()?, self.raft());
+        let root = state.current_root()?;
+        let raft = self.raft();
         let active = RootKeyId(root.key_id);
         let former = raft
             .root_keys()

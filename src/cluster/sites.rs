@@ -57,7 +57,8 @@ impl ClusterAdmin {
     /// start.
     pub(crate) fn complete_as_of(&self) -> Option<Timestamp> {
         let local = self.raft().local();
-        let (age, settings) = (local.contact_age()?, local.settings());
+        let age = local.contact_age()?;
+        let settings = local.settings();
         // Round the age up, so that the time is never too late.
         let seconds = i64::try_from(age.as_secs()).ok()? + 1;
         (!settings.site.is_empty() && age > settings.election_timeout_max())

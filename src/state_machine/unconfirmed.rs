@@ -76,7 +76,9 @@ impl UnconfirmedState {
 
     /// Returns what the change of the record `id` has removed or restricted, if anything.
     fn withdrawal(&self, id: &RecordId) -> Option<RecordId> {
-        let (before, after, name) = (&self.applied, &self.later, id.name.as_str());
+        let before = &self.applied;
+        let after = &self.later;
+        let name = id.name.as_str();
         let is_kept = match id.kind {
             RecordKind::Policy => {
                 let policies = before.policy(name).zip(after.policy(name));
@@ -106,7 +108,8 @@ impl UnconfirmedState {
 
     /// Returns whether the key `name` of the applied state, or one of its versions, is disabled or removed in the later state.
     fn is_restricted(&self, name: &str) -> bool {
-        let (before, after) = (&self.applied, &self.later);
+        let before = &self.applied;
+        let after = &self.later;
         let Some(key) = before.key(name) else {
             return false;
         };

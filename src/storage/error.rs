@@ -158,7 +158,8 @@ impl OpenError {
 
     /// Converts an error from reading the database at `path` into the matching `OpenError`.
     pub(crate) fn from_read_error(path: &Path, error: &DbError) -> Self {
-        let (path, reason) = (path.display().to_string(), error.to_string());
+        let path = path.display().to_string();
+        let reason = error.to_string();
         match error {
             DbError::Io { .. } => Self::Io { path, reason },
             DbError::Newer(_) => Self::Newer { path, reason },

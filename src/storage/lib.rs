@@ -359,7 +359,8 @@ impl StorageHandle {
     /// Returns the storage metrics. File sizes are from the last [`Self::measure_free_space`], so this never waits for the
     /// disk.
     pub fn metrics(&self) -> StorageStats {
-        let (seen, counted) = (self.disk.space().last_measurement(), self.disk.figures());
+        let seen = self.disk.space().last_measurement();
+        let counted = self.disk.figures();
         StorageStats {
             fsyncs: counted.sync_times().view(),
             snapshots: counted.snapshot_times().view(),

@@ -90,7 +90,8 @@ impl DiskMetrics {
     /// Counts an fsync. Called by one thread only.
     pub(crate) fn record_sync(&self, took: Duration) {
         self.sync_times.observe_time(took);
-        let (earlier, is_slow) = (self.recent_slow_syncs() << 1, took > SLOW_FSYNC);
+        let earlier = self.recent_slow_syncs() << 1;
+        let is_slow = took > SLOW_FSYNC;
         self.slow_syncs
             .store(earlier | u64::from(is_slow), Ordering::Relaxed);
         if is_slow {

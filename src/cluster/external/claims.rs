@@ -159,7 +159,8 @@ impl<R: Replica> Claims<R> {
     /// Releases a key name lock. Returns `false` if another node has taken it over.
     pub(crate) async fn release(&self, claim: &HeldClaim) -> Result<bool, StoreError> {
         let id = request_id().map_err(propose_error)?;
-        let (name, holder) = (claim.name.clone(), claim.holder);
+        let name = claim.name.clone();
+        let holder = claim.holder;
         match self
             .replica
             .propose(id, Op::ReleaseClaim { name, holder })

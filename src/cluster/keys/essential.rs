@@ -120,7 +120,8 @@ impl<R: Replica> RaftKeyStore<R> {
         name: &str,
         change: EssentialChange,
     ) -> Result<(), StoreError> {
-        let (name, request_id) = (name.to_owned(), request_id().map_err(propose_error)?);
+        let name = name.to_owned();
+        let request_id = request_id().map_err(propose_error)?;
         match self
             .raft
             .propose(request_id, Op::ChangeEssentialKey { name, change })

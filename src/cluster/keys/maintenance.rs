@@ -384,10 +384,8 @@ impl<R: Replica> RaftKeyStore<R> {
 /// wrong clock may make a key look unused.
 fn corrected_hour(hour: u32, time: MembersTime) -> u32 {
     let hour_at = |seconds: i64| u32::try_from(seconds / 3600).unwrap_or_default();
-    let (now, earliest) = (
-        hour_at(time.seconds),
-        hour_at(time.seconds - USE_REPORT_SECONDS_MAX),
-    );
+    let now = hour_at(time.seconds);
+    let earliest = hour_at(time.seconds - USE_REPORT_SECONDS_MAX);
     match hour < earliest || hour > now && time.has_majority {
         true => now,
         false => hour,

@@ -64,10 +64,8 @@ impl<R: Replica> RaftKeyStore<R> {
         self.raft.read_barrier().await.map_err(unavailable)?;
         let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_removed(name)));
         let fits = self.load(fits, |_| true).await?;
-        let (hours, level) = (
-            self.configured_retention(),
-            self.raft.with_state(State::level),
-        );
+        let hours = self.configured_retention();
+        let level = self.raft.with_state(State::level);
         if hours == 0 {
             return Err(not_restorable(
                 "`cluster.keep_deleted` is 0s, so removed keys are not kept",
@@ -86,7 +84,8 @@ impl<R: Replica> RaftKeyStore<R> {
                  `cluster.keep_deleted`"
             ))
         };
-        let (name, deleted_at) = (name.to_owned(), Timestamp::now());
+        let name = name.to_owned();
+        let deleted_at = Timestamp::now();
         // The state machine rejects both operations while the keys are not in the cluster.
         let op = match (level >= REMOVED_KEY_RULES_LEVEL, fits) {
             (true, _) => Op::RemoveKeyRestorably {
@@ -340,7 +339,8 @@ fn move_op(
     let reseal = |id| Ok::<_, SealError>((id, reseal_for_name(state, seals, name, id, to)?));
     let mut all = parts.map(reseal).collect::<Result<Vec<_>, _>>()?;
     let (_, sealed) = reseal(key)?;
-    let (name, to) = (name.to_owned(), to.to_owned());
+    let name = name.to_owned();
+    let to = to.to_owned();
     if all.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
         return Ok(Op::RestoreKeyAs {
             name,

@@ -217,7 +217,8 @@ impl<R: Replica> RaftKeyStore<R> {
             free => free,
         };
         let request_id = request_id().map_err(propose_error)?;
-        let (mut new_value, mut generated_for) = (value.clone(), None);
+        let mut new_value = value.clone();
+        let mut generated_for = None;
         for attempt in 0..ROTATION_ATTEMPTS_MAX {
             if attempt >= SEAL_ATTEMPTS_MAX && Instant::now() > deadline {
                 break;
@@ -418,7 +419,8 @@ impl<R: Replica> RaftKeyStore<R> {
             let record = added.or(current).ok_or(StoreError::NotFound)?;
             let first = (number == FIRST_VERSION)
                 .then(|| erased_first_version(&self.seals, state, name, record));
-            let (name, first) = (name.to_owned(), first.transpose().map_err(failed)?);
+            let name = name.to_owned();
+            let first = first.transpose().map_err(failed)?;
             Ok(match added {
                 Some(_) => Op::PurgeAddedVersion {
                     name,

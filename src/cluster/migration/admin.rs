@@ -200,7 +200,8 @@ impl ClusterAdmin {
             .await
             .map_err(ProposeError::from)?;
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
-        let (id, cut_over) = (migration.id, false);
+        let id = migration.id;
+        let cut_over = false;
         match raft
             .writes()
             .propose(Op::EndMigration { id, cut_over })

@@ -176,7 +176,8 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
 }
 
 async fn end(replica: &impl Replica, migration: Migration) -> Result<(), CutOverError> {
-    let (id, cut_over) = (migration.id, true);
+    let id = migration.id;
+    let cut_over = true;
     let op = match replica.with_state(State::can_keep_keys_after_migration) {
         true => Op::CutOver {
             id,

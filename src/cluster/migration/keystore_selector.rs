@@ -69,10 +69,8 @@ impl<R: Replica> KeyStoreSelector<R> {
             KeyLocation::InCluster => return Err(cluster_unavailable(KeyLocationMismatch::Moved)),
             KeyLocation::Migrating(migration) => migration,
         };
-        let (external, records) = (
-            MigrationSide::External(&*self.external),
-            MigrationSide::Records(&self.records),
-        );
+        let external = MigrationSide::External(&*self.external);
+        let records = MigrationSide::Records(&self.records);
         let (from, to) = match migration.into_cluster {
             true => (external, records),
             false => (records, external),

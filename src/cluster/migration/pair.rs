@@ -243,10 +243,8 @@ impl<R: Replica> MigrationPair<'_, R> {
         name: KeyName<'_>,
         may_remove: bool,
     ) -> Result<ReconcileOutcome, StoreError> {
-        let (old, new) = (
-            self.from.get(claim, name).await,
-            self.to.get(claim, name).await,
-        );
+        let old = self.from.get(claim, name).await;
+        let new = self.to.get(claim, name).await;
         match ReconcileStep::of(KeyComparison::of(old, new)?, |_| {
             may_remove && self.target_has_only_copies
         })? {

@@ -68,7 +68,9 @@ fn sealed_message(missing: &[UnsealProgress], waits_for: Option<&str>) -> String
         return format!("server is starting{}", reason.unwrap_or_default());
     }
     let missing = missing.iter().map(|key| {
-        let (id, shares, required) = (key.root_key, key.shares, key.required);
+        let id = key.root_key;
+        let shares = key.shares;
+        let required = key.required;
         format!("root key {id} has {shares} of {required} key shares")
     });
     let missing = missing.collect::<Vec<_>>().join(", ");
@@ -191,7 +193,8 @@ impl KeyShareCollector {
     ///
     /// [`UnusableShare`] if the share doesn't belong to a configured set of shares.
     pub fn add_share(&self, share: KeyShare) -> Result<UnsealProgress, UnusableShare> {
-        let (root_key, number) = (share.root_key(), share.number());
+        let root_key = share.root_key();
+        let number = share.number();
         let mut keys = self.keys();
         let Some(split) = keys.iter_mut().find(|key| key.id == root_key) else {
             drop(keys);

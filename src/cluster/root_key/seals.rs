@@ -209,7 +209,8 @@ impl RecordSealer {
 
     fn derive(&self, cluster_id: ClusterId, root: &RootKeyInfo) -> Result<Arc<Sealer>, SealError> {
         let key_id = RootKeyId(root.key_id);
-        let (name, epoch) = (key_id.to_string(), root.epoch);
+        let name = key_id.to_string();
+        let epoch = root.epoch;
         let keyring = self.keyring.load();
         let Some(key) = keyring.get(key_id) else {
             return Err(SealError::UnknownRootKey {

@@ -110,7 +110,8 @@ impl BackupCoverage {
 
     /// Counts again whenever the state of `raft` or a file has changed. Never returns.
     pub async fn run(self, raft: RaftHandle) {
-        let (mut counted_index, mut pause) = (None, PAUSE_MIN);
+        let mut counted_index = None;
+        let mut pause = PAUSE_MIN;
         loop {
             let has_new_file = tokio::time::timeout(pause, self.file_changed.notified())
                 .await
@@ -119,20 +120,21 @@ impl BackupCoverage {
             if !has_new_file && counted_index == index {
                 continue;
             }
-            let (coverage, state, began) = (self.clone(), raft.local().state(), Instant::now());
+            let coverage = self.clone();
+            let state = raft.local().state();
+            let began = Instant::now();
             if let Ok(count) = task::spawn_blocking(move || coverage.count_in(&state)).await {
                 self.count.publish(count);
             }
-            (counted_index, pause) = (
-                index,
-                (began.elapsed() * PAUSE_PER_WORK).clamp(PAUSE_MIN, PAUSE_MAX),
-            );
+            counted_index = index;
+            pause = (began.elapsed() * PAUSE_PER_WORK).clamp(PAUSE_MIN, PAUSE_MAX);
         }
     }
 
     /// Counts the keys of `state` whose newest version is in one of the files. Reads every key.
     fn count_in(&self, state: &State) -> CoveredKeys {
-        let (scheduled, downloaded) = (self.scheduled.load_full(), self.downloaded.load_full());
+        let scheduled = self.scheduled.load_full();
+        let downloaded = self.downloaded.load_full();
         let mut count = CoveredKeys::default();
         if scheduled.0.is_empty() && downloaded.0.is_empty() {
             return count;

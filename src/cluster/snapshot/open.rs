@@ -163,7 +163,8 @@ impl OpenedSnapshot {
             roots: self.state.roots().to_vec(),
         });
         let policies = self.state.policies().map(move |(name, policy)| {
-            let (name, policy) = (name.to_owned(), policy.clone());
+            let name = name.to_owned();
+            let policy = policy.clone();
             Op::LoadPolicy {
                 restore_id,
                 name,
@@ -171,7 +172,8 @@ impl OpenedSnapshot {
             }
         });
         let identities = self.state.identities().map(move |(identity, assignment)| {
-            let (identity, assignment) = (identity.to_owned(), assignment.clone());
+            let identity = identity.to_owned();
+            let assignment = assignment.clone();
             Op::LoadIdentity {
                 restore_id,
                 identity,

@@ -337,7 +337,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             SnapshotDestination::Directory(_) => Duration::ZERO,
             SnapshotDestination::Bucket(_) => (schedule.interval / 10).min(BUCKET_LISTING_AGE_MAX),
         };
-        let (snapshots, now) = (snapshots.clone(), self.node.now());
+        let snapshots = snapshots.clone();
+        let now = self.node.now();
         let is_recent = |(at, _): &(i64, _)| now.abs_diff(*at) < age_max.as_secs();
         if !self.listing.as_ref().is_some_and(is_recent) {
             let files = self.run_file_operation(move || snapshots.list()).await;
@@ -353,7 +354,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         snapshots: &ClusterSnapshots,
     ) -> Vec<(NodeId, SnapshotStatus)> {
         let files = self.list(schedule, snapshots).await;
-        let (now, correction) = (self.node.now(), self.clock_correction);
+        let now = self.node.now();
+        let correction = self.clock_correction;
         let is_readable_again =
             std::mem::replace(&mut self.is_unreadable, files.is_none()) && files.is_some();
         let mut files = files.unwrap_or_default();
@@ -374,7 +376,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 .iter_mut()
                 .find(|file| Some(&**file) == newest.as_ref())
         {
-            (file.state, latest) = (SnapshotState::NotReadBack, None);
+            file.state = SnapshotState::NotReadBack;
+            latest = None;
         }
         let newest_usable = newest
             .filter(|_| !self.is_covered_file_outdated && !self.is_covered_file_unusable)
@@ -465,7 +468,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         }
         let latest = match newest {
             Some((snapshots, file)) => {
-                let (snapshots, name) = (snapshots.clone(), file.name.clone());
+                let snapshots = snapshots.clone();
+                let name = file.name.clone();
                 let seals = Arc::clone(&self.seals);
                 self.run_file_operation(move || Ok(snapshots.inspect_latest(&name, &seals)))
                     .await
@@ -514,7 +518,8 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
     }
 
     fn announce(&mut self, is_candidate: bool, is_writing: bool) {
-        (self.status.is_candidate, self.status.is_writing) = (is_candidate, is_writing);
+        self.status.is_candidate = is_candidate;
+        self.status.is_writing = is_writing;
         self.node.announce(Some(self.status));
     }
 

@@ -170,7 +170,8 @@ impl State {
         &'a self,
         name: &str,
     ) -> impl Iterator<Item = (RequestId, &'a RemovedKeyRecord)> + use<'a> {
-        let (first, last) = (removed_id(name, 0), removed_id(name, RequestId::MAX));
+        let first = removed_id(name, 0);
+        let last = removed_id(name, RequestId::MAX);
         let range = (Bound::Included(first), Bound::Included(last));
         let found = self.deleted.range::<String, _>(range);
         found.filter_map(|(id, deleted)| Some((parse_removed_id(id)?.1, deleted)))

@@ -78,7 +78,8 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     if own.restore_in_progress().is_some() {
         return true;
     }
-    let (mut kept, mut gone) = (0_u64, 0_u64);
+    let mut kept = 0_u64;
+    let mut gone = 0_u64;
     for (name, record) in own.keys_from("") {
         let is_kept = later.key(name).map(|later| later.request_id) == Some(record.request_id);
         match is_kept {

@@ -73,7 +73,8 @@ impl LeaderHistory {
             let is_older = entry.leader_id < oldest.leader_id && entry.index < oldest.index;
             return (!is_older).then_some(false);
         };
-        let (first, next) = (self.0.get(place)?, self.0.get(place + 1));
+        let first = self.0.get(place)?;
+        let next = self.0.get(place + 1);
         let end = next.map_or(last.index, |next| next.index.saturating_sub(1));
         // A leader whose disk was replaced by an older copy may have led in the same term twice.
         let begins_elsewhere = match others.position_of(entry.leader_id) {

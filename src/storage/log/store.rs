@@ -135,7 +135,8 @@ impl LogStore {
         step: Step,
         update_mirror: impl FnOnce(&LogMirror) + Send + 'static,
     ) -> impl FnOnce(Result<(), DbError>) -> Result<(), DbError> + Send + 'static {
-        let (disk, witness) = (self.disk.clone(), Arc::clone(&self.witness));
+        let disk = self.disk.clone();
+        let witness = Arc::clone(&self.witness);
         move |outcome| {
             outcome?;
             disk.reached(step);
@@ -185,7 +186,8 @@ impl LogStore {
         let update_mirror = move |mirror: &LogMirror| mirror.append(&mirrored);
         let promised = self.durable_write_callback(heads, Step::EntriesSynced, update_mirror);
         let appending = self.traced.start_append_spans(&entries);
-        let (write_delay, started) = (self.write_delay.clone(), Instant::now());
+        let write_delay = self.write_delay.clone();
+        let started = Instant::now();
         let disk = self.disk.clone();
         self.disk
             .write_then(
@@ -255,7 +257,8 @@ impl LogStore {
         };
         let heads = LogPositions { last, ..self.heads };
         self.recent.truncate_from(start.index);
-        let (disk, witness) = (self.disk.clone(), Arc::clone(&self.witness));
+        let disk = self.disk.clone();
+        let witness = Arc::clone(&self.witness);
         self.disk
             .write_durably(move |tables| {
                 witness.rewind(&heads.witness_record())?;
@@ -287,7 +290,8 @@ impl LogStore {
         self.disk.reached(Step::PurgeMarked);
         // Delete the purged entries in the background, after those of earlier purges: Raft sends no heartbeats while it
         // waits for this function.
-        let (disk, before) = (self.disk.clone(), self.removal.take());
+        let disk = self.disk.clone();
+        let before = self.removal.take();
         let removal = async move {
             if let Some(before) = before {
                 // Ignore the error: the task is only aborted when the runtime shuts down.
@@ -321,7 +325,8 @@ impl LogStore {
         }
         let leaders = encode("the leaders of the log", &self.history.leaders_up_to(end))?;
         let encoded = encode("the purged position", &end)?;
-        let (disk, witness) = (self.disk.clone(), Arc::clone(&self.witness));
+        let disk = self.disk.clone();
+        let witness = Arc::clone(&self.witness);
         self.disk
             .write(move |tables| {
                 disk.mirror().purge_up_to(end.index);

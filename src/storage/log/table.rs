@@ -87,7 +87,8 @@ pub(crate) fn load(
     for stored in entries_after(tables, purged)? {
         let (key, value) = stored?;
         let entry = parse_entry(&key, &value)?;
-        let (entry, mark) = (entry.log_id, fingerprint_of(&entry));
+        let mark = fingerprint_of(&entry);
+        let entry = entry.log_id;
         if !follows(last, entry) || (last.is_none() && entry.index > 0) {
             return Err(DbError::Damaged(describe_gap(last, entry)));
         }

@@ -59,8 +59,10 @@ impl SnapshotBuilder {
     }
 
     async fn build(&self) -> Result<Snapshot, DbError> {
-        let (images, applied) = (Arc::clone(&self.images), Arc::clone(&self.applied));
-        let (jobs, started) = (self.disk.blocking(), Instant::now());
+        let images = Arc::clone(&self.images);
+        let applied = Arc::clone(&self.applied);
+        let jobs = self.disk.blocking();
+        let started = Instant::now();
         let built = jobs.run_as(JobKind::LowPriority, ACTION, move || images.build(&applied));
         let built = built.await?;
         let times = self.disk.figures().snapshot_times();

@@ -119,7 +119,8 @@ impl IntactData {
 
     /// Describes what is or may be missing, or returns `None` if the data has everything that the node acknowledged.
     pub(crate) fn missing(&self) -> Option<String> {
-        let (last, required) = (self.last(), self.required.last);
+        let last = self.last();
+        let required = self.required.last;
         let first = next_index(last);
         let gap = required.filter(|_| last < required).map(|required| {
             let end = required.index.max(first);
@@ -149,7 +150,8 @@ impl IntactData {
         db.close().map_err(failed)?;
         let replaced = replace_database(dir.path(), new.path())?;
         if self.last() < witness.record().last {
-            let (vote, last) = (self.vote, self.last());
+            let vote = self.vote;
+            let last = self.last();
             let lowered = witness.accept_loss(WitnessRecord { vote, last });
             lowered.map_err(failed)?;
         }

@@ -117,7 +117,8 @@ impl StorageHandle {
     pub async fn begin_renewal(&self) -> Result<Renewal, RenewalError> {
         // The change that triggered the renewal may not be stored yet.
         self.writer.store().await?;
-        let (writer, later_changes) = (self.writer.clone(), self.disk.change_recorder().clone());
+        let writer = self.writer.clone();
+        let later_changes = self.disk.change_recorder().clone();
         let begun = self
             .disk
             .read_on_state_thread("copy the state", move |tables| {
@@ -133,8 +134,10 @@ impl StorageHandle {
         let [root] = applied.state.roots() else {
             return Err(RenewalError::Busy);
         };
-        let (storage, root) = (self.clone(), root.clone());
-        let (jobs, kind) = (self.blocking(), JobKind::LongDatabaseAccess);
+        let storage = self.clone();
+        let root = root.clone();
+        let jobs = self.blocking();
+        let kind = JobKind::LongDatabaseAccess;
         let copied = jobs.run_as(kind, "copy the state", move || {
             let copied = StateCopy::create(&storage, generation, &applied);
             Ok(copied.map(|copy| Renewal {
@@ -189,7 +192,8 @@ impl Renewal {
     ///
     /// [`RenewalError`] if the new database can't be completed or swapped in.
     pub async fn finish(self) -> Result<Option<Self>, RenewalError> {
-        let (action, storage) = ("renew the database", self.storage.clone());
+        let action = "renew the database";
+        let storage = self.storage.clone();
         let jobs = storage.blocking().clone();
         let copied = jobs.run(action, move || Ok(self.copy_recorded_changes()));
         let (renewal, is_ready) = copied.await??;
@@ -241,7 +245,9 @@ impl Renewal {
             Ok(None) => return Ok((db, Ok(Some(self)))),
             Err(error) => return Ok((db, Err(error))),
         };
-        let (storage, copy, mark) = (self.storage, self.copy, rest.mark.clone());
+        let storage = self.storage;
+        let copy = self.copy;
+        let mark = rest.mark.clone();
         let generation = copy.generation;
         let expected = (
             rest.applied.last_applied,
@@ -288,7 +294,8 @@ impl Renewal {
         if next_index(purged) + 1 < next_index(self.begun_at) {
             return Ok(None);
         }
-        let (mut log, mut log_bytes) = (Vec::new(), 0);
+        let mut log = Vec::new();
+        let mut log_bytes = 0;
         // Skip purged entries, which may not have been deleted yet.
         for stored in entries_after(tables, purged)? {
             let (key, value) = stored?;
@@ -339,7 +346,8 @@ impl StateCopy {
             tally: StateChecksum::default(),
             cached: 0,
         };
-        let (mut records, mut bytes) = (Changes::new(), 0);
+        let mut records = Changes::new();
+        let mut bytes = 0;
         for (id, value) in applied.state.records() {
             bytes += value.len();
             records.insert(id.to_bytes(), Some(value));
@@ -394,7 +402,8 @@ impl StateCopy {
 
     /// Checks that all records can be read.
     fn verify_records(mut self) -> Result<Self, DbError> {
-        let (mut found, mut last) = (StateChecksum::default(), Vec::new());
+        let mut found = StateChecksum::default();
+        let mut last = Vec::new();
         loop {
             self = self.reopen()?;
             let table = self.db.tables().state(self.generation)?;
@@ -426,7 +435,8 @@ impl StateCopy {
     /// Writes the remaining data, closes the database and returns its directory.
     fn complete(self, rest: RemainingData) -> Result<PathBuf, DbError> {
         let copy = self.write(rest.changes)?;
-        let (generation, tally) = (copy.generation, copy.tally);
+        let generation = copy.generation;
+        let tally = copy.tally;
         let last = rest.log.last().map(|(index, _)| index.clone());
         copy.db.tables().log.put_all(&rest.log)?;
         copy.db.tables().meta.put_all(&rest.meta)?;

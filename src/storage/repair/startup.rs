@@ -117,7 +117,8 @@ fn verify(
 ) -> Result<Verified, OpenError> {
     db::read_copy(engine, dir, |tables| {
         let read = catch_panic(READ_ACTION, || {
-            let (stored, history) = (state::table::read(tables)?, LogHistory::default());
+            let stored = state::table::read(tables)?;
+            let history = LogHistory::default();
             let heads = log::table::load(tables, stored.last_applied(), witness, &history)?;
             log::table::check_purged_part(tables, heads)?;
             let entries = || log::table::entries_after(tables, heads.purged);

@@ -245,7 +245,8 @@ pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
         return Err(to_dir_error("exchange", &database)(reason));
     }
     let copy = dir.path().join(COPY_DIR);
-    let (one, other) = (copy.join("1"), copy.join("2"));
+    let one = copy.join("1");
+    let other = copy.join("2");
     create_directory(&one)?;
     create_directory(&other)?;
     exchange(&one, &other)?;
@@ -261,7 +262,8 @@ fn move_small_file(from: &Path, to: &Path) -> Result<(), DirError> {
 /// Recursively gives `path` the same owner as `model`. This lets the node's user read files created by root.
 fn chown_like(model: &Path, path: &Path) -> Result<(), DirError> {
     let look = |path: &Path| std::fs::symlink_metadata(path).map_err(to_dir_error("read", path));
-    let (owner, own) = (look(model)?, look(path)?);
+    let owner = look(model)?;
+    let own = look(path)?;
     let is_same = (owner.uid(), owner.gid()) == (own.uid(), own.gid());
     if !is_same && rustix::process::geteuid().is_root() {
         let given = lchown(path, Some(owner.uid()), Some(owner.gid()));
@@ -305,7 +307,8 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), DirError> {
     create_directory(to)?;
     for entry in std::fs::read_dir(from).map_err(to_dir_error("list", from))? {
         let entry = entry.map_err(to_dir_error("list", from))?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         match entry
             .file_type()
             .map_err(to_dir_error("read", &source))?

@@ -20,7 +20,8 @@ impl PackedRecords {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut start = 0;
         self.ends.chunks_exact(2).map(move |ends| {
-            let (id, value) = (start..ends[0], ends[0]..ends[1]);
+            let id = start..ends[0];
+            let value = ends[0]..ends[1];
             start = ends[1];
             (&self.bytes[id], &self.bytes[value])
         })

@@ -65,7 +65,8 @@ impl AppliedWatch {
 
     /// Waits until the log entry at `index` is applied and visible to readers.
     pub(crate) async fn wait(&self, index: u64) -> Result<(), DbError> {
-        let (mut next, mut failed) = (self.next.clone(), self.failed.clone());
+        let mut next = self.next.clone();
+        let mut failed = self.failed.clone();
         let mut halted = self.halted.clone();
         tokio::select! {
             biased;
@@ -234,7 +235,8 @@ impl StateStore {
                 "older than the applied state".to_owned(),
             ));
         }
-        let (images, disk) = (Arc::clone(&self.images), self.disk.clone());
+        let images = Arc::clone(&self.images);
+        let disk = self.disk.clone();
         let (applied, adopted) = self
             .disk
             .blocking()

@@ -46,7 +46,8 @@ fn compare_file(
         BufReader::new(File::open(file).map_err(OpenSnapshotError::Io)?),
         seals,
     )?;
-    let (old, mut found) = (old.state(), FormerSnapshot::default());
+    let old = old.state();
+    let mut found = FormerSnapshot::default();
     let lines = &mut found.differences;
     describe(&access_rules(old), &access_rules(cluster), lines);
     if !cluster.keys_elsewhere() {
@@ -123,7 +124,8 @@ fn describe_key(name: &str, old: &State, cluster: &State, lines: &mut Vec<String
     let Some(own) = cluster.named_keys(name).current else {
         return;
     };
-    let (former, id) = (old.named_keys(name), own.record.request_id);
+    let former = old.named_keys(name);
+    let id = own.record.request_id;
     if let Some(key) = former.current {
         // A version that only one side has is either added by a merge, or is newer than the old data.
         let numbers = key

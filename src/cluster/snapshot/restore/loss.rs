@@ -25,7 +25,8 @@ pub(crate) fn loss_since(
 ) -> Result<Option<Loss>, SealError> {
     let new = current.for_snapshot();
     let is_restorable = |key: &RemovedKeyRecord| matches!(key.stage, RemovedStage::Kept { until } if until > current.hours());
-    let (mut has_lost_settings, mut has_unknown_removed_key) = (false, false);
+    let mut has_lost_settings = false;
+    let mut has_unknown_removed_key = false;
     let names = old.key_names().into_iter();
     for name in names.filter(|name| old.named_keys(name) != new.named_keys(name)) {
         let plan = plan(old, &new, seals, name)?;

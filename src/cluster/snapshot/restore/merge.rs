@@ -93,7 +93,8 @@ impl RestoreCoordinator {
     pub async fn compare(&self, id: RestoreId) -> Result<MergeReport, RestoreError> {
         let _turn = self.acquire_permit()?;
         let (snapshot, report) = self.open_and_compare(id).await?;
-        let (cluster, seals) = (self.raft.local().state(), Arc::clone(&self.seals));
+        let cluster = self.raft.local().state();
+        let seals = Arc::clone(&self.seals);
         let loss =
             move || Ok(loss_since(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?);
         Ok(MergeReport {
@@ -149,7 +150,8 @@ impl RestoreCoordinator {
         let upload = self.take_upload(id).await?;
         self.check_complete().await?;
         let snapshot = self.open(upload).await?.state().clone();
-        let (cluster, seals) = (self.raft.local().state(), Arc::clone(&self.seals));
+        let cluster = self.raft.local().state();
+        let seals = Arc::clone(&self.seals);
         let compared = self.blocking(move || {
             let merged = compare(&snapshot, &cluster, &seals).map_err(OpenSnapshotError::Seal)?;
             Ok((snapshot, merged))
@@ -182,15 +184,18 @@ impl RestoreCoordinator {
         names: &[String],
         merged: &mut MergeReport,
     ) -> Result<Vec<String>, RestoreError> {
-        let (snapshot, cluster) = (snapshot.clone(), self.raft.local().state());
-        let (seals, planned) = (Arc::clone(&self.seals), names.to_vec());
+        let snapshot = snapshot.clone();
+        let cluster = self.raft.local().state();
+        let seals = Arc::clone(&self.seals);
+        let planned = names.to_vec();
         let plans = self.blocking(move || {
             let plans = planned.iter();
             let plans = plans.map(|name| plan(&snapshot, &cluster, &seals, name));
             let plans: Result<Vec<Plan>, SealError> = plans.collect();
             Ok(plans.map_err(OpenSnapshotError::Seal)?)
         });
-        let (mut steps, mut unfinished) = (Vec::new(), Vec::new());
+        let mut steps = Vec::new();
+        let mut unfinished = Vec::new();
         for (name, plan) in names.iter().zip(plans.await?) {
             merged.add_omissions(name, &plan);
             if !plan.steps.is_empty() {

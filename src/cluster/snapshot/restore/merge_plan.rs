@@ -157,7 +157,8 @@ pub(crate) fn plan(
         name,
         own: &own,
     };
-    let (mut plan, entries) = (Plan::default(), Entry::all(snapshot.named_keys(name)));
+    let mut plan = Plan::default();
+    let entries = Entry::all(snapshot.named_keys(name));
     for entry in entries.iter().filter(|entry| entry.owner().is_none()) {
         let is_part = |other: &&Entry| other.owner() == Some(entry.key.id());
         let parts = Vec::from_iter(entries.iter().filter(is_part));
@@ -185,7 +186,8 @@ impl Planner<'_> {
         kept: &mut usize,
         plan: &mut Plan,
     ) -> Result<(), SealError> {
-        let (id, current) = (entry.key.id(), self.own.iter().find(|own| own.is_current()));
+        let id = entry.key.id();
+        let current = self.own.iter().find(|own| own.is_current());
         // A key's ID changes when it is migrated out of the cluster and back. The former ID is then unknown, or belongs to
         // the copy that the cluster has kept as a removed key.
         let own = match (self.find(id), current.filter(|_| entry.is_current())) {
@@ -340,7 +342,8 @@ impl Planner<'_> {
                 && !self.cluster.has_rejected(record.request_id)
                 && versions.iter().all(|(number, _)| *number > FIRST_VERSION) =>
             {
-                let (record, id) = (record.clone(), record.request_id);
+                let id = record.request_id;
+                let record = record.clone();
                 (Op::CreateKey { name, record }, Some(id))
             }
             _ => (Op::MergeKeys { name, keys }, None),
@@ -372,7 +375,8 @@ impl Planner<'_> {
         target: RequestId,
         may_give_hmac: bool,
     ) -> Result<MergedKey, SealError> {
-        let (mut key, encrypting) = (entry.key.clone(), entry.key.encrypting_version());
+        let mut key = entry.key.clone();
+        let encrypting = entry.key.encrypting_version();
         let is_needed = |number: u32| number == FIRST_VERSION || number == encrypting;
         key.versions.retain(|(number, _)| is_needed(*number));
         for (number, secret) in key.secrets_mut() {
@@ -434,7 +438,8 @@ impl Planner<'_> {
             return Ok(false);
         }
         self.merge_attributes(entry, Some(own), is_current, plan);
-        let (key, encrypting) = (own.key.id(), own.key.encrypting_version());
+        let key = own.key.id();
+        let encrypting = own.key.encrypting_version();
         // `AddVersion` accepts only numbers from `next` on.
         let next = match self.cluster.level() >= REMOVED_KEY_RULES_LEVEL {
             true => self.cluster.next_version(self.name).unwrap_or_default(),
@@ -508,7 +513,8 @@ impl Planner<'_> {
         if attributes.aliases.len() < wanted {
             plan.conflicts.insert(MergeConflict::AliasTaken);
         }
-        let (name, key) = (self.name.to_owned(), own.unwrap_or(entry).key.id());
+        let name = self.name.to_owned();
+        let key = own.unwrap_or(entry).key.id();
         if self
             .cluster
             .check_attribute_limits(&name, key, &attributes)

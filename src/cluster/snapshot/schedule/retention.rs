@@ -168,7 +168,8 @@ impl ClusterSnapshots {
         seals: &RecordSealer,
         now: i64,
     ) -> Result<Option<CleanupFailure>, SnapshotFileError> {
-        let (older, saved) = (self.list()?, state.for_snapshot());
+        let older = self.list()?;
+        let saved = state.for_snapshot();
         let time = jiff::Timestamp::from_second(now).unwrap_or_default();
         let name = format!(
             "{}{}{}",

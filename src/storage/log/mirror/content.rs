@@ -45,7 +45,8 @@ impl MirrorContent {
         let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else {
             return Err(NO_MIRROR);
         };
-        let (mut end, mut is_same_boot) = (FileEnd::Continued, false);
+        let mut end = FileEnd::Continued;
+        let mut is_same_boot = false;
         for number in *first..=*last {
             let bytes = std::fs::read(file_path(directory, number)).ok();
             let bytes = bytes
