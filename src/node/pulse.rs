@@ -10,7 +10,8 @@ const PULSE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the heartbeats for the actor thread and the runtime. Must be called on the actor thread.
 pub(crate) fn start() -> Vec<ThreadHeartbeat> {
-    let (actors, runtime) = (ThreadHeartbeat::start(), ThreadHeartbeat::start());
+    let actors = ThreadHeartbeat::start();
+    let runtime = ThreadHeartbeat::start();
     // The first task runs on the actor thread, the second on any free worker of the runtime.
     actix::spawn(beat(actors.clone()));
     task::spawn(beat(runtime.clone()));

@@ -60,16 +60,20 @@ pub(crate) async fn monitor(
     config: Published<ConfigSummary>,
     results: Arc<PeriodicCheck<ResourceFacts>>,
 ) {
-    let (mut logged_day, mut logged_count) = (0, 0);
+    let mut logged_day = 0;
+    let mut logged_count = 0;
     loop {
-        let (config, now) = (config.load_full(), Timestamp::now().seconds);
+        let config = config.load_full();
+        let now = Timestamp::now().seconds;
         // This fails when the runtime shuts down.
         let Ok(facts) = task::spawn_blocking(move || config.resources.facts(now)).await else {
             return;
         };
-        let (day, warnings) = (now / 86_400, facts.warnings(now));
+        let day = now / 86_400;
+        let warnings = facts.warnings(now);
         if day != logged_day || warnings.len() > logged_count {
-            (logged_day, logged_count) = (day, warnings.len());
+            logged_day = day;
+            logged_count = warnings.len();
             for warning in warnings {
                 tracing::warn!("{warning}");
             }

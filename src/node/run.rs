@@ -178,13 +178,15 @@ impl Node {
     pub async fn reload(&self, prepared: PreparedConfig) -> Result<AppliedReload, NodeError> {
         self.check_certificate(&prepared.tls)?;
         let needs_restart = self.changes_needing_restart(&prepared);
-        let (applied, prints) = (self.applied.load_full(), prepared.keystore.prints);
+        let applied = self.applied.load_full();
+        let prints = prepared.keystore.prints;
         let next = self.prepare_keystore(
             prepared.keystore,
             &prepared.predefined_keys,
             &prepared.creator,
         );
-        let (mut replies, mut keystore_error) = (Vec::new(), None);
+        let mut replies = Vec::new();
+        let mut keystore_error = None;
         // Send all messages before waiting for any reply, so that a slow actor doesn't delay the others.
         match next.await {
             Ok(NextKeystore {
@@ -258,7 +260,8 @@ impl Node {
         let cluster = self.cluster.as_ref();
         let is_member = cluster.is_some_and(|cluster| cluster.raft().local().view().is_member());
         let mut changes = self.at_start.changes_needing_restart(prepared, is_member);
-        let (traces, metrics) = (&self.telemetry.traces, self.metric_export.as_ref());
+        let traces = &self.telemetry.traces;
+        let metrics = self.metric_export.as_ref();
         changes.extend(prepared.exports.changes_needing_restart(traces, metrics));
         if prepared.audit != self.trail_settings {
             changes.push("changes to 'audit' require a restart");

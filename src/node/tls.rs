@@ -50,7 +50,8 @@ impl TlsSettings {
     ///
     /// [`NodeError`] if a file is unreadable or invalid.
     pub(crate) fn load(&self) -> Result<TlsState, NodeError> {
-        let (clients, proxy) = (self.clients, self.proxy.clone());
+        let clients = self.clients;
+        let proxy = self.proxy.clone();
         Ok(TlsState::load(&self.files, clients, proxy)?)
     }
 }

@@ -368,7 +368,8 @@ impl FeatureLevels {
 /// exits.
 pub(crate) async fn manage_feature_level(levels: Arc<FeatureLevels>) {
     let began = Instant::now();
-    let (storage, elections) = (&levels.local.storage, &levels.elections.campaigns);
+    let storage = &levels.local.storage;
+    let elections = &levels.elections.campaigns;
     loop {
         levels.raise_level_if_due().await;
         // Check often at first, because the nodes of a new cluster start at about the same time.

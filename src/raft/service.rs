@@ -24,10 +24,8 @@ impl ControlRpc for RaftHandle {
         Box::pin(async {
             // On error, report the node as already initialized, so that no new cluster is bootstrapped by mistake.
             let is_fresh = matches!(self.local().raft.is_initialized().await, Ok(false));
-            let (id, applied) = (
-                self.local().storage.node_id(),
-                self.local().storage.applied().load(),
-            );
+            let id = self.local().storage.node_id();
+            let applied = self.local().storage.applied().load();
             let is_listed = applied.membership.membership().get_node(&id).is_some();
             let last_log_id = self.local().last_log_id();
             NodeDescription {

@@ -450,7 +450,8 @@ pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec
     let applied = storage.applied().load();
     let mut moved = Vec::new();
     for (_, member) in applied.membership.membership().nodes() {
-        let (name, known) = (&member.name, &member.cluster_address);
+        let name = &member.name;
+        let known = &member.cluster_address;
         let Some(configured) = settings.other_address_of(member) else {
             continue;
         };

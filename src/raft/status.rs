@@ -45,7 +45,8 @@ impl RaftHandle {
 
     /// Returns the facts about this node's Raft instance and storage.
     pub fn facts(&self) -> MemberFacts {
-        let (stats, view) = (self.metrics(), self.local().view());
+        let stats = self.metrics();
+        let view = self.local().view();
         let cluster_id = self.local().with_state(State::cluster_id);
         MemberFacts {
             cluster_id: cluster_id.map(|id| id.to_string()).unwrap_or_default(),

@@ -31,7 +31,8 @@ impl RunningCluster {
                 && (known.recovery().is_removed() || !known.local().with_state(is_external))
         };
         let cache = KeyCache::with_outdated_check(gateway.clone(), is_outdated);
-        let (records, forgets) = (self.raft_keystore(), cache.clone());
+        let records = self.raft_keystore();
+        let forgets = cache.clone();
         let uses = Arc::clone(cache.uses());
         // Drop a rotated key from the cache immediately, so that this node doesn't lag behind the others.
         let forget = move |name: &str| forgets.invalidate(name);
@@ -72,7 +73,8 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
             )
         })
     };
-    let (mut index, (mut epoch, mut was_external)) = (raft.local().applied_index(), seen());
+    let mut index = raft.local().applied_index();
+    let (mut epoch, mut was_external) = seen();
     let mut revision = raft.local().version_changes().revision();
     loop {
         followed.send_replace(index);
@@ -95,7 +97,8 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
             }
             _ => cache.gateway().start_new_generation(),
         }
-        (epoch, was_external) = (now, is_external);
+        epoch = now;
+        was_external = is_external;
     }
 }
 
@@ -124,12 +127,15 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
         .settings()
         .stale_reads_max
         .max(STALENESS_INTERVAL);
-    let (mut was_stale, mut was_refusing) = (raft.reads().is_stale(), false);
-    let (mut renewed_at, mut checks_without_quorum) = (Instant::now(), 0);
+    let mut was_stale = raft.reads().is_stale();
+    let mut was_refusing = false;
+    let mut renewed_at = Instant::now();
+    let mut checks_without_quorum = 0;
     loop {
         tokio::time::sleep(STALENESS_INTERVAL).await;
         announce_read_deadline(&raft, &mut checks_without_quorum);
-        let (is_stale, is_refusing) = (raft.reads().is_stale(), raft.recovery().refuses_leader());
+        let is_stale = raft.reads().is_stale();
+        let is_refusing = raft.recovery().refuses_leader();
         if is_stale
             && !was_stale
             && !is_refusing
@@ -146,6 +152,7 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
             gateway.start_new_generation();
             renewed_at = Instant::now();
         }
-        (was_stale, was_refusing) = (is_stale, is_refusing);
+        was_stale = is_stale;
+        was_refusing = is_refusing;
     }
 }

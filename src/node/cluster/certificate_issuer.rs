@@ -64,10 +64,8 @@ impl CertificateIssuer {
         join_secrets: &JoinSecrets,
         keyring: &Keyring,
     ) -> AuthorityPlan {
-        let (seeds, root_key) = (
-            join_secrets.authority_seeds(keyring),
-            keyring.preferred().id(),
-        );
+        let seeds = join_secrets.authority_seeds(keyring);
+        let root_key = keyring.preferred().id();
         let is_changed = self.current().seed.as_ref() != seeds.first();
         let lacking = match is_changed && join_secrets.prefers_root_key() {
             true => self.members_without(root_key, &[]).await,

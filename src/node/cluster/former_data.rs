@@ -34,13 +34,13 @@ pub(super) async fn watch(
 ) {
     let local = raft.local();
     while !local.settings().site.is_empty() {
-        let (began, applied, state) = (Instant::now(), local.applied_index(), local.state());
-        let (name, data, seals, last) = (
-            local.settings().name.clone(),
-            data.clone(),
-            Arc::clone(&seals),
-            published.load_full(),
-        );
+        let began = Instant::now();
+        let applied = local.applied_index();
+        let state = local.state();
+        let name = local.settings().name.clone();
+        let data = data.clone();
+        let seals = Arc::clone(&seals);
+        let last = published.load_full();
         let newest = Option::as_ref(&scheduled.load())
             .filter(|_| state.awaits_merge())
             .and_then(|known| Some(Path::new(&known.directory).join(&known.files.first()?.name)));

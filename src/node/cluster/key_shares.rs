@@ -28,7 +28,8 @@ impl RunningCluster {
     /// Offers the key shares entered on this node to sealed members. Drops the shares once the cluster has had a quorum
     /// for `KEY_SHARE_RETENTION`, because members can then fetch the root key itself.
     pub(super) fn offer_key_shares(&self) {
-        let (seals, holders) = (Arc::clone(&self.seals), self.key_holders.clone());
+        let seals = Arc::clone(&self.seals);
+        let holders = self.key_holders.clone();
         let relay = move |id| {
             seals
                 .keyring()
@@ -65,7 +66,8 @@ impl RunningCluster {
         join_secrets: &JoinSecrets,
         keyring: Arc<Keyring>,
     ) {
-        let (path, node) = (self.path.clone(), self.node.handle().local().view().node_id);
+        let path = self.path.clone();
+        let node = self.node.handle().local().view().node_id;
         let is_of_use = given.have_shares() && !join_secrets.seeds_without_root_key().is_empty();
         let kept = task::spawn_blocking(move || match is_of_use {
             true => node_key::write_file(&path, node, &keyring),

@@ -31,7 +31,8 @@ impl RunningCluster {
         external: Option<Arc<SharedKeyStore>>,
         can_migrate: bool,
     ) -> Arc<dyn KeyStore> {
-        let (raft, records) = (self.node.handle().clone(), self.raft_keystore());
+        let raft = self.node.handle().clone();
+        let records = self.raft_keystore();
         match external {
             Some(external) if can_migrate => {
                 let copying = Arc::clone(&self.copying);
@@ -51,7 +52,8 @@ impl RunningCluster {
 
     /// Returns the keystore for the keys that the cluster stores itself.
     pub(super) fn raft_keystore(&self) -> RaftKeyStore {
-        let (raft, seals) = (self.node.handle().clone(), Arc::clone(&self.seals));
+        let raft = self.node.handle().clone();
+        let seals = Arc::clone(&self.seals);
         RaftKeyStore::new(raft, seals).with_rules(self.rules)
     }
 }

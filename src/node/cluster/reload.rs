@@ -38,7 +38,8 @@ impl RunningCluster {
         });
         let next = RecordSealer::new(next?);
         let raft = self.node.handle();
-        let (is_external, can_migrate) = (prepared.external.is_some(), prepared.can_migrate);
+        let is_external = prepared.external.is_some();
+        let can_migrate = prepared.can_migrate;
         let fits = |state: &State| {
             check_key_location(state, is_external, can_migrate)?;
             let known = next.check(state);
@@ -89,7 +90,9 @@ impl RunningCluster {
 
     /// Checks that no member still needs a former root key that `next` lacks.
     async fn check_former_keys_unused(&self, next: &RecordSealer) -> Result<(), NodeError> {
-        let (raft, loaded, kept) = (self.node.handle(), self.seals.keyring(), next.keyring());
+        let raft = self.node.handle();
+        let loaded = self.seals.keyring();
+        let kept = next.keyring();
         let is_dropped = |id: &RootKeyId| loaded.get(*id).is_some() && kept.get(*id).is_none();
         let Some(former) = raft
             .root_keys()
@@ -120,7 +123,8 @@ impl RunningCluster {
         &self,
         next: ExternalKeystore,
     ) -> Result<Arc<SharedKeyStore>, NodeError> {
-        let (names, opening) = (next.predefined_keys.clone(), next.opening);
+        let names = next.predefined_keys.clone();
+        let opening = next.opening;
         let must_be_same = !next.allow_missing_keys
             && self.node.handle().local().with_state(State::keys_elsewhere);
         let next = self.shared_keystore(next);

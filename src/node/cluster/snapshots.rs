@@ -52,7 +52,8 @@ impl SnapshotTask {
         data: PathBuf,
         schedule: Option<SnapshotSchedule>,
     ) -> Self {
-        let (schedule, overview) = (Published::new(schedule), Published::new(None));
+        let schedule = Published::new(schedule);
+        let overview = Published::new(None);
         let coverage = BackupCoverage::default();
         let former_data = Published::new(FormerData::default());
         let comparing = super::former_data::watch(
@@ -69,7 +70,8 @@ impl SnapshotTask {
             overview.clone(),
             coverage.clone(),
         );
-        let (writing, counting) = (scheduler.run(schedule.clone()), coverage.clone().run(raft));
+        let writing = scheduler.run(schedule.clone());
+        let counting = coverage.clone().run(raft);
         let task = task::spawn(async {
             tokio::join!(writing, counting, comparing);
         });

@@ -210,7 +210,8 @@ async fn connect_pair(
     from.connect()
         .await
         .map_err(|error| error.in_section(MIGRATE_FROM))?;
-    let (problem, is_old_usable) = (Published::new(None), Published::new(true));
+    let problem = Published::new(None);
+    let is_old_usable = Published::new(true);
     let shared = (
         Arc::clone(&from.store),
         to.clone(),
@@ -233,7 +234,8 @@ async fn connect_pair(
             checked
         }
     };
-    let (old, new) = (Arc::clone(&from.store), Arc::clone(&to.store));
+    let old = Arc::clone(&from.store);
+    let new = Arc::clone(&to.store);
     match connect().await {
         Ok(()) => Ok([old, new]),
         Err(error) if error.is_transient() && can_serve_alone(&*old).await? => {

@@ -155,7 +155,8 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
 async fn check_snapshot_destination(destination: SnapshotDestination, findings: &mut Findings) {
     let problem = match destination {
         SnapshotDestination::Directory(path) => check_directory(&path).err().map(|error| {
-            let (path, reason) = (path.display(), os_error::reason(&error));
+            let path = path.display();
+            let reason = os_error::reason(&error);
             format!("this user cannot write to directory '{path}': {reason}")
         }),
         SnapshotDestination::Bucket(bucket) => {

@@ -124,7 +124,8 @@ pub async fn recover(
     });
     let (copy, file_damage) = copied.await?;
     let mut damage = Vec::from_iter(file_damage.map(|error| error.to_string()));
-    let (opened, other_database) = (copy.path().to_owned(), copy.renewal_database());
+    let opened = copy.path().to_owned();
+    let other_database = copy.renewal_database();
     let access = MemberAccess {
         authority_seeds: &seeds,
         settings: &settings,

@@ -116,7 +116,8 @@ impl RootKeySettings {
         chosen: &[String],
         new_shares: Option<&ShareSetMetadata>,
     ) -> Result<(WrappedRootKey, Vec<String>), NodeError> {
-        let (id, mut warnings) = (key.id(), Vec::new());
+        let id = key.id();
+        let mut warnings = Vec::new();
         let installed = self.installed_keys().unwrap_or_else(|error| {
             warnings.push(format!(
                 "{error}; if the root key has key shares there, the result may lack them"

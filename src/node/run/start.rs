@@ -132,9 +132,11 @@ impl Node {
         let watch = move |actor| death_watch(actor, &death_sender);
 
         let migration = CurrentMigration::none();
-        let (names, creator) = (&prepared.predefined_keys, &prepared.creator);
+        let names = &prepared.predefined_keys;
+        let creator = &prepared.creator;
         let key_holders = KeyShareCollector::default();
-        let (problem, is_waiting) = (Published::new(None), Notify::new());
+        let problem = Published::new(None);
+        let is_waiting = Notify::new();
         let blocked = match prepared.keystore.store.standalone_keystore() {
             Some(store) => BlockedStartup::Keystore(Arc::new(ConnectingKeyStore::new(
                 Arc::clone(store),
@@ -146,7 +148,8 @@ impl Node {
             problem.publish(Some(error.to_string()));
             is_waiting.notify_one();
         };
-        let (keystore, holders) = (prepared.keystore, key_holders.clone());
+        let keystore = prepared.keystore;
+        let holders = key_holders.clone();
         let starting = keystore.start(&migration, names, creator, holders, watch.clone(), on_wait);
         let mut starting = Box::pin(starting);
         let started = tokio::select! {
@@ -222,7 +225,8 @@ impl Node {
             KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
         let (draining, draining_seen) = keswick_api::drain_signal();
         let config_health = prepared.path.map(|path| {
-            let (raft, health) = (cluster.as_ref().map(RunningCluster::raft), Arc::default());
+            let raft = cluster.as_ref().map(RunningCluster::raft);
+            let health = Arc::default();
             drop(task::spawn(restart_check::monitor(
                 path,
                 raft,
@@ -299,7 +303,8 @@ fn create_cache(
     }
     let cache = KeyCache::new(gateway);
     if let Some(memory) = in_memory {
-        let (uses, cache) = (Arc::clone(cache.uses()), cache.clone());
+        let uses = Arc::clone(cache.uses());
+        let cache = cache.clone();
         let invalidate = move |name: &str| cache.invalidate(name);
         drop(task::spawn(
             memory.run_key_maintenance(uses, recorder, invalidate),
@@ -333,7 +338,8 @@ fn export_metrics(
     common: &CommonParts,
     api: &Api,
 ) -> Result<MetricExport, NodeError> {
-    let (metrics, since) = (Arc::clone(&common.metrics), common.telemetry.started_at);
+    let metrics = Arc::clone(&common.metrics);
+    let since = common.telemetry.started_at;
     let runtime = Handle::current();
     Ok(MetricExport::start(
         settings,

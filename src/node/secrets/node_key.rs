@@ -160,7 +160,9 @@ pub(crate) fn key_share_handler(
     Arc::new(move |member, id| {
         let shares = holders.shares(id);
         let sealed = relay(id)?.seal(&shares)?;
-        let (name, address, count) = (&member.name, &member.cluster_address, shares.len());
+        let name = &member.name;
+        let address = &member.cluster_address;
+        let count = shares.len();
         let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
         let last = told.insert((name.clone(), id, count), Instant::now());
         if last.is_none_or(|last| last.elapsed() >= LOG_REPEAT_INTERVAL) {
@@ -212,7 +214,8 @@ async fn collect_shares(
     others: &SealedNodePeerClient,
     holders: &KeyShareCollector,
 ) {
-    let (id, Some(relay)) = (known.id, &known.relay) else {
+    let id = known.id;
+    let Some(relay) = &known.relay else {
         return;
     };
     let mut answers = pin!(others.fetch_key_shares(id));

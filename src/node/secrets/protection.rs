@@ -65,7 +65,8 @@ impl KeyProtection {
             .iter()
             .map(String::as_str)
             .filter(|name| self.services().all(|known| known != *name));
-        let (unable, id) = (service_list(unable)?, self.id());
+        let unable = service_list(unable)?;
+        let id = self.id();
         Some(match self {
             Self::Plain(_) => {
                 format!("root key {id} is stored in plain text, although {unable} could wrap it")

@@ -83,7 +83,8 @@ impl RootKeyMonitor {
             {
                 self.accept_only_shares_of(lines);
             }
-            let (place, found) = (path.display().to_string(), found.map(|lines| ids(&lines)));
+            let place = path.display().to_string();
+            let found = found.map(|lines| ids(&lines));
             self.raft
                 .local()
                 .with_state(|state| self.results.record_stored_keys(state, &place, &found));
@@ -126,7 +127,9 @@ impl RootKeyMonitor {
 
     /// Lets each service unwrap the `keys`, and returns the time until the next test.
     async fn test(&self, services: &UnsealServices, keys: &[KeyProtection]) -> Duration {
-        let (mut can_start, mut problems, mut required) = (true, Vec::new(), BTreeSet::new());
+        let mut can_start = true;
+        let mut problems = Vec::new();
+        let mut required = BTreeSet::new();
         for wrapped in keys.iter().filter_map(KeyProtection::wrapped) {
             let (is_open, found) = services.test(wrapped).await;
             can_start &= is_open;

@@ -151,7 +151,8 @@ impl ConfiguredRootKeys {
             },
             false => format!("root key {id}"),
         };
-        let (required, count) = (shares.threshold(), shares.count());
+        let required = shares.threshold();
+        let count = shares.count();
         let problem = format!("{problem} needs {required} of its {count} key shares");
         if retry_policy == UnwrapRetry::Once {
             return Err(NodeError::SharesNeeded(problem));

@@ -120,7 +120,8 @@ impl UnsealServices {
             return Err(NodeError::Cluster(problem.to_owned()));
         }
         let is_chosen = |name: &String| chosen.is_empty() || chosen.contains(name);
-        let (services, mut copies) = (self.all(), Vec::new());
+        let services = self.all();
+        let mut copies = Vec::new();
         for (name, service) in services.iter().filter(|(name, _)| is_chosen(name)) {
             let wrapped = wrap_and_verify(&**service, key).await;
             log_out(&**service).await;
@@ -149,7 +150,8 @@ impl UnsealServices {
         if problems.is_empty() {
             problems.push(no_service_message(wrapped));
         }
-        let (id, problems) = (wrapped.id(), problems.join("; "));
+        let id = wrapped.id();
+        let problems = problems.join("; ");
         Err(NodeError::Cluster(format!(
             "failed to unwrap root key {id}: {problems}"
         )))
@@ -170,11 +172,9 @@ impl UnsealServices {
             Err(error) if self.has_service_for(wrapped) => error,
             result => return result,
         };
-        let (mut pause, mut log, mut file) = (
-            UNSEAL_PAUSE_MIN,
-            WaitLog::default(),
-            self.config_file.clone(),
-        );
+        let mut pause = UNSEAL_PAUSE_MIN;
+        let mut log = WaitLog::default();
+        let mut file = self.config_file.clone();
         let consequence = format!(
             "{NODE_WAITS}. If no service will unwrap the key again, replace the wrapped key with a plain copy and restart \
              the node"
@@ -257,7 +257,8 @@ impl UnsealServices {
     /// Tries to unwrap a root key with every unseal service. Returns whether a service or key shares can unlock the
     /// key, along with the errors from any failing services.
     pub(crate) async fn test(&self, wrapped: &WrappedRootKey) -> (bool, Vec<String>) {
-        let (mut can_open, mut problems) = (wrapped.shares().is_some(), Vec::new());
+        let mut can_open = wrapped.shares().is_some();
+        let mut problems = Vec::new();
         for (name, service) in &*self.all() {
             match unwrap(name, &**service, wrapped).await {
                 Some(Ok(_)) => can_open = true,

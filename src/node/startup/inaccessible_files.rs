@@ -73,10 +73,8 @@ fn denied_files(directory: &Path, needed: Access, depth: usize) -> Vec<PathBuf> 
         // Ignore errors: files may be deleted during the search, and the server reports an unreadable directory itself.
         let entries = std::fs::read_dir(next).into_iter().flatten().flatten();
         for entry in entries.take_while(|_| Instant::now() < deadline) {
-            let (path, is_directory) = (
-                entry.path(),
-                entry.file_type().is_ok_and(|kind| kind.is_dir()),
-            );
+            let path = entry.path();
+            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
             if is_directory && (depth == 0 || entry.file_name() == "lost+found") {
                 continue;
             }

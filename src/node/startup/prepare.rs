@@ -200,15 +200,14 @@ impl PreparedConfig {
         started_at: Timestamp,
         applied: Option<&AppliedSettings>,
     ) -> Result<Self, NodeError> {
-        let (mut tls_settings, other_addresses) = (
-            TlsSettings::of(&config),
-            routes::checked_addresses(&config)?,
-        );
+        let mut tls_settings = TlsSettings::of(&config);
+        let other_addresses = routes::checked_addresses(&config)?;
         let with_other_ports = applied.filter(|applied| applied.other_addresses != other_addresses);
         if let Some(applied) = with_other_ports.and_then(|applied| applied.tls.as_ref()) {
             tls_settings.keep_ports_open(applied);
         }
-        let (error_levels, format) = (error_levels(&config), format(&config));
+        let error_levels = error_levels(&config);
+        let format = format(&config);
         let NonKeystoreConfig {
             tls,
             policies,

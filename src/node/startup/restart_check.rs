@@ -61,7 +61,8 @@ pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc
         let problem = problem.or_else(|| check.unavailable_root_key(&used));
         health.update(|facts| {
             facts.secrets = check.secrets(&used).filter(|_| problem.is_none());
-            (facts.restart_problem, facts.cluster_id) = (problem, check.cluster_id.clone());
+            facts.restart_problem = problem;
+            facts.cluster_id = check.cluster_id.clone();
         });
         last = Some(check);
     }

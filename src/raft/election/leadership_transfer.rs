@@ -71,10 +71,8 @@ async fn choose_voter(
     is_suitable: fn(&NodeDescription, Level) -> bool,
     timeout: Duration,
 ) -> Option<MemberView> {
-    let (level, view) = (
-        elections.local.with_state(|state| state.level()),
-        elections.local.view(),
-    );
+    let level = elections.local.with_state(|state| state.level());
+    let view = elections.local.view();
     let others = voters.filter(|voter| voter.id != view.node_id);
     let asked = others.map(|voter| async move {
         let peers = &elections.dialer;

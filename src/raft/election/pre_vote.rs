@@ -87,7 +87,8 @@ impl Electorate {
         lease: Duration,
         refusals: u32,
     ) -> PreVoteOutcome {
-        let (began, timeout) = (Instant::now(), pre_vote_timeout(lease));
+        let began = Instant::now();
+        let timeout = pre_vote_timeout(lease);
         let mut deadline = None;
         let mut granted = BTreeSet::from([self.own]);
         let mut reached = granted.clone();

@@ -90,7 +90,8 @@ impl RoundTrips {
 impl Probe {
     /// Logs when the member's clock begins or ceases to differ. `differing` has the members that were logged as differing.
     fn log_clock_change(&self, differing: &mut BTreeSet<String>) {
-        let (name, limit) = (&self.member, CLOCK_DIFFERENCE_MAX.as_secs());
+        let name = &self.member;
+        let limit = CLOCK_DIFFERENCE_MAX.as_secs();
         let difference = self.member_time.abs_diff(self.own_time);
         if difference > limit && differing.insert(name.clone()) {
             tracing::warn!(
@@ -177,7 +178,8 @@ impl Members {
         member: &MemberView,
         wall_clock: fn() -> Timestamp,
     ) -> Option<Probe> {
-        let (began, peers) = (Instant::now(), &self.dialer);
+        let began = Instant::now();
+        let peers = &self.dialer;
         let report = peers.report(
             member.id,
             &member.member,

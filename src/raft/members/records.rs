@@ -26,7 +26,8 @@ use crate::requests::propose::{Writes, new_proposals};
 impl LocalNode {
     /// Returns the records of the removed and excluded members that may still serve keys.
     pub(crate) fn serving_former_members(&self) -> Vec<MemberRecord> {
-        let (applied, view) = (self.storage.applied().load(), self.view());
+        let applied = self.storage.applied().load();
+        let view = self.view();
         let is_former = |node| view.members.iter().all(|member| member.id != node);
         let records = applied.state.member_records();
         records
@@ -42,7 +43,8 @@ impl LocalNode {
 
     /// Returns the operations that update the records of this node and of the members that have reported `statuses`.
     pub(crate) fn record_updates(&self, statuses: &[NodeDescription]) -> Vec<Op> {
-        let (view, state) = (self.view(), self.state());
+        let view = self.view();
+        let state = self.state();
         let updates = view.members.iter().filter_map(|member| {
             let settings = match member.id == view.node_id {
                 true => self.settings.shared(),
@@ -64,7 +66,8 @@ impl LocalNode {
 
     /// Returns the operation that stores the site of this node and the `reported` sites, or `None` if nothing has changed.
     fn site_update<'a>(&'a self, reported: impl Iterator<Item = (NodeId, &'a str)>) -> Option<Op> {
-        let (view, state) = (self.view(), self.state());
+        let view = self.view();
+        let state = self.state();
         let mut labels = state.sites().labels.clone();
         labels.retain(|node, _| view.members.iter().any(|member| member.id == *node));
         let reported = reported.chain([(view.node_id, self.settings.site.as_str())]);

@@ -71,7 +71,8 @@ impl LastReports {
 impl Members {
     /// Returns the longest `cluster.keep_deleted` that is known of another member, in hours.
     pub fn longest_retention_hours(&self) -> u32 {
-        let (view, state) = (self.local.view(), self.local.state());
+        let view = self.local.view();
+        let state = self.local.state();
         let recorded = view
             .other_members()
             .filter_map(|member| Some(state.member_record(member.id)?.keep_deleted_hours));
@@ -151,7 +152,8 @@ impl Members {
 
     /// Queries the other members, and remembers and returns the responses.
     async fn query_settings(&self) -> Vec<NodeDescription> {
-        let (view, reports) = (self.local.view(), &self.last_reports);
+        let view = self.local.view();
+        let reports = &self.last_reports;
         reports
             .lock()
             .retain(|id, _| view.members.iter().any(|member| member.id == *id));
@@ -167,7 +169,8 @@ impl Members {
 
 /// Queries the other members again and again, updates their records, and logs when their settings begin to differ. Never returns.
 pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberRecorder>) {
-    let (mut logged, mut former_since) = (None, BTreeMap::new());
+    let mut logged = None;
+    let mut former_since = BTreeMap::new();
     loop {
         members.record_checkpoint();
         let applied = members.local.applied_index();

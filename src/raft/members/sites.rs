@@ -20,7 +20,8 @@ impl Members {
         if self.local.contact_age().is_none_or(|age| age > silence_max) {
             return BTreeMap::new();
         }
-        let (own, missing) = (self.local.applied_index(), self.missing_entries.load());
+        let own = self.local.applied_index();
+        let missing = self.missing_entries.load();
         let lags = self.site_progress().into_iter().map(|(site, applied)| {
             let missing = missing
                 .get(&site)
@@ -50,7 +51,8 @@ impl Members {
 
     /// Returns the highest applied index that each other site has reported, or `None` if it has not responded since the start.
     fn site_progress(&self) -> BTreeMap<String, Option<u64>> {
-        let (view, state) = (self.local.view(), self.local.state());
+        let view = self.local.view();
+        let state = self.local.state();
         let mut progress = BTreeMap::new();
         for member in view.other_members() {
             let site = state.sites().labels.get(&member.id);

@@ -168,7 +168,8 @@ impl Members {
     /// Queries the other members. Returns the status of those that respond, and for each other one the reason why it
     /// doesn't.
     pub async fn member_reports(&self) -> (Vec<ReportedMemberStatus>, Vec<(NodeId, String)>) {
-        let (mut reachable, mut unreachable) = (Vec::new(), Vec::new());
+        let mut reachable = Vec::new();
+        let mut unreachable = Vec::new();
         for (member, answer) in self.survey_members().await.responses {
             let status = answer.into_status();
             match status.inspect(|status| self.last_reports.record(status)) {

@@ -14,7 +14,8 @@ impl Members {
     /// Waits up to [`PROPAGATION_TIMEOUT`] for all members to catch up with this node. Skips members that don't
     /// respond. Returns whether every node that may still serve keys has caught up.
     pub async fn until_applied_by_all(&self) -> bool {
-        let (view, index) = (self.local.view(), self.local.applied_index());
+        let view = self.local.view();
+        let index = self.local.applied_index();
         let others = view
             .members
             .iter()
@@ -44,7 +45,8 @@ impl Members {
     /// Returns the members that don't confirm within [`PROPAGATION_TIMEOUT`] that they have caught up with this node,
     /// each with whether it has responded at all.
     pub(crate) async fn unconfirmed_members(&self) -> Vec<(MemberView, bool)> {
-        let (view, index) = (self.local.view(), self.local.applied_index());
+        let view = self.local.view();
+        let index = self.local.applied_index();
         let others = view
             .members
             .iter()

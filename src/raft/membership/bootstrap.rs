@@ -371,7 +371,8 @@ fn decide(
     answers: &[FounderResponse],
     trigger: BootstrapTrigger,
 ) -> Step {
-    let (name, address) = (settings.name.clone(), settings.cluster_address.clone());
+    let name = settings.name.clone();
+    let address = settings.cluster_address.clone();
     // An existing cluster takes precedence, even if other initial members don't respond.
     let exists = answers
         .iter()

@@ -33,8 +33,10 @@ pub(crate) async fn join_or_bootstrap_cluster(
             .bootstrap_wait
             .publish(Some(waiting.to_string()));
     };
-    let (raft, settings) = (&bootstrapper.local.raft, &bootstrapper.local.settings);
-    let (root_keys, peers) = (&bootstrapper.root_keys.loaded, &bootstrapper.peers);
+    let raft = &bootstrapper.local.raft;
+    let settings = &bootstrapper.local.settings;
+    let root_keys = &bootstrapper.root_keys.loaded;
+    let peers = &bootstrapper.peers;
     let member = until_member(raft, own, root_keys, settings, peers, tell).await;
     bootstrapper.bootstrap_wait.publish(None);
     if let Err(error) = member {

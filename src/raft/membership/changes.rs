@@ -89,7 +89,8 @@ impl Membership {
                     // address.
                     address.clone_into(&mut member.cluster_address);
                 }
-                let (dialer, leader) = (&self.dialer, (id, &member));
+                let dialer = &self.dialer;
+                let leader = (id, &member);
                 let limit = MEMBERSHIP_TIMEOUT;
                 dialer.admit(leader, name, address, as_voter, limit).await?
             }
@@ -226,7 +227,8 @@ impl Membership {
             cluster_address: address.to_owned(),
             ..described.member
         };
-        let (id, view) = (described.id, self.local.view());
+        let id = described.id;
+        let view = self.local.view();
         // A new member must also be able to dial the current members.
         let others = view.members.iter().filter(|_| view.member(name).is_none());
         for member in others.map(|known| &known.member).chain([&member]) {

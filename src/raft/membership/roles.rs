@@ -112,7 +112,8 @@ impl Membership {
 
     /// Returns whether the unfinished membership change takes the vote only from members whose demotion was announced.
     pub(super) fn is_demoting(&self) -> bool {
-        let (voters, view) = (self.voters(), self.local.view());
+        let voters = self.voters();
+        let view = self.local.view();
         let leaving = view.voters().map(|voter| voter.id);
         let leaving = BTreeSet::from_iter(leaving.filter(|id| !voters.contains(id)));
         let is_announced = |state: &State| leaving.is_subset(&state.sites().demoted);
@@ -160,10 +161,8 @@ impl Membership {
         if waiting().is_empty() {
             return;
         }
-        let (level, applied) = (
-            self.local.with_state(State::level),
-            self.local.applied_index(),
-        );
+        let level = self.local.with_state(State::level);
+        let applied = self.local.applied_index();
         let statuses = self.members.query_members().await.into_iter();
         let statuses = statuses.filter_map(|(_, status)| status);
         let ready =

@@ -85,10 +85,8 @@ impl Recovery {
 
     /// Returns whether `other` has a quorum, is ahead of this node's log, and doesn't list this node as a member.
     async fn knows_of_removal(&self, other: &MemberView) -> bool {
-        let (peers, last) = (
-            &self.dialer,
-            self.local.last_log_id().map(|last| last.index),
-        );
+        let peers = &self.dialer;
+        let last = self.local.last_log_id().map(|last| last.index);
         let status = peers
             .describe_member(other.id, &other.member, DESCRIBE_TIMEOUT)
             .await;
@@ -116,7 +114,8 @@ impl Recovery {
 
     /// Stores whether this node has left the cluster by `departure`. Retries until the disk accepts that.
     async fn store_departure(&self, departure: Departure, has_left: bool) {
-        let (storage, failures) = (&self.local.storage, LogThrottle::default());
+        let storage = &self.local.storage;
+        let failures = LogThrottle::default();
         loop {
             let directory = storage.directory().to_owned();
             let store = move || Ok(departure.store_in(&directory, has_left));
@@ -143,7 +142,8 @@ impl Recovery {
                 peers.read_index(voter.id, &voter.member, READ_INDEX_TIMEOUT)
             })
             .collect();
-        let (voters, mut denials) = (responses.len(), 0);
+        let voters = responses.len();
+        let mut denials = 0;
         while let Some(response) = responses.next().await {
             denials += usize::from(matches!(response, Err(ClusterError::NotMember)));
             if 2 * denials > voters {

@@ -111,7 +111,8 @@ impl Recovery {
     /// Probes the addresses of initial and excluded members for a second cluster with the same ID. Also asks the current members
     /// whether they have seen one.
     async fn detect_duplicates(&self) {
-        let (settings, duplicates) = (self.local.settings(), &self.duplicates);
+        let settings = self.local.settings();
+        let duplicates = &self.duplicates;
         let state = self.local.state();
         let excluded = state
             .member_records()

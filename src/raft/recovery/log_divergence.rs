@@ -49,7 +49,8 @@ impl Refusal {
 
     fn log_rejection(&mut self) {
         self.logged_at = Instant::now();
-        let (leader, found) = (&self.leader, &self.found);
+        let leader = &self.leader;
+        let found = &self.found;
         tracing::error!(
             own = %found.own,
             theirs = %found.theirs,

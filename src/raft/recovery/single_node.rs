@@ -283,7 +283,8 @@ pub async fn recover_node(
     } = storage;
     let node = handle.node_id();
     let remains = StoredClusterInfo::read(&mut log, &handle, configured).await?;
-    let (last, member) = (remains.last, remains.member.clone());
+    let last = remains.last;
+    let member = remains.member.clone();
 
     let vote = log.read_vote().await?.unwrap_or_default();
     let term = vote.leader_id.term.max(last.leader_id.term) + 1;

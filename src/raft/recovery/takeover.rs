@@ -136,10 +136,8 @@ impl StoredClusterInfo {
             )
         });
         for (other, status) in &present {
-            let (name, term) = (
-                &other.member.name,
-                status.last_log_id.map_or(0, |last| last.leader_id.term),
-            );
+            let name = &other.member.name;
+            let term = status.last_log_id.map_or(0, |last| last.leader_id.term);
             let objection = match site.contains(&other.id) {
                 false => OtherSiteResponds,
                 true if status.last_log_id > Some(self.last) => NewerData,
@@ -165,7 +163,8 @@ impl StoredClusterInfo {
         prepared: &PreparedTakeover,
         access: &MemberAccess<'_>,
     ) -> Result<Option<TakeoverObjection>, RecoveryError> {
-        let (deadline, overridden) = (Instant::now() + MEMBER_WAIT, prepared.overridden.as_ref());
+        let deadline = Instant::now() + MEMBER_WAIT;
+        let overridden = prepared.overridden.as_ref();
         loop {
             let mut found = self.takeover_objections(&prepared.site, access).await?;
             let is_late = Instant::now() >= deadline;

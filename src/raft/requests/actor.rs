@@ -243,9 +243,12 @@ impl RaftStoreActor {
         let Some(first) = self.next_waiting() else {
             return;
         };
-        let (leader, span, mut until) = (first.leader.clone(), first.span.clone(), first.until);
+        let leader = first.leader.clone();
+        let span = first.span.clone();
+        let mut until = first.until;
         let leader_id = leader.as_ref().map(|(id, _)| *id);
-        let (mut proposals, mut replies) = (Vec::new(), Vec::new());
+        let mut proposals = Vec::new();
+        let mut replies = Vec::new();
         let mut bytes = 0;
         let has_same_leader =
             |next: &&Propose| next.leader.as_ref().map(|(id, _)| *id) == leader_id;
@@ -266,11 +269,14 @@ impl RaftStoreActor {
             proposals.extend(waiter.proposals);
         }
         self.entries_in_flight += 1;
-        let (count, started) = (proposals.len(), Instant::now());
-        let (raft, command) = (self.raft.clone(), Command { proposals });
+        let count = proposals.len();
+        let started = Instant::now();
+        let raft = self.raft.clone();
+        let command = Command { proposals };
         let write = match leader {
             Some(leader) => {
-                let (id, left) = (leader.0, until.saturating_duration_since(started));
+                let id = leader.0;
+                let left = until.saturating_duration_since(started);
                 let call = (self.forward)(leader, command, left);
                 Either::Left(forward(raft, id, call).instrument(span))
             }

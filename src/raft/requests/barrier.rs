@@ -28,7 +28,8 @@ pub(crate) fn leadership_rounds(
     write_delay: WriteDelay,
 ) -> QueryBatcher<Option<LogId>> {
     QueryBatcher::start(runtime, move || {
-        let (raft, timeout) = (raft.clone(), read_index_timeout(&write_delay));
+        let raft = raft.clone();
+        let timeout = read_index_timeout(&write_delay);
         async move {
             match tokio::time::timeout(timeout, raft.get_read_log_id()).await {
                 Ok(Ok((read_log_id, _applied))) => Ok(read_log_id),
@@ -102,7 +103,8 @@ impl BarrierParts {
     async fn run_barrier(&self) -> Result<(), ClusterError> {
         self.refused.check()?;
         let deadline = Instant::now() + BARRIER_TIMEOUT;
-        let (began, applied) = (self.contact.now(), self.storage.applied().load().index());
+        let began = self.contact.now();
+        let applied = self.storage.applied().load().index();
         let read_index = loop {
             match self.read_index().await {
                 Ok(read_index) => break read_index,
@@ -132,7 +134,8 @@ impl BarrierParts {
             let applied = self.storage.applied().load();
             (applied.index(), applied.policies.revision())
         };
-        let (contact, copies) = (Arc::clone(&self.contact), Arc::clone(&self.copies));
+        let contact = Arc::clone(&self.contact);
+        let copies = Arc::clone(&self.copies);
         drop(task::spawn(async move {
             if copies.until_caught_up(index, revision).await {
                 contact.record_confirmed(contact.now().saturating_sub(began));

@@ -127,7 +127,8 @@ impl Writes {
         self.recovery.until_duplicates_are_known().await;
         // Check on followers too: with a full disk, a follower couldn't apply what the leader commits.
         self.check_writable(&proposals)?;
-        let (deadline, applied) = (Instant::now() + PROPOSE_TIMEOUT, self.local.applied_index());
+        let deadline = Instant::now() + PROPOSE_TIMEOUT;
+        let applied = self.local.applied_index();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let view = self.local.view();
@@ -144,7 +145,8 @@ impl Writes {
             let error = match written {
                 Ok(committed) => {
                     self.retry_policy.reset_failures();
-                    let (storage, index) = (&self.local.storage, committed.log_id.index);
+                    let storage = &self.local.storage;
+                    let index = committed.log_id.index;
                     // Compare with the previous log entry. It is the last one that could have been committed before
                     // this request.
                     check_leader_not_behind(applied, index.saturating_sub(1))?;

@@ -82,7 +82,8 @@ impl Reads {
     /// Returns the time until this node stops serving keys. Returns `None` if it has a quorum or has never had one, or if
     /// the keys are in an external keystore.
     pub fn reads_left(&self) -> Option<Duration> {
-        let (age, settings) = (self.local.contact_age()?, self.local.settings());
+        let age = self.local.contact_age()?;
+        let settings = self.local.settings();
         let needs_quorum = self.local.with_state(State::key_location) != KeyLocation::Elsewhere;
         (needs_quorum && age > settings.election_timeout_max())
             .then(|| self.stale_reads_max().saturating_sub(age))
@@ -142,9 +143,8 @@ impl Reads {
     /// Waits until the key cache of this node reflects all entries that the node has applied. Returns `false` if that takes
     /// longer than [`PROPAGATION_TIMEOUT`].
     pub async fn until_key_cache_is_current(&self) -> bool {
-        let (index, Some(mut followed)) =
-            (self.local.applied_index(), self.copies.keys.get().cloned())
-        else {
+        let index = self.local.applied_index();
+        let Some(mut followed) = self.copies.keys.get().cloned() else {
             return true;
         };
         let current = followed.wait_for(|followed| *followed >= index);

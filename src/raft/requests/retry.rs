@@ -64,10 +64,8 @@ impl LeaderRetryPolicy {
             }
             // `NoQuorum` means that the leader was reached. It steps down by itself if the quorum doesn't return.
             let is_reached = matches!(error, ClusterError::NoQuorum);
-            let (term, silence) = (
-                self.0.view.borrow().term,
-                self.0.elections.time_since_leader_contact(),
-            );
+            let term = self.0.view.borrow().term;
+            let silence = self.0.elections.time_since_leader_contact();
             if !is_reached && self.failures().record(term, silence, Instant::now()) {
                 return Err(error);
             }

@@ -61,7 +61,8 @@ impl ReadsWithoutQuorum {
     ///
     /// A node that hears from a leader must catch up instead, because it is known to miss changes.
     fn position_if_isolated(&self) -> Option<LogPosition> {
-        let (local, recovery) = (&self.local, &self.recovery);
+        let local = &self.local;
+        let recovery = &self.recovery;
         let outage_min = local.settings.election_duration_max();
         let is_isolated = local.settings.decrypts_without_quorum
             && self.reads.has_lost_contact()
@@ -86,7 +87,8 @@ impl ReadsWithoutQuorum {
 
     /// Reads the log after the applied state. Returns `None` if the read fails, or the log has changed in the meantime.
     async fn inspect(&self, log: &mut LogReader, position: LogPosition) -> Option<LogInspection> {
-        let (applied, (mut reached, last)) = (self.local.storage.applied().load_full(), position);
+        let applied = self.local.storage.applied().load_full();
+        let (mut reached, last) = position;
         if applied.last_applied != Some(reached) {
             return None;
         }

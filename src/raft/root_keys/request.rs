@@ -78,7 +78,8 @@ impl RootKeys {
             ));
             return Ok(None);
         };
-        let (name, address) = (&member.name, &member.cluster_address);
+        let name = &member.name;
+        let address = &member.cluster_address;
         let answerer = self.root_key.get();
         let answer = answerer.and_then(|answer| answer(node, request));
         match answer {

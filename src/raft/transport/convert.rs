@@ -119,7 +119,8 @@ fn membership_from(
     membership: proto::Membership,
 ) -> Result<Membership<NodeId, Member>, ConvertError> {
     let invalid = || ConvertError::Invalid("the membership");
-    let (sets, nodes) = (membership.configs, membership.nodes);
+    let sets = membership.configs;
+    let nodes = membership.nodes;
     if nodes.len() > CLUSTER_NODES_MAX || sets.len() > 2 || sets.is_empty() != nodes.is_empty() {
         return Err(invalid());
     }

@@ -246,7 +246,8 @@ impl NodeServer {
         request: &AppendEntriesRequest<TypeConfig>,
         marks: &[EntryFingerprint],
     ) -> Result<bool, Status> {
-        let (vote, entries) = (&request.vote, &request.entries);
+        let vote = &request.vote;
+        let entries = &request.entries;
         self.refused.check_leader(vote).map_err(error_status)?;
         let history = self.storage.history();
         match history.compare(vote, request.prev_log_id, marks, entries) {

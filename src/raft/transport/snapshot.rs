@@ -148,7 +148,8 @@ async fn verify_snapshot(
     file: RaftSnapshotFile,
     storage: &StorageHandle,
 ) -> Result<ReceivedSnapshot, Status> {
-    let (described, own) = (header.meta.clone(), storage.applied().load_full());
+    let described = header.meta.clone();
+    let own = storage.applied().load_full();
     // An I/O error is this node's failure. Any other error means that the received data is invalid.
     let verified = blocking(storage, move || {
         match file.verify_as_successor(&described, &own) {

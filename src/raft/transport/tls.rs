@@ -180,7 +180,8 @@ impl ClusterTls {
     ///
     /// [`TlsError`] if the certificate can't be created. Nothing is changed in that case.
     pub fn prove_root_keys(&self, keyring: &Keyring) -> Result<(), TlsError> {
-        let (held, keys) = (self.lock_authorities(), ProofKeys::of(keyring));
+        let held = self.lock_authorities();
+        let keys = ProofKeys::of(keyring);
         match self.0.current.load().proof_keys == keys {
             true => Ok(()),
             false => self.publish(&held, Some(keys)),
@@ -239,10 +240,12 @@ impl ClusterTls {
         authorities: &[Arc<Authority>],
         keys: Option<ProofKeys>,
     ) -> Result<(), TlsError> {
-        let (shared, current) = (&self.0, self.0.current.load_full());
+        let shared = &self.0;
+        let current = self.0.current.load_full();
         let keys = keys.unwrap_or_else(|| current.proof_keys.clone());
-        let (clock, provider, generation) =
-            (&shared.clock, &shared.provider, current.generation + 1);
+        let clock = &shared.clock;
+        let provider = &shared.provider;
+        let generation = current.generation + 1;
         let next = TlsGeneration::new(shared.node, authorities, keys, clock, provider, generation)?;
         shared.current.publish(next);
         Ok(())

@@ -32,7 +32,8 @@ struct MemberCopy {
 impl MemberCopies {
     /// Records that `process` has called as `member`, while another process responds at the member's address.
     pub(super) fn record(&self, node: NodeId, process: ProcessId, member: &Member) {
-        let (mut copies, now) = (self.recent(), Instant::now());
+        let mut copies = self.recent();
+        let now = Instant::now();
         if copies.len() >= CLUSTER_NODES_MAX && !copies.contains_key(&(node, process)) {
             copies.pop_first();
         }

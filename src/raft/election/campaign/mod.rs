@@ -160,7 +160,8 @@ impl CampaignController {
 
     /// Records that too few voters responded to the pre-vote that began at `began`.
     fn record_no_quorum(&self, turnout: RespondingVoterCount, began: Instant) {
-        let (now, lease) = (Instant::now(), self.0.timing.lease);
+        let now = Instant::now();
+        let lease = self.0.timing.lease;
         // Cap the time that is counted for one pre-vote. A longer interval means that the process was suspended.
         let longest = pre_vote_timeout(lease) + lease * 2;
         let mut alone = self.quorum_loss();
@@ -247,7 +248,9 @@ impl CampaignController {
 
     async fn run_elections(&self) -> Infallible {
         let lease = self.0.timing.lease;
-        let (mut refusals, mut led_since, mut last_vote) = (0, None, None);
+        let mut refusals = 0;
+        let mut led_since = None;
+        let mut last_vote = None;
         loop {
             #[cfg(debug_assertions)]
             super::planted_panic::panic_if_triggered();
@@ -347,7 +350,8 @@ impl CampaignController {
         if !self.is_election_due(vote).await {
             return ElectionStep::Wait(lease / 4);
         }
-        let (began, last_log_id) = (Instant::now(), self.0.raft.data_metrics().borrow().last_log);
+        let began = Instant::now();
+        let last_log_id = self.0.raft.data_metrics().borrow().last_log;
         let outcome = electorate
             .run_pre_vote(&*self.0.peers, last_log_id, lease, refusals)
             .await;
@@ -429,7 +433,8 @@ impl CampaignController {
         let Some((id, member)) = leader else {
             return true;
         };
-        let (asked, limit) = (Instant::now(), self.0.timing.lease);
+        let asked = Instant::now();
+        let limit = self.0.timing.lease;
         match self.0.peers.describe(&member.cluster_address, limit).await {
             Ok(answer) => answer.id != id,
             Err(_) => asked.elapsed() < limit,

@@ -176,7 +176,8 @@ impl Link {
     /// network, a connection would never open within the timeout of a heartbeat.
     fn start_attempt(&self) -> Attempt {
         let route = self.route.clone();
-        let (pause, failures) = (Arc::clone(&self.pause), Arc::clone(&self.failures));
+        let pause = Arc::clone(&self.pause);
+        let failures = Arc::clone(&self.failures);
         let task = task::spawn_unsupervised_on(&self.runtime, async move {
             let begin_at = lock(&pause).next(Instant::now());
             tokio::time::sleep_until(begin_at).await;

@@ -233,7 +233,8 @@ impl Dialer {
         address: &str,
         timeout: Duration,
     ) -> Result<(proto::DescribeResponse, NodeId), CallError> {
-        let (deadline, request) = (Instant::now() + timeout, proto::DescribeRequest::default());
+        let deadline = Instant::now() + timeout;
+        let request = proto::DescribeRequest::default();
         let connection = self.open_any(address, timeout).await?;
         let node = connection.peer.node;
         let answer = describe_over(connection, request, deadline, timeout).await?;
@@ -321,8 +322,11 @@ fn description(
     let used_root_keys = ids_from(&answer.used_root_key_ids);
     let is_disk_full = answer.disk_full;
     let can_migrate = answer.can_migrate;
-    let (applied, version, phase) = (answer.applied, answer.version, answer.phase);
-    let (clean_epoch, renews_database) = (answer.clean_epoch, answer.renews_database);
+    let applied = answer.applied;
+    let version = answer.version;
+    let phase = answer.phase;
+    let clean_epoch = answer.clean_epoch;
+    let renews_database = answer.renews_database;
     let duplicates = answer.duplicates;
     let node = answer.node.ok_or_else(|| garbled("empty response"))?;
     let (id, member) = convert::member_from(node).map_err(|error| garbled(&error.to_string()))?;

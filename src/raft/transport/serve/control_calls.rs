@@ -158,7 +158,8 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::AdmitResponse>, Status> {
         self.member(&request)?;
         let request = request.into_inner();
-        let (name, address) = (request.name, request.address);
+        let name = request.name;
+        let address = request.address;
         let answered = async {
             let log_id = self.control.admit(name, address, request.as_voter).await?;
             let log_id = Some(convert::log_id_to(&log_id));
@@ -250,7 +251,8 @@ impl ControlService for NodeServer {
         &self,
         request: Request<proto::CallBackRequest>,
     ) -> Result<Response<proto::CallBackResponse>, Status> {
-        let (caller, request) = (self.member(&request)?, request.into_inner());
+        let caller = self.member(&request)?;
+        let request = request.into_inner();
         let timeout =
             Duration::from_millis(request.timeout_ms.into()).min(CLUSTER_CALL_TIMEOUT_MAX);
         let error = match self

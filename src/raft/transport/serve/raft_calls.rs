@@ -135,10 +135,8 @@ impl RaftService for RaftApi {
         let traced = received_proposal_spans(&request);
         let mut request = request.into_inner();
         let marks = std::mem::take(&mut request.marks);
-        let (received, quorum_age) = (
-            self.node.contact.now(),
-            Duration::from_millis(request.quorum_age_ms.into()),
-        );
+        let received = self.node.contact.now();
+        let quorum_age = Duration::from_millis(request.quorum_age_ms.into());
         let (request, unknown) = convert::decodable_append_request_from(request)?;
         NodeServer::ensure_sender(&request.vote, peer.node)?;
         if request.entries.iter().any(changes_policies) {
@@ -151,7 +149,8 @@ impl RaftService for RaftApi {
             self.node.storage.traced_proposals().register(*id, *place);
         }
         let answered = async {
-            let (_in_progress, vote) = (self.node.elections.begin_call().await, request.vote);
+            let _in_progress = self.node.elections.begin_call().await;
+            let vote = request.vote;
             let last = request.entries.last().map(|entry| entry.log_id);
             // A node that lacks committed entries may serve deleted keys, so it must not count as up to date.
             let has_all = request.leader_commit <= last.or(request.prev_log_id);
