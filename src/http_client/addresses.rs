@@ -74,10 +74,12 @@ impl Addresses {
         if failed == next || !self.switch(failed, next) {
             return;
         }
+
         *self
             .tested_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = Instant::now();
+
         if !self.is_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 store = self.store,
@@ -113,6 +115,7 @@ impl Addresses {
         if self.preferred() == 0 {
             return false;
         }
+
         let mut tested_at = self
             .tested_at
             .lock()

@@ -38,12 +38,14 @@ impl HttpClient {
             false => self.settings.attempt_timeout,
         };
         let own_deadline = deadline.min(Instant::now() + limit);
+
         let client = self.connections.client(is_fresh);
         let result = timeout_at(own_deadline, self.exchange(request, address, &client)).await;
         let result = result.unwrap_or_else(|_elapsed| {
             let origin = origin(address);
             Err(RemoteError::TimedOut { origin, limit })
         });
+
         if let Err(RemoteError::TimedOut { .. } | RemoteError::Broken { .. }) = result {
             self.connections.discard_pool(&client, &self.settings);
         }
@@ -59,10 +61,12 @@ impl HttpClient {
         let base = address.as_str().trim_end_matches('/');
         let url = Url::parse(&format!("{base}{}", request.path));
         let url = url.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+
         let mut response = self.send_to(&url, request, client).await?;
         if let Some(next) = self.redirection(&response, &url) {
             response = self.send_to(&next, request, client).await?;
         }
+
         let answer = read(response, request.answer_bytes_max).await?;
         Ok(RemoteResponse {
             status: (self.settings.status_of)(&answer),
@@ -87,9 +91,11 @@ impl HttpClient {
         if let Some(body) = &request.body {
             builder = builder.body(body.clone());
         }
+
         let response = builder.send().instrument(span.clone()).await;
         let status = response.as_ref().ok().map(|response| response.status());
         record_status(&span, status);
+
         response.map_err(|error| match convert_reqwest_error(url, &error) {
             RemoteError::Connect { origin, reason } if self.settings.uses_proxy => {
                 let reason = Cause {
@@ -114,6 +120,7 @@ impl HttpClient {
         if !redirects {
             return None;
         }
+
         let location = response.headers().get(LOCATION)?.to_str().ok()?;
         let to = from.join(location).ok()?;
         let is_safe = match self.settings.redirects {
@@ -147,9 +154,11 @@ fn record_status(span: &Span, status: Option<StatusCode>) {
     if span.is_disabled() {
         return;
     }
+
     if let Some(status) = status {
         span.record("http.response.status_code", i64::from(status.as_u16()));
     }
+
     // The OpenTelemetry conventions treat any status from 400 up as an error in a client span.
     if status.is_none_or(|status| status.as_u16() >= 400) {
         span.record("otel.status_code", "ERROR");
@@ -170,6 +179,7 @@ async fn read(mut response: Response, limit: usize) -> Result<RemoteResponse, Re
     if announced.is_some_and(|length| length > limit) {
         return Err(too_large());
     }
+
     let mut body = Zeroizing::new(Vec::with_capacity(announced.unwrap_or(CAPACITY)));
     while let Some(chunk) = response
         .chunk()
@@ -181,6 +191,7 @@ async fn read(mut response: Response, limit: usize) -> Result<RemoteResponse, Re
         }
         secret::append(&mut body, &chunk);
     }
+
     Ok(RemoteResponse {
         status: response.status().as_u16(),
         headers: std::mem::take(response.headers_mut()),
@@ -201,6 +212,7 @@ fn convert_reqwest_error(url: &Url, error: &reqwest::Error) -> RemoteError {
         text,
         is_tls_mismatch: os_error::root_cause(error).is_some_and(is_tls_mismatch),
     };
+
     let origin = origin(url);
     match error.is_connect() {
         true => RemoteError::Connect { origin, reason },

@@ -108,6 +108,7 @@ impl Circuit {
             }
             Phase::Open { .. } | Phase::HalfOpen { .. } => return Err(state.circuit_open_error()),
         };
+
         Ok(Permit {
             circuit: self,
             is_probe,
@@ -177,6 +178,7 @@ impl Permit<'_> {
                 "keystore circuit breaker closed"
             );
         }
+
         state.phase = Phase::Closed;
         state.failures = 0;
         state.opened_at = None;
@@ -189,6 +191,7 @@ impl Permit<'_> {
         let mut state = self.circuit.state();
         state.failures = state.failures.saturating_add(1);
         state.last_failure = Some(error.clone());
+
         match state.phase {
             Phase::HalfOpen { pause } if is_probe => {
                 state.open(next_pause(pause, CIRCUIT_PAUSE_MAX));

@@ -162,6 +162,7 @@ impl HttpClient {
     pub async fn send(&self, request: &Request) -> Result<RemoteResponse, RemoteError> {
         let permit = self.circuit.enter()?;
         let result = self.send_with_retries(request, permit.is_probe()).await;
+
         match (&result, self.failure_of(&result)) {
             // Any result shows that the service works, even if it rejects the request.
             (Ok(_), None) => permit.succeed(),
@@ -219,6 +220,7 @@ impl HttpClient {
                 None => return result,
             }
         }
+
         self.probe_addresses(request, is_good).await
     }
 
@@ -249,6 +251,7 @@ impl HttpClient {
     pub async fn fail_back(&self, request: &Request, is_good: impl Fn(&RemoteResponse) -> bool) {
         let current = self.addresses.preferred();
         let deadline = Instant::now() + self.settings.request_timeout;
+
         for earlier in 0..current {
             let result = self
                 .attempt(request, self.addresses.get(earlier), true, deadline)
@@ -302,12 +305,14 @@ impl HttpClient {
         is_probe: bool,
     ) -> Result<RemoteResponse, RemoteError> {
         let (_slots, deadline) = self.acquire_slot().await?;
+
         let addresses = self.addresses.count();
         let first = self.addresses.preferred();
         let attempts = match is_probe {
             true => addresses,
             false => addresses.max(REMOTE_ATTEMPTS_MAX),
         };
+
         let mut at = match request.is_read() {
             true => first,
             false => self.addresses.first_for_change(),
@@ -335,6 +340,7 @@ impl HttpClient {
                 Some(FailureScope::Service) => self.addresses.fail_over(at, at + 1),
             }
             at += usize::from(failure.is_some());
+
             let pause = match failure {
                 _ if attempt >= attempts || !is_allowed => None,
                 // No pause is needed, because the next address has not been tried yet.
@@ -362,13 +368,16 @@ impl HttpClient {
                     Err(error) => Err(error.after_earlier_attempts(may_have_been_done)),
                 };
             };
+
             may_have_been_done |= retry::may_have_been_done(&result);
             if failure == Some(FailureScope::Request) {
                 rejection = result.ok();
             }
+
             sleep_until(again_at).await;
             self.retries.fetch_add(1, Ordering::Relaxed);
         }
+
         // Unreachable: the loop always returns.
         Err(RemoteError::Unusable("no attempt".to_owned()))
     }
@@ -388,10 +397,12 @@ impl HttpClient {
         let timeout = self.settings.request_timeout;
         let place = self.places.try_acquire();
         let place = place.map_err(|_| RemoteError::Overloaded)?;
+
         // Stop waiting early enough that an attempt still ends before the gateway's timeout. The semaphore is never closed.
         let Ok(Ok(slot)) = timeout_at(began + timeout * 9 / 10, self.slots.acquire()).await else {
             return Err(RemoteError::Overloaded);
         };
+
         // Leave time for a whole attempt. Otherwise a long wait would look like a timeout of the service.
         let after_attempt = Instant::now() + self.settings.attempt_timeout.min(timeout);
         Ok(([place, slot], after_attempt.max(began + timeout)))

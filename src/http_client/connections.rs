@@ -74,5 +74,6 @@ fn build_client(
         true => builder.proxy(http_proxy::from_environment()),
         false => builder.no_proxy(),
     };
+
     builder.build().map_err(SetUpError::new)
 }

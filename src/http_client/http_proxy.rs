@@ -45,8 +45,10 @@ impl ProxySettings {
                 false => format!("http://{value}"),
             })
         };
+
         let mut lists = values("NO_PROXY").into_iter().flatten();
         let exceptions = lists.find(|list| !list.is_empty()).unwrap_or_default();
+
         Self {
             http: proxy("HTTP_PROXY").or_else(|| proxy("ALL_PROXY")),
             https: proxy("HTTPS_PROXY").or_else(|| proxy("ALL_PROXY")),
@@ -63,6 +65,7 @@ impl ProxySettings {
             "https" => self.https.as_ref(),
             _ => self.http.as_ref(),
         }?;
+
         let host = url.host_str()?;
         let port = url.port_or_known_default()?;
         let is_local =
@@ -77,6 +80,7 @@ fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
     if let Some((network, bits)) = entry.split_once('/') {
         return is_in_network(host, network, bits).unwrap_or(false);
     }
+
     let pattern = match entry.rsplit_once(':') {
         // The colons of an IPv6 address don't introduce a port.
         Some((pattern, wanted)) if parse_ip(entry).is_none() => match wanted.parse() == Ok(port) {
@@ -85,12 +89,14 @@ fn matches_entry(entry: &str, host: &str, port: u16) -> bool {
         },
         _ => entry,
     };
+
     if pattern == "*" {
         return true;
     }
     if let Some(ip) = parse_ip(host) {
         return parse_ip(pattern) == Some(ip);
     }
+
     let domain = pattern.trim_start_matches('*').trim_start_matches('.');
     match host.strip_suffix(domain).filter(|_| !domain.is_empty()) {
         Some("") => !pattern.starts_with('*'),

@@ -47,6 +47,7 @@ impl Request {
             true => RetryPolicy::Always,
             false => RetryPolicy::IfNoEffect,
         };
+
         Self {
             is_read: method.is_safe(),
             method,
@@ -67,6 +68,7 @@ impl Request {
             .remove(b'_')
             .remove(b'.')
             .remove(b'~');
+
         let mut path = String::new();
         for segment in segments {
             path.push('/');
@@ -196,13 +198,16 @@ fn to_json(value: &impl Serialize) -> Result<Zeroizing<Vec<u8>>, RemoteError> {
             self.0 += bytes.len();
             Ok(bytes.len())
         }
+
         fn flush(&mut self) -> std::io::Result<()> {
             Ok(())
         }
     }
+
     let not_json = |error: serde_json::Error| RemoteError::Unusable(error.to_string());
     let mut length = Length(0);
     serde_json::to_writer(&mut length, value).map_err(not_json)?;
+
     let mut body = Zeroizing::new(Vec::with_capacity(length.0));
     serde_json::to_writer(&mut *body, value).map_err(not_json)?;
     Ok(body)

@@ -70,6 +70,7 @@ impl RemoteResponse {
                 let kind = kind.as_bytes();
                 kind.starts_with(b"application/json") || kind.starts_with(b"text/plain")
             });
+
         match String::from_utf8_lossy(&self.body) {
             text if is_text && !text.trim().is_empty() => text.into_owned(),
             _ => "no explanation".to_owned(),
@@ -102,16 +103,20 @@ impl<'de> Deserialize<'de> for SecretText {
         struct Text;
         impl Visitor<'_> for Text {
             type Value = SecretText;
+
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a text")
             }
+
             fn visit_str<E>(self, text: &str) -> Result<SecretText, E> {
                 Ok(SecretText(SecretString::new(text.to_owned())))
             }
+
             fn visit_string<E>(self, text: String) -> Result<SecretText, E> {
                 Ok(SecretText(SecretString::new(text)))
             }
         }
+
         deserializer.deserialize_str(Text)
     }
 }

@@ -67,6 +67,7 @@ pub(crate) fn pause(made: usize, result: &Result<RemoteResponse, RemoteError>) -
         .as_ref()
         .ok()
         .and_then(|answer| retry_after(&answer.headers));
+
     match asked {
         // Add jitter, because other clients received the same `Retry-After`.
         Some(asked) => (asked <= REMOTE_RETRY_AFTER_MAX).then(|| asked.max(own) + own / 2),

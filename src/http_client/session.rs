@@ -146,6 +146,7 @@ impl Token {
             lifetime,
             full_lifetime: full_lifetime.unwrap_or(lifetime),
         });
+
         Self {
             secret: issued.secret,
             renewable: issued.renewable,
@@ -225,6 +226,7 @@ impl<L: Authenticator> Session<L> {
                 no_relogin_before: now,
             }),
         });
+
         let keeper = task::spawn(run_token_refresh(Arc::clone(&shared))).abort_handle();
         Self { shared, keeper }
     }
@@ -239,6 +241,7 @@ impl<L: Authenticator> Session<L> {
         if let Some(token) = self.shared.usable_token() {
             return Ok(token);
         }
+
         let mut gate = self.shared.gate.lock().await;
         match self.shared.usable_token() {
             Some(token) => Ok(token),
@@ -261,6 +264,7 @@ impl<L: Authenticator> Session<L> {
             if !is_passing || Instant::now() >= deadline {
                 return answer;
             }
+
             if !std::mem::replace(&mut is_logged, true) {
                 let seconds = startup_timeout.as_secs();
                 tracing::info!(
@@ -268,6 +272,7 @@ impl<L: Authenticator> Session<L> {
                     "retrying the keystore login for up to {seconds} s"
                 );
             }
+
             let again_at = self.shared.gate.lock().await.not_before;
             sleep_until(again_at.min(deadline)).await;
         }
@@ -291,6 +296,7 @@ impl<L: Authenticator> Session<L> {
         if !self.shared.login.is_token_rejection(&answer) {
             return Ok(answer);
         }
+
         match Arc::clone(&self.shared).replace(&token).await? {
             None => Ok(answer),
             Some(new) => {
@@ -298,6 +304,7 @@ impl<L: Authenticator> Session<L> {
                 let mut again = again
                     .map_err(|error| error.after_earlier_attempts(answer.may_have_been_done))?;
                 again.may_have_been_done |= answer.may_have_been_done;
+
                 let helped = !self.shared.login.is_token_rejection(&again);
                 self.shared.gate.lock().await.record_relogin_result(helped);
                 Ok(again)
@@ -352,12 +359,14 @@ impl<L: Authenticator> SessionInner<L> {
             }
             _ => {}
         }
+
         tracing::info!(
             store = self.store,
             "keystore token rejected; logging in again"
         );
         let token = self.log_in(&mut gate).await?;
         drop(gate);
+
         // Revoke the old token, because it may still be valid for a long time.
         task::spawn_unsupervised(self.revoke(Arc::clone(refused)));
         Ok(Some(token))
@@ -372,6 +381,7 @@ impl<L: Authenticator> SessionInner<L> {
         if let Some(error) = gate.backoff_error() {
             return Err(error);
         }
+
         let asked_at = Instant::now();
         let issued = self.login.log_in().await;
         self.record_login_result(gate, asked_at, None, issued)
@@ -394,11 +404,13 @@ impl<L: Authenticator> SessionInner<L> {
         let Some(token) = self.current.load_full() else {
             return;
         };
+
         let now = Instant::now();
         let again_at = gate.next_attempt_at(token.may_be_renewed());
         if token.refresh_at().is_none_or(|at| now < at.max(again_at)) {
             return;
         }
+
         let full_lifetime = token.times.map(|times| times.full_lifetime);
         let renewed = match token.may_be_renewed() {
             true => self.login.renew(&token.secret).await,
@@ -413,6 +425,7 @@ impl<L: Authenticator> SessionInner<L> {
                         "failed to renew the keystore token"
                     );
                 }
+
                 match gate.backoff_error() {
                     // Logins are suspended, so back off and try the renewal again.
                     Some(_) => gate.record_failure(&error, None),
@@ -434,6 +447,7 @@ impl<L: Authenticator> SessionInner<L> {
             Ok(issued) => {
                 gate.failures = 0;
                 gate.last_error = None;
+
                 let token = Arc::new(Token::new(issued, asked_at, full_lifetime));
                 self.current.store(Some(Arc::clone(&token)));
                 self.replaced.notify_one();
@@ -447,6 +461,7 @@ impl<L: Authenticator> SessionInner<L> {
                         "keystore login or token renewal failed"
                     );
                 }
+
                 gate.record_failure(&error, self.login.pause_after(&error));
                 Err(error)
             }
@@ -486,6 +501,7 @@ impl LoginBackoff {
                 0.5,
             ),
         };
+
         let now = Instant::now();
         self.failures = self.failures.saturating_add(1);
         self.not_before = now + pause;
@@ -500,6 +516,7 @@ impl LoginBackoff {
             self.failed_relogins = 0;
             return;
         }
+
         let pause = exponential_backoff(LOGIN_PAUSE_MIN, self.failed_relogins, RELOGIN_PAUSE_MAX);
         self.failed_relogins = self.failed_relogins.saturating_add(1);
         self.no_relogin_before = Instant::now() + with_jitter(pause, 0.5);
@@ -527,6 +544,7 @@ async fn run_token_refresh<L: Authenticator>(shared: Arc<SessionInner<L>>) {
         let current = shared.current.load_full();
         let refresh_at = current.as_ref().and_then(|token| token.refresh_at());
         let renews = current.is_some_and(|token| token.may_be_renewed());
+
         match refresh_at {
             None => replaced.await,
             Some(at) => {

@@ -63,6 +63,7 @@ impl TlsConfigs {
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let certificate = client_certificate(credentials, &provider)?;
+
         let (loopback, remote): (Arc<dyn ServerCertVerifier>, Arc<dyn ServerCertVerifier>) =
             match trust {
                 TrustedServerCertificates::Insecure => {
@@ -89,6 +90,7 @@ impl TlsConfigs {
                     }
                 }
             };
+
         Ok(Self {
             loopback: config(loopback, certificate.clone(), &provider)?,
             remote: config(remote, certificate, &provider)?,
@@ -140,15 +142,18 @@ pub fn presented_certificate(
         Credentials::ApiKey(keswick_crypto::api_key::ApiKey::generate().map_err(io::Error::other)?);
     let configs = TlsConfigs::new(credentials, TrustedServerCertificates::Insecure)
         .map_err(io::Error::other)?;
+
     let name = host.to_owned().try_into().map_err(io::Error::other)?;
     let mut session =
         rustls::ClientConnection::new(Arc::new(configs.remote), name).map_err(io::Error::other)?;
+
     let mut socket = Err(io::ErrorKind::NotFound.into());
     for address in (host, port).to_socket_addrs()? {
         socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
     }
     let mut socket = socket?;
     socket.set_read_timeout(Some(timeout))?;
+
     let handshake = session.complete_io(&mut socket);
     match session.peer_certificates() {
         Some([own, ..]) => Ok(own.clone()),
@@ -165,6 +170,7 @@ fn server_verifier(
     if roots.system {
         paths.extend(system_root_paths());
     }
+
     let own_provider = Arc::clone(provider);
     let read = move || {
         let mut trusted = roots
@@ -174,11 +180,13 @@ fn server_verifier(
         if roots.system {
             trusted.extend(system_roots());
         }
+
         let verifier = TrustedServerVerifier::new(trusted, pinned.clone(), &own_provider);
         verifier
             .map(Arc::new)
             .map_err(|error| TlsError::Setup(error.to_string()))
     };
+
     Ok(Arc::new(ReloadingVerifier(Reloaded::new(paths, read)?)))
 }
 
@@ -196,6 +204,7 @@ fn config(
         Some(certificate) => builder.with_client_cert_resolver(certificate),
         None => builder.with_no_client_auth(),
     };
+
     // A resumed session would keep the former client certificate, and the trust in a CA that has been removed.
     config.resumption = rustls::client::Resumption::disabled();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -217,6 +226,7 @@ fn client_certificate(
                 let (chain, key) = files::client_certificate(&chain, &key)?;
                 certified_key(chain, key, &provider)
             };
+
             return Ok(Some(Arc::new(ReloadingCertificate(Reloaded::new(
                 paths, read,
             )?))));
@@ -231,10 +241,12 @@ fn client_certificate(
             };
             let certificate =
                 certificate::self_signed(&api_key, &request).map_err(|error| unusable(&error))?;
+
             let pkcs8 = PrivatePkcs8KeyDer::from(api_key.to_pkcs8_der().expose()).clone_key();
             (vec![certificate], PrivateKeyDer::Pkcs8(pkcs8))
         }
     };
+
     let key = certified_key(chain, key, provider)?;
     let fixed = Reloaded::new(Vec::new(), move || Ok::<_, TlsError>(Arc::clone(&key)))?;
     Ok(Some(Arc::new(ReloadingCertificate(fixed))))
@@ -254,6 +266,7 @@ fn certified_key(
         .key_provider
         .load_private_key(key)
         .map_err(|_| unusable(&PemError::UnsupportedPrivateKey))?;
+
     // Compare the keys by hand, because `CertifiedKey::keys_match` can't parse X.509 version 1 certificates.
     let own = chain.first().ok_or(Error::NoCertificatesPresented);
     let own = own.map_err(|error| unusable(&error))?;
@@ -263,6 +276,7 @@ fn certified_key(
     if key.is_some_and(|key| key.as_ref() != certified) {
         return Err(TlsError::KeyMismatch);
     }
+
     Ok(Arc::new(CertifiedKey::new(chain, signing_key)))
 }
 

@@ -34,12 +34,14 @@ impl Keys {
                 _ => resolve(Freshness::Confirmed).await?.into(),
             });
         }
+
         // Keystores without versions store no aliases either.
         if self.gateway().has_versions()
             && let Some(name) = self.local_alias_target(alias, is_usable).await?
         {
             return Ok(name);
         }
+
         match self.confirmed_alias_target(alias).await? {
             target if target.is_replaced => Err(not_found()),
             target => Ok(target.name.into()),
@@ -77,6 +79,7 @@ impl Keys {
         let Some(name) = KeyName::parse(name).filter(|name| is_usable(name.as_str())) else {
             return Ok(None);
         };
+
         // Look up the alias again, because this node may have caught up with the leader to find the key.
         let is_valid =
             self.exists(name).await? && self.find_alias(alias, Freshness::Local).await? == stored;

@@ -57,6 +57,7 @@ impl ChangeRequest for CreateSigning {
                 "the key of 'aws_kms.clients_key' cannot be a signing key",
             ));
         }
+
         Ok(Change::CreateSigning {
             key_type: self.1,
             creator: creator.to_owned(),

@@ -156,6 +156,7 @@ impl Keys {
                 error: None,
             });
         }
+
         let Search { record, error, .. } = self.recent_search(clients_key).await?;
         match record.salts {
             None => Err(lost_record_error(clients_key, record)),
@@ -169,14 +170,17 @@ impl Keys {
             self.load_for_server(clients_key).await?;
             return self.refresh_aws_secrets(clients_key).await;
         };
+
         let age = known.started.elapsed();
         let started = Instant::now();
         if age >= REFRESH_AGE {
             self.refresh_in_background(clients_key);
         }
+
         if age < KNOWLEDGE_AGE_MAX || (known.error.is_some() && age < FAILED_SEARCH_AGE_MAX) {
             return Ok(known);
         }
+
         let refreshed = self.refresh_aws_secrets(clients_key);
         let refreshed = tokio::time::timeout(REFRESH_WAIT_MAX, refreshed).await;
         refreshed.unwrap_or_else(|_elapsed| {
@@ -198,6 +202,7 @@ impl Keys {
         if known.is_refreshing.swap(true, Ordering::Relaxed) {
             return;
         }
+
         let keys = self.clone();
         let clients_key = OwnedKeyName::from(clients_key);
         drop(task::spawn_on(self.gateway().runtime(), async move {
@@ -215,6 +220,7 @@ impl Keys {
             .read_records(clients_key, seen, &mut entries)
             .await
             .err();
+
         let found = LastRecord::of(&entries);
         let record = match (&error, self.aws_secrets.get(clients_key)) {
             (None, _) => found.or_lost(seen),
@@ -224,6 +230,7 @@ impl Keys {
             (Some(KeyError::Store(_, cause)), None) if is_cluster_outage(cause) => found,
             (Some(error), None) => return Err(error.clone()),
         };
+
         let has_completed = seen.is_some() || error.is_none();
         Ok(self.aws_secrets.set(
             clients_key,
@@ -253,11 +260,13 @@ impl Keys {
                  'aws_kms.clients_key'",
             ));
         }
+
         self.cache.load(clients_key).await?;
         let seen = self.aws_secrets.seen(clients_key);
         let mut entries = Vec::new();
         self.read_records(clients_key, seen, &mut entries).await?;
         let last = LastRecord::of(&entries).or_lost(seen);
+
         let next = match last.salts {
             Some(salts) => match next_salts(salts, change)? {
                 Some(next) => next,
@@ -271,6 +280,7 @@ impl Keys {
             },
             None => return Err(lost_record_error(clients_key, last)),
         };
+
         if entries.last() != Some(&RecordEntry::Absent) {
             entries.push(RecordEntry::Absent);
         }
@@ -280,6 +290,7 @@ impl Keys {
                 self.write_record(clients_key, number, next).await?;
             }
         }
+
         Ok(next.old_until)
     }
 
@@ -296,9 +307,11 @@ impl Keys {
                  {RECORDS_MAX}; set another 'aws_kms.clients_key', which replaces all secrets at once"
             )));
         };
+
         let value = KeyVersion::generate_encoded(&salts.to_creator());
         let value = value.map_err(|_| KeyError::CreateFailed)?;
         let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Generated));
+
         match self.gateway().change(&command).await {
             Ok(_) => Ok(()),
             Err(StoreError::Exists) => Err(KeyError::refused(

@@ -48,6 +48,7 @@ impl Keys {
     ) -> Result<ChangeOutcome, KeyError> {
         let name = permission.target;
         let client = permission.identity();
+
         let is_new = matches!(R::OPERATION, Operation::Create | Operation::Import);
         // Record a fixed creator for the key used to derive AWS KMS client secrets. Every server then recognizes the
         // key, regardless of its own configuration.
@@ -57,11 +58,13 @@ impl Keys {
         };
         let mut command = KeyCommand::new(name, request.into_change(creator)?);
         let (call, _) = StoreCall::of(&command.change);
+
         self.check_records_stay(client, name.as_str(), &command.change)
             .await?;
         if !is_new {
             self.check_change(client, name, call).await?;
         }
+
         for other in other_names(&command.change) {
             self.check_records_stay(client, other, &command.change)
                 .await?;
@@ -69,6 +72,7 @@ impl Keys {
                 .check_second_key(permission.request, R::OPERATION.path(), other)
                 .await?;
         }
+
         if let Change::Alias(_, AliasChange::MoveFrom(former)) = &command.change
             && let Some(former) = KeyName::parse(former)
             && let (Some(signs), Some(signed)) = (
@@ -81,9 +85,11 @@ impl Keys {
                 "an alias cannot move between a signing key and an encryption key",
             ));
         }
+
         if let Some(summary) = edit_summary(&command.change) {
             permission.request.add_detail("edit", Detail::text(summary));
         }
+
         let cache = self.cache.clone();
         let work = async move {
             match execute_or_reduce(&cache, &mut command).await {
@@ -139,6 +145,7 @@ async fn execute(cache: &KeyCache, command: &KeyCommand) -> Result<ChangeOutcome
         );
         return Err(StoreError::Exists);
     }
+
     let result = cache.gateway().change(command).await;
     cache.invalidate_after(command, &result);
     result
@@ -151,6 +158,7 @@ fn event_message((command, changed): &(KeyCommand, ChangeOutcome)) -> String {
         Some(version) => format!("version {version} of {key}"),
         None => key.clone(),
     };
+
     match &command.change {
         Change::Create(..) | Change::CreateWith(..) => format!("{key} created"),
         Change::CreateSigning { key_type, .. } => {
@@ -209,6 +217,7 @@ impl ChangeRequest for Import {
         let Some(key) = Key256::from_slice(self.key.expose()) else {
             return Err(KeyError::InvalidKeySize(self.algorithm));
         };
+
         let key = KeyVersion::import(cipher, key, Timestamp::now(), creator);
         let value = key.ok().and_then(|key| key.encode().ok());
         Ok(Change::Create(

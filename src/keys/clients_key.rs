@@ -68,6 +68,7 @@ impl Keys {
         if self.guard.is_admin(client) {
             return Ok(());
         }
+
         let unreadable = match self.gateway().central() {
             Some(central) => match self.describe_on_central(central, name, false).await {
                 Ok(known) => return self.check_creator(&known.created_by, client),
@@ -81,6 +82,7 @@ impl Keys {
                 Err(error) => error.into(),
             },
         };
+
         match unreadable {
             KeyError::Store(_, error) if is_transient(&error) => Err(KeyError::Store(call, error)),
             _ => Ok(()),

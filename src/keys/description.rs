@@ -40,6 +40,7 @@ impl Keys {
         let name = permission.target;
         let gateway = self.gateway();
         let describe = |cached: &CachedKey| first_version(name, cached.key().first());
+
         if let Some(stored) = self.key_without_quorum(permission.request, Operation::Describe, name)
         {
             let described = stored.and_then(|stored| match with_versions {
@@ -47,12 +48,14 @@ impl Keys {
                     .map_err(|error| KeyError::Corrupt(error.to_string())),
                 false => Ok(describe(&*CachedKey::uncached(&stored)?)),
             });
+
             let check = |key: KeyDescription| {
                 self.check_creator(&key.created_by, permission.identity())
                     .map(|()| key)
             };
             return described.and_then(check).map_err(uncertain);
         }
+
         let description = if with_versions && gateway.has_versions() {
             let stored = gateway
                 .get_from(gateway.current(), name, FIRST_VERSION)
@@ -67,6 +70,7 @@ impl Keys {
         } else {
             describe(&*self.cache.load(name).await?)
         };
+
         self.check_creator(&description.created_by, permission.identity())?;
         Ok(description)
     }
@@ -86,6 +90,7 @@ impl Keys {
             Err(error) if error.is_not_found() && self.gateway().has_versions() => error,
             described => return Ok((described?, None)),
         };
+
         let removed =
             last_removed(self.first_removed_keys(name.as_str()).await?, name).ok_or(not_found)?;
         let key = KeyDescription {
@@ -114,9 +119,11 @@ impl Keys {
         if wanted.every != Some(0) && wanted.is_protected != Some(false) {
             return Ok(Some(wanted));
         }
+
         let Some(key) = self.describe_before_change(permission).await? else {
             return Ok(None);
         };
+
         let has_schedule = key.rotate_every_hours.is_some();
         let is_protected = key.deletion_protected;
         Ok(Some(Configure {
@@ -186,6 +193,7 @@ impl Keys {
                 key => key.map(Some),
             };
         }
+
         // Request a version that no key has, so that a lagging node catches up first.
         let key = gateway.get_from(gateway.current(), name, u32::MAX).await;
         let key = key.map_err(|error| KeyError::store(StoreCall::Get, error))?;
@@ -239,6 +247,7 @@ fn with_attributes(key: KeyDescription, attributes: KeyAttributes) -> KeyDescrip
 
 fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription, DecodeError> {
     let first = AnyVersion::decode(stored.value.expose())?;
+
     let later = stored.later.iter().filter_map(|version| version.last_use);
     let uses = stored.first_use.into_iter().chain(later);
     let last = uses.reduce(|one, other| match one.at.cmp(&other.at) {
@@ -249,6 +258,7 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
             ..one
         },
     });
+
     let stored_first = StoredVersion {
         number: FIRST_VERSION,
         value: Some(stored.value.clone()),
@@ -258,17 +268,20 @@ fn all_versions(name: KeyName<'_>, stored: &StoredKey) -> Result<KeyDescription,
     };
     let is_simple = stored.later.is_empty() && stored.first == VersionState::Enabled;
     let versions = std::iter::once(&stored_first).chain(&stored.later);
+
     let (vault_format, public_keys) = match &first {
         AnyVersion::Encryption(first) => (first.key.vault_format(), Vec::new()),
         AnyVersion::Signing(_) => (None, public_keys(versions.clone())?),
     };
     let versions = versions.filter(|_| !is_simple).map(version);
+
     let mut attributes = stored.attributes.clone();
     for (added, _) in &stored.added {
         attributes
             .aliases
             .extend(added.attributes.aliases.iter().cloned());
     }
+
     Ok(KeyDescription {
         state: if stored.is_disabled { "disabled" } else { "" }.to_owned(),
         rotate_every_hours: stored.schedule.map(|schedule| schedule.every),
@@ -316,6 +329,7 @@ fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError
     let algorithm = decoded
         .as_ref()
         .map_or("", |decoded| decoded.summary().algorithm);
+
     let (state, purge_in_hours) = match version.state {
         VersionState::Added => ("added", None),
         VersionState::Enabled => ("", None),
@@ -323,6 +337,7 @@ fn version(version: &StoredVersion) -> Result<KeyVersionDescription, DecodeError
         VersionState::Removed { hours } => ("removed", Some(hours)),
         VersionState::Erased => ("erased", None),
     };
+
     Ok(KeyVersionDescription {
         version: version.number,
         algorithm: algorithm.to_owned(),

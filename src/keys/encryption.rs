@@ -148,6 +148,7 @@ impl Keys {
             version: request.version(),
             client: Some(permission.identity()),
         };
+
         let client = permission.request;
         let name = permission.target;
         self.use_cached_or_load(used, request, move || {
@@ -188,6 +189,7 @@ impl Keys {
                 Err(error) if self.is_definitive(&request, &error) => return Some(Err(error)),
                 _ => return None,
             };
+
             let done = request.run(key);
             match &done {
                 Ok(_) => self.record_use(
@@ -201,11 +203,13 @@ impl Keys {
             }
             Some(done)
         };
+
         if is_small(request.bytes())
             && let Some(Some(done)) = self.cache.with_cached(used.name, run_cached)
         {
             return Either::Left(ready(done));
         }
+
         Either::Right(match without_quorum() {
             None => Box::pin(self.load_and_use(used, request)),
             Some(stored) => Box::pin(
@@ -241,6 +245,7 @@ impl Keys {
             let request = Arc::clone(request);
             on_blocking_pool(move || request.run(encryption_key(cached.key())?)).await??
         };
+
         self.record_use(
             used.operation,
             used.name,
@@ -265,12 +270,14 @@ impl Keys {
             let call = Box::pin(request.run_on_central(&central, used.name.as_str()));
             return self.use_on_central(used.operation, used.name, call).await;
         }
+
         let request = Arc::new(request);
         let cached = self.cache.load_version(used.name, used.version).await?;
         match self.run_with(&cached, used, &request).await {
             Err(error) if !self.is_definitive(&*request, &error) => {}
             done => return done,
         }
+
         let latest = self.cache.load_version(used.name, NO_VERSION).await?;
         match self.run_with(&latest, used, &request).await {
             Err(error) if !self.is_definitive(&*request, &error) => {
@@ -329,6 +336,7 @@ impl Keys {
     ) {
         let name = name.as_str();
         self.metrics.key_used(name);
+
         let hour = u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default();
         let operations = use_bit(operation);
         if cached.record_use(number, hour, operations) && self.gateway().has_versions() {
@@ -468,6 +476,7 @@ impl UseRequest for Hmac {
         if key.has_imported_versions() && requested_secret(&self.message).is_some() {
             return Err(KeyError::ClientsKey);
         }
+
         // The HMAC key stays the same after a rotation, because object stores derive credentials from it.
         let sum = key.hmac().ok_or(KeyError::NoHmacKey)?.sum(&self.message);
         Ok(Mac { sum })
@@ -489,8 +498,10 @@ pub(crate) fn generate(key: &VersionedKey, context: &[u8]) -> Result<DataKey, Ke
     let seal_random = seal_random
         .first_chunk::<RANDOM_BYTES>()
         .ok_or(KeyError::GenerateFailed)?;
+
     let sealed = key.seal(seal_random, plaintext, context);
     let ciphertext = sealed.map_err(|_| KeyError::GenerateFailed)?;
+
     let plaintext = Key256::new(*plaintext);
     Ok(DataKey {
         plaintext,

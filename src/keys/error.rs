@@ -123,6 +123,7 @@ impl KeyError {
         let StoreError::RejectedByCentral { message, .. } = &error else {
             return Self::store(StoreCall::Use, error);
         };
+
         match (message.as_str(), message.strip_prefix(WRONG_PURPOSE)) {
             (DECRYPT_FAILED, _) => Self::NotAuthentic,
             (KEY_DISABLED, _) => Self::Disabled,

@@ -19,6 +19,7 @@ impl Keys {
         if self.cache.with_cached(name, |_| ()).is_some() {
             return Ok(true);
         }
+
         let found = match self.gateway().central() {
             Some(central) => self
                 .describe_on_central(central, name, false)
@@ -30,6 +31,7 @@ impl Keys {
                 .map(drop)
                 .map_err(KeyError::from),
         };
+
         match found {
             Ok(()) | Err(KeyError::Corrupt(_)) => Ok(true),
             Err(error) if error.is_not_found() => Ok(false),

@@ -54,6 +54,7 @@ impl Keys {
             }
             _ => true,
         };
+
         if is_logged {
             request.log_failure(&cause);
         }

@@ -45,12 +45,14 @@ impl Keys {
         // Request a few more names than needed, because some may be unwanted.
         let page_size = LIST_PAGE.min(limit.saturating_add(16));
         let mut start = pattern.start();
+
         loop {
             let page = self
                 .gateway()
                 .list(pattern.prefix, start, page_size)
                 .await
                 .map_err(|error| KeyError::store(StoreCall::List, error))?;
+
             for name in page.names.into_iter().filter(|name| is_wanted(name)) {
                 bytes += name.len() + 3; // quotes and comma
                 if bytes > LIST_RESPONSE_BYTES_MAX || names.len() == limit {
@@ -59,6 +61,7 @@ impl Keys {
                 }
                 names.push(name);
             }
+
             match page.next {
                 Some(next) => start = Some(next),
                 None => {
@@ -122,6 +125,7 @@ impl Keys {
         let name = permission.target;
         let last = last_removed(self.list_deleted_with_prefix(name.as_str()).await?, name);
         let last = last.ok_or_else(|| KeyError::store(StoreCall::Change, StoreError::NotFound))?;
+
         let restore = Restore {
             deleted: Deleted::Key(last.id),
             how: RestoreHow::Disabled,
@@ -140,6 +144,7 @@ impl Keys {
         } else {
             prefix
         };
+
         let path = Operation::ListDeleted.path_of(pattern);
         Ok(self
             .list_deleted_matching(&path, ListDeleted::target(pattern)?)
@@ -156,6 +161,7 @@ impl Keys {
     ) -> Result<RemovedKeyPage, KeyError> {
         let gateway = self.gateway();
         let failed = |error| KeyError::store(StoreCall::List, error);
+
         let Some(central) = gateway.central() else {
             let page = gateway.list_deleted(pattern.prefix, pattern.start(), DELETED_PAGE);
             let (keys, next) = page.await.map_err(failed)?;
@@ -167,10 +173,12 @@ impl Keys {
                 continue_at,
             });
         };
+
         let path = path.to_owned();
         let call = async move { central.deleted_keys(&path).await };
         let page = gateway.read(StoreCall::List, "list", None, call);
         let page = page.await.map_err(failed)?;
+
         let keys = page.keys.into_iter().map(|deleted| RemovedKeySummary {
             name: deleted.name,
             signing_type: None,
@@ -183,6 +191,7 @@ impl Keys {
                 (deleted.restorable_versions.iter()).map(|one| (one.version, one.purge_in_hours)),
             ),
         });
+
         Ok(RemovedKeyPage {
             keys: keys.collect(),
             retention_hours: page.keep_hours,

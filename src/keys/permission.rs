@@ -96,6 +96,7 @@ impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
             rotate_every: edit.rotate_every,
             ..KeyEdit::default()
         };
+
         for (operation, is_needed) in [
             (Operation::Schedule, edit.rotate_every.is_some()),
             (Operation::Edit, *edit != only_schedule),
@@ -104,6 +105,7 @@ impl<'r, R: KeyRequest<Target<'r> = KeyName<'r>>> Permission<'r, R> {
                 guard.check_deny_rules(self.request, &operation.path_of(self.target.as_str()))?;
             }
         }
+
         Ok(())
     }
 

@@ -48,6 +48,7 @@ impl Keys {
                 .use_on_central(Sign::OPERATION, permission.target, call)
                 .await;
         }
+
         let sign: Work<_> =
             |key, request, options| key.sign(request.version, &request.message, options);
         let (version, signature) = self
@@ -73,6 +74,7 @@ impl Keys {
                 .use_on_central(Verify::OPERATION, permission.target, call)
                 .await;
         }
+
         let verify: Work<_> = |key, request, options| {
             let version = request.version.ok_or(SignatureError::UnknownVersion)?;
             Ok((
@@ -80,6 +82,7 @@ impl Keys {
                 key.verify(version, &request.message, &request.signature, options)?,
             ))
         };
+
         match self
             .use_signing_key(permission, request, options, verify)
             .await
@@ -107,6 +110,7 @@ impl Keys {
                 Box::pin(self.cache.load(name)).await?
             }
         };
+
         let (version, output) = match run(&cached, &request, options, work).await {
             Ok(done) => done,
             Err(KeyError::Overloaded) => return Err(KeyError::Overloaded),
@@ -116,6 +120,7 @@ impl Keys {
                 done.map_err(|error| self.unless_incomplete(error))?
             }
         };
+
         // A higher version belongs to a removed key that was added to this key.
         self.record_use(
             R::OPERATION,
@@ -142,6 +147,7 @@ async fn run<T: Send + 'static>(
     {
         return work(key, request, options).map_err(KeyError::Signature);
     }
+
     let cached = Arc::clone(cached);
     let request = Arc::clone(request);
     let job = move || {
@@ -174,12 +180,14 @@ pub fn signature_options(request: &SignatureRequest) -> Result<SignatureOptions,
         })
         .transpose()
     }
+
     let salt_length = |name: &str| match &*name.to_ascii_lowercase() {
         "auto" | "0" => Some(SaltLength::Auto),
         "hash" | "-1" => Some(SaltLength::Hash),
         number => number.parse().ok().map(SaltLength::Bytes),
     };
     let is_jws = |name: &str| matches!(name, "asn1" | "jws").then_some(name == "jws");
+
     Ok(SignatureOptions {
         hash: option(
             request.hash_algorithm.as_deref(),

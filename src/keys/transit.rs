@@ -59,6 +59,7 @@ fn split_context(combined: &[u8], query: TransitQuery) -> Option<TransitContext<
             .strip_prefix(COMBINED_CONTEXT_PREFIX)?
             .get(size_of::<u64>()..)?,
     };
+
     let (context, associated_data) = both.split_at_checked(length)?;
     Some(TransitContext {
         context,
@@ -98,6 +99,7 @@ impl<R> Transit<R> {
                 false => Err(KeyError::NotAuthentic),
             };
         }
+
         let number = self.named_version();
         let fields = split_context(combined, self.1);
         match fields.and_then(|fields| key.open_for_transit(number, ciphertext, fields)) {
@@ -208,6 +210,7 @@ impl Keys {
         if requested_secret(&message).is_some() {
             return Err(KeyError::ClientsKey);
         }
+
         let request = Transit(
             Hmac { message },
             TransitQuery {

@@ -46,6 +46,7 @@ impl Keys {
         key: Option<&VaultKey>,
     ) -> Result<(), KeyError> {
         self.check_import(&permission, key)?;
+
         let gateway = self.gateway();
         if !gateway.has_versions() {
             return Err(KeyError::store(
@@ -53,6 +54,7 @@ impl Keys {
                 import_unsupported("keystore"),
             ));
         }
+
         // Request a version that no key has, so that a lagging node catches up first.
         let stored = gateway
             .get_from(gateway.current(), permission.name(), u32::MAX)
@@ -75,6 +77,7 @@ impl Keys {
                 "this name is reserved by 'aws_kms.clients_key'",
             ));
         }
+
         let Some(key) = key else { return Ok(()) };
         let has_retired_versions = *key.kept.start() < key.first_usable;
         self.check_imported_settings(permission, !key.deletion_allowed, has_retired_versions)?;
@@ -97,6 +100,7 @@ impl Keys {
             let path = Operation::Disable.path_of(permission.name().as_str());
             self.guard.check_deny_rules(permission.request, &path)?;
         }
+
         let protection = KeyEdit {
             is_protected: is_protected.then_some(true),
             ..KeyEdit::default()
@@ -133,6 +137,7 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
             .last()
             .map_or(FIRST_VERSION, |last| last.number),
     };
+
     let Some(source) = source else { return Ok(()) };
     for number in source.kept.clone() {
         if number > last_version {
@@ -141,6 +146,7 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
                  deploy/from-vault.md"
             ));
         }
+
         let (value, state) = match stored
             .later
             .binary_search_by_key(&number, |version| version.number)
@@ -159,6 +165,7 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
         let value = value.ok_or_else(|| {
             format!("version {number} is missing, because it was removed from the cluster")
         })?;
+
         let cause = match (decode(value)?, source.version(number)) {
             (AnyVersion::Encryption(actual), Some(AnyVersion::Encryption(expected)))
                 if has_same_secrets(&actual, &expected) =>
@@ -177,6 +184,7 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
         };
         return Err(format!("version {number} differs: {cause}"));
     }
+
     Ok(())
 }
 
@@ -220,6 +228,7 @@ fn stored_versions(
         AnyVersion::Signing(_) => None,
     };
     let last = key.kept.end() + u32::from(own.is_some());
+
     let encode = |number| {
         let imported = key.version(number);
         let kept = imported
@@ -235,6 +244,7 @@ fn stored_versions(
         } else {
             kept
         };
+
         Ok(StoredVersion {
             number,
             value: version.map(AnyVersion::encode).transpose()?,
@@ -243,5 +253,6 @@ fn stored_versions(
             last_use: None,
         })
     };
+
     (FIRST_VERSION..=last).map(encode).collect()
 }

@@ -38,11 +38,13 @@ impl Keys {
     ) -> Option<Result<StoredKey, KeyError>> {
         let found = self.gateway().store().get_without_quorum(name)?;
         request.add_detail("without_quorum", Detail::text("true"));
+
         // For other key lengths, a front end generates the data key itself and has it encrypted.
         let operation = match request.info.path.starts_with(Operation::Generate.path()) {
             true => Operation::Generate,
             false => operation,
         };
+
         let usable = found.and_then(|found| match operation {
             Operation::Describe if found.key.is_disabled => {
                 Err(no_quorum_for("the key may have been enabled"))

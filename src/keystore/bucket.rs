@@ -129,12 +129,14 @@ impl<'a> ObjectReader<'a> {
         if self.offset >= self.object_bytes {
             return Ok(Vec::new());
         }
+
         let part = self.bucket.get(self.name, self.offset).await?;
         let part = part
             .filter(|part| part.object_bytes == self.object_bytes && !part.bytes.is_empty())
             .ok_or_else(|| {
                 RemoteError::Malformed("the object has changed while it was read".to_owned())
             })?;
+
         self.offset += part.bytes.len() as u64;
         Ok(part.bytes)
     }
@@ -170,6 +172,7 @@ impl<'a> ObjectWriter<'a> {
     /// [`RemoteError`] if a part can't be uploaded.
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), RemoteError> {
         self.digest.update(bytes);
+
         while !bytes.is_empty() {
             if self.buffer.len() == PART_BYTES {
                 self.upload_buffer().await?;
@@ -178,6 +181,7 @@ impl<'a> ObjectWriter<'a> {
             self.buffer.extend_from_slice(now);
             bytes = later;
         }
+
         Ok(())
     }
 
@@ -190,6 +194,7 @@ impl<'a> ObjectWriter<'a> {
                 parts: Vec::new(),
             }),
         };
+
         let content = std::mem::take(&mut self.buffer);
         let tag = self.bucket.put_part(upload, content).await?;
         upload.parts.push(tag);
@@ -205,6 +210,7 @@ impl<'a> ObjectWriter<'a> {
         if self.upload.is_some() {
             self.upload_buffer().await?;
         }
+
         match &self.upload {
             Some(upload) => self.bucket.complete_upload(upload).await?,
             None => {
@@ -212,6 +218,7 @@ impl<'a> ObjectWriter<'a> {
                 self.bucket.put(self.name, content).await?;
             }
         }
+
         self.upload = None;
         Ok(())
     }
@@ -226,6 +233,7 @@ impl<'a> ObjectWriter<'a> {
             || RemoteError::Malformed("the object differs from what was written".to_owned());
         let reader = ObjectReader::open(self.bucket, self.name).await?;
         let mut reader = reader.ok_or_else(differs)?;
+
         let mut digest = Sha256::new();
         loop {
             match reader.next_part().await? {
@@ -233,6 +241,7 @@ impl<'a> ObjectWriter<'a> {
                 part => digest.update(&part),
             }
         }
+
         match digest.finalize() == self.digest.clone().finalize() {
             true => Ok(reader.encryption),
             false => Err(differs()),

@@ -120,6 +120,7 @@ pub async fn find_keys(
         Ok(is_wanted(&compared).then_some((name, compared)))
     });
     let mut compared = compared.buffered(KEY_COPY_CONCURRENCY);
+
     let mut found = Vec::new();
     while found.len() < limit
         && let Some(key) = compared.next().await
@@ -127,6 +128,7 @@ pub async fn find_keys(
         let key: Result<_, StoreError> = key;
         found.extend(key?);
     }
+
     Ok(found)
 }
 

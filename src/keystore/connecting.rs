@@ -104,6 +104,7 @@ impl KeyStore for ConnectingKeyStore {
             {
                 return Err(StoreError::Exists);
             }
+
             self.if_connected(|store| store.change(command)).await
         })
     }

@@ -85,6 +85,7 @@ impl Directory {
             path: path.to_owned(),
             source,
         };
+
         let parents = sync::parents_to_change(path);
         let created = DirBuilder::new().recursive(true).mode(0o755).create(path);
         match std::fs::metadata(path) {
@@ -95,20 +96,25 @@ impl Directory {
             }
             Err(source) => return Err(failed(created.err().unwrap_or(source))),
         }
+
         // Sync the parents of new directories, because losing a directory would lose its keys.
         for parent in parents {
             sync::sync_parent(&parent).map_err(failed)?;
         }
+
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = rustix::fs::open(path, flags, Mode::empty());
         let opened = File::from(opened.map_err(|source| failed(source.into()))?);
+
         let is_syncable = match sync::sync_directory(&opened) {
             Ok(()) => true,
             Err(error) if sync::is_unsupported(error) => false,
             Err(error) => return Err(failed(error.into())),
         };
+
         // Remove stale temporary files only after the sync, because they mark files that are not durable yet.
         stale::remove_stale(opened.as_fd(), path).map_err(failed)?;
+
         let ignores_case = case::ignores_case(opened.as_fd());
         Ok(Self {
             path: path.to_owned(),
@@ -144,6 +150,7 @@ impl Directory {
         let Ok(page) = self.list("", None, KEY_FILES_TRIED_MAX) else {
             return false;
         };
+
         let mut has_any = false;
         for name in &page.names {
             match self.get(name) {
@@ -153,6 +160,7 @@ impl Directory {
                 Ok(_) | Err(_) => {}
             }
         }
+
         has_any
     }
 
@@ -170,6 +178,7 @@ impl Directory {
             let path = self.path.join(name);
             return Err(self.failed(FileError::TooLarge { path }));
         }
+
         self.ensure_syncable()?;
         self.with_path_check(|| self.link_new(name, content))
     }
@@ -184,6 +193,7 @@ impl Directory {
     pub(crate) fn delete(&self, name: &str) -> Result<(), StoreError> {
         let name = &*self.file_name(name)?;
         self.ensure_syncable()?;
+
         self.with_path_check(|| {
             // Track the delete as in progress until it is durable. A reader that misses the file then syncs the
             // directory before it returns.
@@ -228,8 +238,10 @@ impl Directory {
         if statat(&self.opened, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
             return Err(self.sync_then_return(StoreError::Exists));
         }
+
         let temporary = self.temporary_name()?;
         self.write_exclusive(&temporary, content)?;
+
         let linked = linkat(
             &self.opened,
             &temporary,
@@ -241,8 +253,10 @@ impl Directory {
             // If the sync fails, keep the temporary link, because it marks the key file as not durable.
             self.sync()?;
         }
+
         // Ignore the error: a leftover temporary file is harmless, and is removed once it is stale.
         let _ = unlinkat(&self.opened, &temporary, AtFlags::empty());
+
         match linked {
             Ok(()) => Ok(()),
             Err(Errno::EXIST) => Err(self.sync_then_return(StoreError::Exists)),
@@ -254,6 +268,7 @@ impl Directory {
     fn read(&self, name: &str) -> Result<SecretBytes, StoreError> {
         let path = || self.path.join(name);
         let _whole = self.in_place.read().unwrap_or_else(PoisonError::into_inner);
+
         // Without NONBLOCK, a named pipe with this name would block the thread forever.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let file = match openat(&self.opened, name, flags, Mode::empty()) {
@@ -264,6 +279,7 @@ impl Directory {
             }
             Err(source) => return Err(self.io_failed("open", path(), source.into())),
         };
+
         let found = match file.metadata() {
             Ok(found) => found,
             Err(source) => return Err(self.io_failed("read", path(), source)),
@@ -271,9 +287,11 @@ impl Directory {
         if !found.is_file() {
             return Err(self.failed(FileError::NotAFile { path: path() }));
         }
+
         if found.nlink() > 1 {
             self.sync()?;
         }
+
         match read_bounded(file, &found) {
             Ok(Some(content)) => {
                 self.stamps.record_read(name, &found);
@@ -300,6 +318,7 @@ impl Directory {
             let Ok(file) = entry.file_name().to_str() else {
                 continue;
             };
+
             let dotted = dotted_name_of_entry(file);
             let name = dotted.as_deref().unwrap_or(file);
             if (dotted.is_some() || is_valid_name(file))
@@ -309,6 +328,7 @@ impl Directory {
                 names.push(name.to_owned());
             }
         }
+
         Ok(names)
     }
 
@@ -318,6 +338,7 @@ impl Directory {
         if !matches!(kind, FileType::Symlink | FileType::Unknown) {
             return Ok(kind.is_file());
         }
+
         match statat(&self.opened, name, AtFlags::empty()) {
             Ok(found) => Ok(FileType::from_raw_mode(found.st_mode).is_file()),
             // List a link that can't be followed, or a migration would complete without that key.
@@ -363,6 +384,7 @@ impl Directory {
             .in_place
             .write()
             .unwrap_or_else(PoisonError::into_inner);
+
         match self.write_exclusive(name, content) {
             Ok(()) => self.sync(),
             Err(StoreError::Exists) => Err(self.sync_then_return(StoreError::Exists)),
@@ -381,6 +403,7 @@ impl Directory {
                 return Err(self.io_failed("create", self.path.join(name), source.into()));
             }
         };
+
         let written = file.write_all(content).and_then(|()| file.sync_all());
         written.map_err(|source| {
             self.remove_if_same(name, &file);
@@ -395,6 +418,7 @@ impl Directory {
             (Ok(ours), Ok(found)) => (ours.st_dev, ours.st_ino) == (found.st_dev, found.st_ino),
             _ => false,
         };
+
         if same {
             // Ignore the error: the caller reports the write failure that led here.
             let _ = unlinkat(&self.opened, name, AtFlags::empty());
@@ -407,6 +431,7 @@ impl Directory {
         if !self.is_syncable {
             return Ok(());
         }
+
         let synced = self.syncs.sync(|| sync::sync_directory(&self.opened));
         synced.map_err(|source| self.sync_error(source))
     }
@@ -511,6 +536,7 @@ fn read_bounded(file: File, found: &Metadata) -> io::Result<Option<SecretBytes>>
     if expected > STORED_VALUE_BYTES_MAX {
         return Ok(None);
     }
+
     // Allocate only once, because a growing buffer would leave copies of the secret in memory. The extra byte detects a
     // file that grows during the read.
     let mut content = Vec::with_capacity(expected + 1);
@@ -520,6 +546,7 @@ fn read_bounded(file: File, found: &Metadata) -> io::Result<Option<SecretBytes>>
     let read = file.take(limit).read_to_end(&mut content);
     let content = SecretBytes::new(content);
     read?;
+
     if content.expose().len() > expected {
         return Err(io::Error::other("the file grew while it was read"));
     }

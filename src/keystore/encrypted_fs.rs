@@ -47,12 +47,14 @@ impl EncryptedFsStore {
             return Err(OpenError::UnknownCipher { cipher });
         };
         let key = read_master_key(master_key_path, cipher)?;
+
         let master_key_path = std::path::absolute(master_key_path);
         let store = Self {
             master_key: SecretKey::new(parsed, key),
             master_key_path: master_key_path.unwrap_or_default(),
             files: AsyncDirectory::new(directory),
         };
+
         store.ensure_keys_decrypt()?;
         Ok(store)
     }
@@ -82,6 +84,7 @@ impl EncryptedFsStore {
         if !is_closed_to(&self.master_key) {
             return Ok(());
         }
+
         let path = directory.path().to_owned();
         let cipher = self.master_key.cipher();
         let other = match cipher {
@@ -96,9 +99,11 @@ impl EncryptedFsStore {
                 written: other.as_str(),
             });
         }
+
         if !directory.has_only_unrecognized_keys(|_, value| KeyVersion::decode(value).is_ok()) {
             return Err(OpenError::NotEncrypted { path });
         }
+
         Err(OpenError::OtherMasterKey {
             path,
             master_key_path: self.master_key_path.clone(),
@@ -221,12 +226,14 @@ fn read_master_key(path: &Path, cipher: &str) -> Result<Key256, OpenError> {
         Err(source) => return Err(unreadable(source)),
     };
     let length = file.metadata().map_or(0, |metadata| metadata.len());
+
     // 128 bytes are enough for a key in any encoding. The spare capacity prevents a reallocation, which would leave a
     // copy of the key in memory.
     let mut bytes = Vec::with_capacity(256);
     let read = file.take(128).read_to_end(&mut bytes);
     let bytes = SecretBytes::new(bytes);
     let read = read.map_err(unreadable)?;
+
     Key256::from_slice(bytes.expose()).ok_or_else(|| OpenError::MasterKeySize {
         cipher: cipher.to_owned(),
         path: path.to_owned(),
@@ -242,6 +249,7 @@ fn conversion_hint(file: &[u8]) -> &'static str {
     let text = file.trim_ascii_end();
     let line = file.strip_suffix(b"\n").unwrap_or(file);
     let line = line.strip_suffix(b"\r").unwrap_or(line);
+
     if line.len() == 32 {
         "; remove the line break at its end"
     } else if text.len() == 64 && text.iter().all(u8::is_ascii_hexdigit) {

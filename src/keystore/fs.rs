@@ -47,6 +47,7 @@ impl FsStore {
             let path = directory.path().to_owned();
             return Err(OpenError::Encrypted { path });
         }
+
         let files = AsyncDirectory::new(directory);
         Ok(Self { files })
     }
@@ -158,11 +159,13 @@ impl OperationLimiter {
         let place = Arc::clone(&self.places)
             .try_acquire_owned()
             .map_err(|_full| StoreError::Overloaded { store })?;
+
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         let permit = permit.map_err(|closed| StoreError::Failed {
             store,
             source: closed.into(),
         })?;
+
         Ok(OperationPermit {
             _place: place,
             _permit: permit,
@@ -288,12 +291,14 @@ impl AsyncDirectory {
     ) -> Result<T, StoreError> {
         let store = self.store();
         let turn = lane.acquire_permit(store).await?;
+
         let directory = Arc::clone(&self.directory);
         let task = task::spawn_blocking(move || {
             // Hold the permit in the blocking task, which keeps running if the caller is cancelled.
             let _turn = turn;
             operation(&directory)
         });
+
         match task.await {
             Ok(result) => result,
             Err(aborted) => {

@@ -23,11 +23,13 @@ pub fn page(
         if is_beyond || !belongs_to_listing(&name, prefix, start) {
             continue;
         }
+
         first.insert(name);
         if first.len() > limit.saturating_add(1) {
             first.pop_last();
         }
     }
+
     let next = match first.len() > limit {
         true => first.pop_last(),
         false => None,

@@ -33,18 +33,21 @@ pub(crate) async fn is_same_keystore(
                     store: "keystore",
                     source: "failed to create a file in the directory".into(),
                 })?;
+
             let is_seen = other.has_marker(&marker).await;
             one.remove_marker(marker).await;
             return is_seen;
         }
         _ => return Ok(false),
     }
+
     let entry = ProofEntry::create(one).await?;
     let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
     let is_seen = match read_entry(other, name).await {
         Err(StoreError::NotFound | StoreError::NotAuthentic { .. }) => Ok(false),
         read => read.map(|value| value == entry.value),
     };
+
     entry.remove().await;
     is_seen
 }
@@ -89,6 +92,7 @@ impl ProofEntry {
             value: SecretBytes::new(format!("{:032x}", random()?).into_bytes()),
             store: Some(Arc::clone(store)),
         };
+
         let name = KeyName::parse_proof(&entry.name).ok_or(StoreError::NotFound)?;
         let created = store.create(name, entry.value.clone()).await;
         if created.as_ref().is_err_and(|error| !error.is_transient()) {
@@ -122,6 +126,7 @@ async fn remove_entry(store: &dyn KeyStore, name: &str) {
     let Some(name) = KeyName::parse_proof(name) else {
         return;
     };
+
     match store.delete(name).await {
         Ok(()) | Err(StoreError::NotFound) => {}
         Err(problem) => tracing::warn!(

@@ -29,6 +29,7 @@ impl StoreError {
         let Self::Unavailable { source, .. } = self else {
             return false;
         };
+
         source.is::<RetryLater>()
             || matches!(
                 source.downcast_ref(),
@@ -74,6 +75,7 @@ impl QuotaWaiter {
     {
         let mut throttled_at = None;
         let mut pause = QUOTA_PAUSE_FIRST;
+
         loop {
             let error = match call().await {
                 Ok(result) => {
@@ -82,14 +84,17 @@ impl QuotaWaiter {
                 }
                 Err(error) => error,
             };
+
             if !(error.is_throttled() || (throttled_at.is_some() && error.is_transient())) {
                 return Err(error);
             }
+
             let since = *throttled_at.get_or_insert_with(Instant::now);
             let since = self.succeeded_at().map_or(since, |at| at.max(since));
             if since.elapsed() >= QUOTA_STALL_MAX {
                 return Err(error);
             }
+
             let repeat_at = Instant::now() + with_jitter(pause, 0.25);
             while may_repeat() && Instant::now() < repeat_at {
                 let left = repeat_at.saturating_duration_since(Instant::now());
@@ -98,6 +103,7 @@ impl QuotaWaiter {
             if !may_repeat() {
                 return Err(error);
             }
+
             pause = next_pause(pause, QUOTA_PAUSE_MAX);
         }
     }

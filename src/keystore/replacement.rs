@@ -92,6 +92,7 @@ pub async fn is_empty(store: &dyn KeyStore, names: &[KeyName<'_>]) -> bool {
             return false;
         }
     }
+
     matches!(sample_names(store).await, LookupResult::Absent)
 }
 
@@ -120,6 +121,7 @@ pub async fn ensure_can_replace(
         next: next.describe().to_string(),
         problem,
     };
+
     // A central server doesn't export key values.
     let has_values = current.central().is_none() && next.central().is_none();
     if has_values {
@@ -132,11 +134,13 @@ pub async fn ensure_can_replace(
             return Ok(());
         }
     }
+
     let cluster_of = |store: &dyn KeyStore| store.central()?.cluster_id();
     let is_other_cluster = cluster_of(current)
         .zip(cluster_of(next))
         .is_some_and(|(old, new)| old != new);
     let other_central = next.central().filter(|_| is_other_cluster);
+
     let known = sample_names(current).await;
     let problem = match (sample_names(next).await, known) {
         (_, LookupResult::Absent) => return Ok(()),
@@ -166,6 +170,7 @@ pub async fn ensure_can_replace(
         (_, LookupResult::There(names)) if has_values => {
             let names = parse_names(&names);
             let compared = compare(current, next, &names).await;
+
             // Reject `next` only if every sampled key is missing or different. Individual keys may have just been
             // deleted or edited by hand.
             let is_other =
@@ -177,6 +182,7 @@ pub async fn ensure_can_replace(
         }
         _ => return Ok(()),
     };
+
     Err(loses(problem))
 }
 
@@ -195,18 +201,21 @@ pub async fn ensure_same_or_complete(
     if current.central().is_some() || next.central().is_some() {
         return Ok(());
     }
+
     let first_lost_key = async {
         match is_same_keystore(next, current).await {
             Ok(true) => return Ok(None),
             Err(error) if error.is_transient() => return Err(error),
             Ok(false) | Err(_) => {}
         }
+
         let names = Vec::from_iter(all_names(current).await?);
         let is_lost = |key: &KeyComparison| {
             matches!(key, KeyComparison::Differs | KeyComparison::OnlyInOld(_))
         };
         Ok(find_keys(current, &**next, names, is_lost, 1).await?.pop())
     };
+
     let problem = match first_lost_key.await {
         Ok(None) => return Ok(()),
         Ok(Some((name, KeyComparison::Differs))) => Problem::Differs(name),
@@ -219,6 +228,7 @@ pub async fn ensure_same_or_complete(
             _ => Problem::NotCompared(redact_urls(&problem.to_string())),
         },
     };
+
     Err(KeystoreMismatch {
         next: next.describe().to_string(),
         problem,
@@ -277,6 +287,7 @@ async fn compare(
             _ => {}
         }
     }
+
     compared
 }
 

@@ -70,11 +70,13 @@ pub fn address(section: &'static str, endpoint: &str) -> Result<Url, RestOpenErr
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
     let is_plain =
         |url: &Url| url.query().is_none() && url.fragment().is_none() && url.username().is_empty();
+
     // Don't show an endpoint that may contain a password.
     let shown = match endpoint.contains('@') {
         true => "<redacted>",
         false => endpoint,
     };
+
     url.filter(|url| is_plain(url) && url.password().is_none())
         .ok_or_else(|| {
             let problem = format!("'{shown}' is not a valid server URL");
@@ -92,6 +94,7 @@ pub async fn check_reachable(
     let request = Request::new(Method::GET, "/");
     let answer = client.probe_addresses(&request, |answer| !is_proxy_error(answer.status));
     let answer = answer.await.map_err(|error| error.into_store(store))?;
+
     match is_proxy_error(answer.status) {
         true => {
             let refused = answer.refused("health check", |_| None);
@@ -164,6 +167,7 @@ impl CreateOutcome {
                 (error.into_store(store), is_uncertain)
             }
         };
+
         match is_uncertain {
             true => resolve_uncertain_create(written, outcome, stored).await,
             false => Err(outcome),
@@ -187,6 +191,7 @@ pub fn client(
         },
         ..ClientSettings::new(store, vec![address])
     };
+
     let client = HttpClient::new(settings);
     client.map_err(|error| RestOpenError::new(section, "tls.ca", error.to_string()))
 }

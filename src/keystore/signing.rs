@@ -51,6 +51,7 @@ pub async fn generate(
     } else {
         &SIGNING_THREADS
     };
+
     let work = pool.run(move || {
         Ok::<_, KeyGenerationError>(SigningKeyVersion::generate(key_type, creator)?.encode()?)
     });
@@ -94,6 +95,7 @@ fn decode(stored: &StoredKey) -> Result<VersionedSigningKey, DecodeError> {
             VersionUse::Nothing
         }
     };
+
     let mut key = VersionedSigningKey::new(version(&stored.value)?, allowed(stored.first));
     for later in &stored.later {
         key.add(
@@ -102,9 +104,11 @@ fn decode(stored: &StoredKey) -> Result<VersionedSigningKey, DecodeError> {
             allowed(later.state),
         );
     }
+
     for (added, _) in &stored.added {
         key.added.push(decode(added)?);
     }
+
     key.is_disabled = stored.is_disabled;
     Ok(key)
 }

@@ -178,6 +178,7 @@ impl StoredKey {
         if self.first != VersionState::Enabled {
             key.disable_first(self.first == VersionState::Erased);
         }
+
         for version in &self.later {
             let is_used = version.state == VersionState::Enabled;
             match (&version.value, version.state) {
@@ -187,9 +188,11 @@ impl StoredKey {
                 _ => key.add_disabled(version.number),
             }
         }
+
         for (added, gives_hmac) in &self.added {
             key.add_removed(added.decode()?, *gives_hmac);
         }
+
         if self.is_disabled {
             key.disable();
         }

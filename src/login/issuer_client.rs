@@ -50,6 +50,7 @@ pub fn parse_url(text: &str) -> Result<Url, &'static str> {
             && url.username().is_empty()
             && url.password().is_none()
     };
+
     Url::parse(text)
         .ok()
         .filter(is_safe)
@@ -76,10 +77,12 @@ impl IssuerClient {
             ..ClientSettings::new("issuer", vec![address.clone()])
         };
         settings.tls.roots = access.ca.clone().map_or(Roots::System, Roots::Only);
+
         let token = access
             .token_file
             .clone()
             .map(|path| Reloaded::new(vec![path.clone()], move || read_token(&path)));
+
         Ok(Self {
             http: HttpClient::new(settings).map_err(|error| format!("ca: {error}"))?,
             token: token
@@ -117,6 +120,7 @@ impl IssuerClient {
         if_denied: &str,
     ) -> Result<T, RemoteError> {
         let mut request = request.response_bytes_max(RESPONSE_BYTES_MAX);
+
         // A discovery document may name any public server, which must not get the token.
         let is_trusted = server.origin() == self.address().origin()
             || (self.has_own_ca && server.scheme() == "https");
@@ -124,6 +128,7 @@ impl IssuerClient {
             let value = Zeroizing::new(["Bearer ", token.expose()].concat());
             request = request.secret_header(AUTHORIZATION, &value)?;
         }
+
         let response = self.http.send_once_to(&request, server).await?;
         // Don't quote the body of an error, because it may repeat a JWT.
         let advice = match response.status {
@@ -146,6 +151,7 @@ impl IssuerClient {
         if let Err(error @ RemoteError::Overloaded) = &result {
             return Err(LoginError::Unavailable(error.to_string()));
         }
+
         let result = result.map_err(|error| format!("the issuer is unavailable: {error}"));
         self.problem
             .store(result.as_ref().err().cloned().map(Arc::new));

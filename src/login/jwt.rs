@@ -49,6 +49,7 @@ impl JwtVerifier {
                 Some(issuer.to_owned()),
             )),
         };
+
         Ok(Self {
             issuer: issuer.to_owned(),
             keys,
@@ -70,6 +71,7 @@ impl JwtVerifier {
             Keys::Files(files) => files.current(),
             Keys::Remote(set) => set.cached(),
         };
+
         let mut claims = self.decode(jwt, &header, &keys, role)?;
         if let Some(set) = self.remote_keys().filter(|_| claims.is_none()) {
             // The issuer may have a new key, even under a known ID. Only a successful fetch proves that it doesn't.
@@ -85,6 +87,7 @@ impl JwtVerifier {
                 header.alg
             ))
         })?;
+
         let latest = Timestamp::now().seconds + i64::from(CLOCK_TOLERANCE);
         match claims["iat"].as_f64() {
             Some(issued_at) if issued_at > latest as f64 => {
@@ -108,6 +111,7 @@ impl JwtVerifier {
         validation.set_audience(role.audience.as_slice());
         validation.validate_nbf = true;
         validation.leeway = CLOCK_TOLERANCE.into();
+
         for key in keys.iter().filter(|key| key.fits(header)) {
             let error = match jsonwebtoken::decode::<Value>(jwt, &key.key, &validation) {
                 // The library also accepts a list of issuers.
@@ -115,6 +119,7 @@ impl JwtVerifier {
                 Ok(token) => return Ok(Some(token.claims)),
                 Err(error) => error.into_kind(),
             };
+
             return Err(LoginError::Rejected(match error {
                 ErrorKind::InvalidSignature => continue,
                 ErrorKind::ExpiredSignature => "the JWT has expired".to_owned(),
@@ -132,6 +137,7 @@ impl JwtVerifier {
                 _ => "the JWT is malformed".to_owned(),
             }));
         }
+
         Ok(None)
     }
 }

@@ -82,6 +82,7 @@ impl RemoteKeySet {
         if !may_fetch() {
             return false;
         }
+
         let set = Arc::clone(self);
         // Fetch in a task, so that a client that disconnects doesn't cancel the fetch for other clients.
         let fetch = task::spawn_unsupervised(async move {
@@ -99,6 +100,7 @@ impl RemoteKeySet {
         if let Some(issuer) = &self.discovered_issuer {
             document = self.get(&self.key_set_url(&document, issuer)?).await?;
         }
+
         let keys = document["keys"].as_array().into_iter().flatten();
         let keys = Arc::<[_]>::from_iter(keys.filter_map(PublicKey::from_jwk));
         match keys.is_empty() {
@@ -117,6 +119,7 @@ impl RemoteKeySet {
                 "its discovery document is for the issuer {other:?}"
             )));
         }
+
         let url = parse_url(text("jwks_uri")).ok();
         let url =
             url.filter(|url| ["https", self.client.address().scheme()].contains(&url.scheme()));
@@ -136,6 +139,7 @@ impl RemoteKeySet {
         let server = url
             .join("/")
             .map_err(|error| RemoteError::Unusable(error.to_string()))?;
+
         self.client.call(&server, request, IF_DENIED).await
     }
 }

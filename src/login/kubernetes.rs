@@ -75,6 +75,7 @@ impl TokenReviewer {
         let limits = |burst, interval| {
             Vec::from_iter((0..RATE_LIMITS).map(|_| RateLimit::new(burst, interval)))
         };
+
         Self {
             client,
             failures_of_clients: limits(FAILURE_BURST, FAILURE_INTERVAL),
@@ -96,9 +97,11 @@ impl TokenReviewer {
         let claimed = insecure_decode_claims(jwt)
             .map_err(|_| LoginError::rejected("the JWT is malformed"))?;
         role.admit(&claimed)?;
+
         let index = |hash: u64| usize::from(hash.to_le_bytes()[0]) % RATE_LIMITS;
         let of_client = &self.failures_of_clients[index(self.hasher.hash_one(client))];
         let of_jwt = &self.failures_of_jwts[index(self.hasher.hash_one(jwt))];
+
         let _waiting = self.client.begin_waiting()?;
         if !of_jwt.try_acquire() {
             return Err(LoginError::Unavailable(
@@ -111,6 +114,7 @@ impl TokenReviewer {
                 "too many failed or concurrent logins from this address".to_owned(),
             ));
         }
+
         let audiences = role.audience.as_slice();
         let status = self.client.record(self.review(jwt, audiences).await)?;
         if !status.authenticated {
@@ -121,6 +125,7 @@ impl TokenReviewer {
                 "Kubernetes rejects the JWT: {reason}"
             )));
         }
+
         if !audiences
             .iter()
             .all(|audience| status.audiences.contains(audience))
@@ -129,6 +134,7 @@ impl TokenReviewer {
                 "Kubernetes does not confirm the audience of the role",
             ));
         }
+
         of_client.refund();
         of_jwt.refund();
         Ok(json!({ "sub": status.user["username"], "uid": status.user["uid"] }))
@@ -146,6 +152,7 @@ impl TokenReviewer {
         let request = request.json(&ReviewRequest {
             spec: ReviewSpec { token, audiences },
         })?;
+
         let response: ReviewResponse = self
             .client
             .call(self.client.address(), request, IF_DENIED)

@@ -39,6 +39,7 @@ impl Logins {
                 .map_err(|error| format!("transit.login.{name}.{error}"))
         });
         let mounts = mounts.collect::<Result<Vec<_>, _>>()?;
+
         let secret_ids = Vec::from_iter(secrets.iter().map(RootKey::id));
         let mut hash = Sha256::new();
         for mount in &mounts {
@@ -49,6 +50,7 @@ impl Logins {
         }
         let roles_digest = short_digest(hash.clone());
         secret_ids.iter().for_each(|id| hash.update(id.0));
+
         Ok(Self {
             mounts,
             keys: secrets.iter().map(signing_key).collect(),
@@ -79,6 +81,7 @@ impl Logins {
         {
             warnings.push("'transit.token_secrets' lacks the secret that has signed so far, so its tokens end now".to_owned());
         }
+
         for mount in &previous.mounts {
             for (name, (_, digest)) in &mount.roles {
                 let change = match self
@@ -97,6 +100,7 @@ impl Logins {
                 ));
             }
         }
+
         warnings
     }
 

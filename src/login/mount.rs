@@ -39,10 +39,12 @@ impl Mount {
             )),
             Method::Jwt { issuer, keys } => Verifier::Jwt(JwtVerifier::new(issuer, keys)?),
         };
+
         let roles = roles.into_iter().map(|(name, role)| {
             let digest = role.digest(&method);
             (name, (role, digest))
         });
+
         Ok(Self {
             name: name.to_owned(),
             roles: roles.collect(),
@@ -94,16 +96,19 @@ impl Mount {
             Some(role) => Ok(role),
         }
         .map_err(LoginError::InvalidRequest)?;
+
         let claims = match &*self.verifier {
             Verifier::Kubernetes(reviewer) => reviewer.verify(jwt, role, (ip, role_name)).await?,
             Verifier::Jwt(verifier) => verifier.verify(jwt, role).await?,
         };
         let subject = role.admit(&claims)?;
+
         let token = LoginToken {
             identity: Identity::of_login(&self.name, role_name, subject),
             expires_at: Timestamp::now().seconds.saturating_add_unsigned(role.ttl),
             role: *digest,
         };
+
         let metadata = match service_account(subject).filter(|_| self.is_kubernetes()) {
             None => json!({ "role": role_name }),
             Some((namespace, name)) => json!({
@@ -114,6 +119,7 @@ impl Mount {
                 "service_account_uid": claims["uid"].as_str().unwrap_or_default(),
             }),
         };
+
         Ok((token, metadata))
     }
 

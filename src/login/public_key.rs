@@ -44,12 +44,14 @@ impl PublicKey {
         if let Some(only) = jwk["alg"].as_str() {
             algorithms.retain(|algorithm| only.parse().ok() == Some(*algorithm));
         }
+
         let is_for_signatures = jwk
             .get("use")
             .is_none_or(|purpose| purpose == "sig" || purpose == "jwt-svid");
         let jwk = Jwk::deserialize(jwk)
             .ok()
             .filter(|_| is_for_signatures && !algorithms.is_empty())?;
+
         Some(Self {
             key: match &jwk.algorithm {
                 AlgorithmParameters::RSA(rsa) => {
@@ -76,6 +78,7 @@ impl PublicKey {
             }
             _ => return None,
         };
+
         let kind = &info.algorithm.algorithm;
         let bytes = &*info.subject_public_key.data;
         let curve = info
@@ -83,6 +86,7 @@ impl PublicKey {
             .parameters
             .as_ref()
             .and_then(|curve| curve.as_oid().ok());
+
         let (key, algorithm) = match curve {
             _ if *kind == OID_PKCS1_RSAENCRYPTION => return Self::from_rsa(bytes),
             _ if *kind == OID_SIG_ED25519 => (DecodingKey::from_ed_der(bytes), Algorithm::EdDSA),
@@ -94,6 +98,7 @@ impl PublicKey {
             }
             _ => return None,
         };
+
         Some(Self {
             id: None,
             key,
@@ -130,5 +135,6 @@ pub(crate) fn read_files(paths: &[PathBuf]) -> Result<Vec<PublicKey>, String> {
             )
         })?);
     }
+
     Ok(keys)
 }

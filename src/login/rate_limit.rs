@@ -27,6 +27,7 @@ impl RateLimit {
         let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let next = now.max(*full_at) + self.interval;
+
         let is_allowed = next <= now + self.interval * self.burst;
         if is_allowed {
             *full_at = next;

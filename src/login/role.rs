@@ -91,6 +91,7 @@ impl Role {
         let subject = claims["sub"].as_str().filter(is_usable).ok_or_else(|| {
             LoginError::rejected("the subject is missing, too long or has invisible characters")
         })?;
+
         let mismatch = match &self.binding {
             Binding::ServiceAccounts { namespaces, names } => match service_account(subject) {
                 None => Some("it is not a service account".to_owned()),
@@ -115,6 +116,7 @@ impl Role {
                 })
             }),
         };
+
         match mismatch {
             None => Ok(subject),
             Some(reason) => Err(LoginError::Rejected(format!(
@@ -139,6 +141,7 @@ impl Role {
                 .map(|(name, patterns)| json!([name, patterns.0]))
                 .collect(),
         };
+
         let hash = Sha256::digest(json!([issuer, self.audience, binding, self.policy]).to_string());
         std::array::from_fn(|index| hash[index])
     }

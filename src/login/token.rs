@@ -38,6 +38,7 @@ impl LoginToken {
         let identity = self.identity.as_str().as_bytes();
         let content = [&self.expires_at.to_be_bytes()[..], &self.role, identity].concat();
         let bytes = Zeroizing::new([&content[..], &key.sum(&content)].concat());
+
         // Allocate only once, because a growing string would leave copies of the token in memory.
         let mut text =
             String::with_capacity(LOGIN_TOKEN_PREFIX.len() + bytes.len().div_ceil(3) * 4);
@@ -52,9 +53,11 @@ impl LoginToken {
             .strip_prefix(LOGIN_TOKEN_PREFIX)
             .filter(|_| text.len() <= TOKEN_BYTES_MAX)?;
         let bytes = Zeroizing::new(base64::decode(encoded.as_bytes()).ok()?);
+
         let (content, hmac) = bytes.split_last_chunk::<32>()?;
         keys.iter()
             .find(|key| key.sum(content).ct_eq(hmac).into())?;
+
         let (expiry, rest) = content.split_first_chunk()?;
         let (role, identity) = rest.split_first_chunk()?;
         Some(Self {

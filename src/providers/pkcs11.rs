@@ -76,6 +76,7 @@ impl Pkcs11WrappingKey {
             done.await
                 .unwrap_or_else(|_| Err(failed("the module has crashed")))
         };
+
         match timeout(CALL_TIMEOUT, done).await {
             Ok(done) => done,
             Err(_) => Err(StoreError::Unreachable {
@@ -97,6 +98,7 @@ impl Pkcs11WrappingKey {
         modules
             .entry(self.config.module.clone())
             .or_insert_with(|| module.clone());
+
         let arguments = CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK);
         module.initialize(arguments).map_err(|error| match error {
             Error::Pkcs11(RvError::GeneralError, _) => failed(
@@ -105,6 +107,7 @@ impl Pkcs11WrappingKey {
             ),
             error => unavailable(error),
         })?;
+
         let done = self.in_session(&module, work);
         // Ignore the error: it doesn't affect the result of the operation.
         let _ = module.finalize();
@@ -122,6 +125,7 @@ impl Pkcs11WrappingKey {
             .open_rw_session(slot)
             .or_else(|_| module.open_ro_session(slot));
         let session = session.map_err(unavailable)?;
+
         if module
             .get_token_info(slot)
             .map_err(unavailable)?
@@ -129,12 +133,14 @@ impl Pkcs11WrappingKey {
         {
             self.log_in(&session)?;
         }
+
         let wanted = [
             Attribute::Class(ObjectClass::SECRET_KEY),
             Attribute::KeyType(KeyType::AES),
             Attribute::Label(self.config.key.as_bytes().to_vec()),
         ];
         let found = session.find_objects(&wanted).map_err(unavailable)?;
+
         let name = &self.config.key;
         match found.as_slice() {
             [key] => work(&session, *key).map_err(|error| match error {
@@ -158,6 +164,7 @@ impl Pkcs11WrappingKey {
                 return Ok(slot);
             }
         }
+
         Err(StoreError::Unreachable {
             store: STORE,
             source: format!(
@@ -175,6 +182,7 @@ impl Pkcs11WrappingKey {
                 "{REJECTED}; it is not sent again, as that could lock the token: correct it"
             ))
         };
+
         let record = CredentialRecord::of_pin(&[
             self.config.module.as_os_str().as_encoded_bytes(),
             self.config.token.as_bytes(),
@@ -183,10 +191,12 @@ impl Pkcs11WrappingKey {
         if let Some(message) = record.earlier_rejection() {
             return Err(failed(message));
         }
+
         let mut wrong_pins = WRONG_PINS.lock().unwrap_or_else(PoisonError::into_inner);
         if wrong_pins.contains(record.id()) {
             return Err(wrong());
         }
+
         let pin = AuthPin::from(self.config.pin.expose());
         match session.login(UserType::User, Some(&pin)) {
             Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(()),
@@ -212,6 +222,7 @@ impl WrappingKey for Pkcs11WrappingKey {
         Box::pin(async move {
             let secret = SecretBytes::new(secret.to_vec());
             let iv = random::array::<IV_BYTES>().map_err(|error| failed(error.to_string()))?;
+
             let encrypt = move |session: &Session, key| {
                 let mut used = iv;
                 let parameters = GcmParams::new(&mut used, &[], Ulong::new(TAG_BITS))?;
@@ -230,6 +241,7 @@ impl WrappingKey for Pkcs11WrappingKey {
             let (iv, encrypted) = parts.ok_or_else(|| failed("what was wrapped is too short"))?;
             let mut iv = *iv;
             let encrypted = encrypted.to_vec();
+
             let decrypt = move |session: &Session, key| {
                 let parameters = GcmParams::new(&mut iv, &[], Ulong::new(TAG_BITS))?;
                 session.decrypt(&Mechanism::AesGcm(parameters), key, &encrypted)

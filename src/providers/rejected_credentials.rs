@@ -82,6 +82,7 @@ impl CredentialRecord {
         let Some(directory) = DIRECTORY.get() else {
             return false;
         };
+
         let written = self.write(directory, reason);
         if let Err(error) = &written {
             let directory = directory.display();
@@ -101,6 +102,7 @@ impl CredentialRecord {
     fn rejection_in(&self, directory: &Path) -> Option<String> {
         let path = directory.join(&self.file_name);
         let reason = std::fs::read_to_string(&path).ok()?;
+
         let duration = match self.pause {
             Some(pause) => {
                 // A record from the future counts as expired, so that a wrong clock doesn't block logins for long.
@@ -110,6 +112,7 @@ impl CredentialRecord {
             }
             None => String::new(),
         };
+
         Some(format!(
             "{}. These credentials were rejected before, and are not sent again{duration}; correct them, or delete the directory '{}'",
             escape_for_display(&reason),

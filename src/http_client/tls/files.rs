@@ -14,6 +14,7 @@ pub(super) fn load_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'st
     if !path.is_dir() {
         return certificates(path);
     }
+
     let mut all = Vec::new();
     let unreadable =
         |error: &std::io::Error| TlsError::File(os_error::describe("open", path, error));
@@ -24,6 +25,7 @@ pub(super) fn load_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'st
             all.extend(certificates(&file)?);
         }
     }
+
     match all.is_empty() {
         true => Err(no_certificate(path)),
         false => Ok(all),

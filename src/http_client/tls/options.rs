@@ -60,8 +60,10 @@ impl TlsOptions {
             Roots::SystemAnd(path) => (true, Some(path.clone())),
         };
         let roots = TrustedRoots { system, others };
+
         let config = tls::config_for_service(roots, credentials);
         let mut config = config.map_err(|error| SetUpError(error.to_string()))?;
+
         // Use HTTP/1.1, so that a dead connection fails only one request.
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(config)

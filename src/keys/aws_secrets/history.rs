@@ -43,6 +43,7 @@ impl LastRecord {
             };
             Some(Self { number, salts })
         });
+
         records.last().unwrap_or(Self {
             number: 0,
             salts: Some(Salts::INITIAL),
@@ -79,16 +80,19 @@ impl Keys {
                 }
                 entry => entry?,
             };
+
             let is_free = is_new && entry == RecordEntry::Absent;
             // The first search looks one number further, in case the missing record was lost.
             if is_free && seen.is_none() && entries.last() == Some(&RecordEntry::Absent) {
                 break;
             }
+
             entries.push(entry);
             if is_free && seen.is_some() {
                 break;
             }
         }
+
         Ok(())
     }
 
@@ -96,6 +100,7 @@ impl Keys {
         let Some(name) = KeyName::parse(name) else {
             return Ok(RecordEntry::Absent);
         };
+
         match self.load_for_server(name).await {
             Ok(key) => Ok(Salts::parse(key.key().first().created_by)
                 .map_or(RecordEntry::OrdinaryKey, RecordEntry::Record)),
@@ -123,6 +128,7 @@ impl Keys {
             .get_from(gateway.current(), clients_key, FIRST_VERSION)
             .await;
         other_call.map_err(|error| KeyError::store(StoreCall::Get, error))?;
+
         match self.read_entry(name).await {
             Err(error) if error.is_denied_by_keystore() => {
                 if !self

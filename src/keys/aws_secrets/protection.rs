@@ -21,6 +21,7 @@ impl Keys {
         let Some((clients_key, number)) = parse_name(name) else {
             return Ok(());
         };
+
         let is_reserved = self.guard.is_reserved(clients_key);
         let is_allowed = match change {
             // The central server has the records, and repeats this check.
@@ -41,6 +42,7 @@ impl Keys {
                 (RecordEntry::OrdinaryKey, _) => true,
             },
         };
+
         match is_allowed {
             true => Ok(()),
             false => Err(KeyError::refused(format!(
@@ -69,6 +71,7 @@ impl Keys {
             Err(LoadError::NotFound) => return Ok(false),
             record => record?.key().first().created_at,
         };
+
         let removed = self.first_removed_keys(name).await?;
         Ok(removed
             .iter()

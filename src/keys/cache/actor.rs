@@ -54,6 +54,7 @@ impl KeyCacheActor {
         for ticker in self.tickers.drain(..) {
             context.cancel_future(ticker);
         }
+
         for timer in [Timer::Any, Timer::Unused] {
             if let Some(interval) = timer.interval(&self.expiry) {
                 let ticker = context.run_interval(interval, move |actor, context| {
@@ -69,11 +70,13 @@ impl KeyCacheActor {
         if let Some(ticker) = self.offline_ticker.take() {
             context.cancel_future(ticker);
         }
+
         let is_offline = self.cache.gateway().status() == StoreStatus::Offline;
         let interval = Timer::Offline.interval(&self.expiry);
         let interval = interval.filter(|_| is_offline);
         let until = interval.and_then(|interval| Instant::now().checked_add(interval));
         self.cache.set_offline_until(until);
+
         self.offline_ticker = interval.map(|interval| {
             context.run_interval(interval, |actor, context| {
                 actor.tick(Timer::Offline, context);
@@ -103,9 +106,11 @@ impl KeyCacheActor {
             self.sweep(timer, is_offline, context);
             return;
         }
+
         if std::mem::replace(&mut self.is_asking, true) {
             return;
         }
+
         let gateway = self.cache.gateway().clone();
         let asked = async move {
             let asked = gateway.check_serves_requests(gateway.current());
@@ -147,6 +152,7 @@ impl KeyCacheActor {
             return;
         }
         self.is_sweeping_unused = true;
+
         let cache = self.cache.clone();
         let runtime = self.cache.gateway().runtime();
         let work = task::spawn_blocking_on(runtime, move || cache.drop_unused());
@@ -163,6 +169,7 @@ impl KeyCacheActor {
             return;
         }
         self.generation = generation;
+
         let cache = self.cache.clone();
         let runtime = self.cache.gateway().runtime();
         let work = task::spawn_blocking_on(runtime, move || cache.drop_stale());
@@ -175,10 +182,12 @@ impl Actor for KeyCacheActor {
 
     fn started(&mut self, context: &mut Self::Context) {
         context.set_mailbox_capacity(MAILBOX_CAPACITY);
+
         let offline = self.cache.gateway().watch_offline();
         self.start_tickers(context);
         self.start_offline_ticker(context);
         self.watch_offline(offline, context);
+
         context.run_interval(STORE_PROBE_INTERVAL, |actor, context| {
             actor.drop_stale(context);
         });
@@ -192,6 +201,7 @@ impl Handler<ReplaceExpiry> for KeyCacheActor {
         self.expiry = message.expiry;
         self.start_tickers(context);
         self.start_offline_ticker(context);
+
         // Reply first, because wiping the keys can be slow. Keys from a replaced keystore are no longer served anyway.
         // Ignore the error: the sender may have stopped waiting.
         let _ = message.reply.send(());

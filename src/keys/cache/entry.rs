@@ -92,11 +92,13 @@ impl CachedKey {
         let Some(mark) = self.marks.for_version(number) else {
             return false;
         };
+
         let known = mark.load(Ordering::Relaxed);
         let noted = match known >> OPERATION_BITS == hour {
             true => known | u32::from(operation),
             false => hour << OPERATION_BITS | u32::from(operation),
         };
+
         if noted != known {
             // Two concurrent calls may both return true, which is harmless.
             mark.store(noted, Ordering::Relaxed);

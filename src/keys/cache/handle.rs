@@ -159,6 +159,7 @@ impl KeyCache {
             offline_until: Mutex::default(),
             failed_deletions: Mutex::default(),
         };
+
         Self {
             shared: Arc::new(shared),
         }
@@ -198,10 +199,12 @@ impl KeyCache {
         if store.files().is_some() {
             return false;
         }
+
         let current = gateway.current();
         if !self.contains(name) {
             return false;
         }
+
         let stored = gateway.get_from(current, name, FIRST_VERSION).await;
         // A keystore that deletes in the background will soon accept a new key with this name.
         let is_lost = matches!(
@@ -212,6 +215,7 @@ impl KeyCache {
                     ..
                 })
         );
+
         // Check the cache again, because the key may have been evicted in the meantime.
         is_lost
             && matches!(store.may_have_unseen_deletion(name).await, Ok(false))
@@ -256,6 +260,7 @@ impl KeyCache {
             // Even a failed change may have taken effect.
             _ => true,
         };
+
         match is_outdated {
             true => self.invalidate(name),
             false => self.shared.detach(&mut self.lock_loads(), name),
@@ -268,6 +273,7 @@ impl KeyCache {
         self.shared.detach(&mut flights, name);
         self.shared.map.remove(name);
         drop(flights);
+
         // Remove names that differ only in case. This scans all keys, so do it without holding the lock.
         if self.shared.gateway.ignores_case() {
             self.shared.map.remove_ignoring_case(name);

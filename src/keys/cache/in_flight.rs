@@ -64,6 +64,7 @@ impl InFlightLoads {
         let id = self.next_id;
         self.next_id += 1;
         self.in_progress += 1;
+
         let flight = InFlightLoad {
             id,
             generation,

@@ -45,6 +45,7 @@ impl KeyMap {
         if entry.generation() != generation {
             return None;
         }
+
         entry.mark_used();
         Some(f(entry))
     }
@@ -64,6 +65,7 @@ impl KeyMap {
         if is_new && self.entries.len() >= self.capacity && !self.evict_unused(&guard) {
             return;
         }
+
         self.entries.insert(name.into(), entry, &guard);
         guard.flush();
     }
@@ -130,12 +132,14 @@ impl KeyMap {
             if entry.take_used() {
                 continue;
             }
+
             self.entries.remove(name, guard);
             dropped += 1;
             if dropped == EVICTION_BATCH {
                 break;
             }
         }
+
         dropped > 0
     }
 }

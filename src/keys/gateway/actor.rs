@@ -46,6 +46,7 @@ impl GatewayActor {
             return;
         }
         self.is_probing = true;
+
         let gateway = self.gateway.clone();
         let probe = async move {
             let current = gateway.current();
@@ -97,6 +98,7 @@ impl GatewayActor {
         if generation != self.gateway.generation() {
             return;
         }
+
         match (self.gateway.status(), result) {
             // A keystore that is still starting doesn't count as offline. Calls fail with the keystore's own error, and
             // succeed as soon as it is ready.

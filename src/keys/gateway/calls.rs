@@ -58,6 +58,7 @@ impl KeystoreHandle {
     ) -> Result<StoredKey, StoreError> {
         // Check before the read, because the creation may finish while the read is in flight.
         let is_pending = self.is_pending(name);
+
         let health = Arc::clone(&current.health);
         let key = OwnedKeyName::from(name);
         let call = async move { current.store.get_all(key.borrowed(), wanted).await };
@@ -66,6 +67,7 @@ impl KeystoreHandle {
             .spawn(StoreCall::Get, Arc::clone(&health), span, call)
             .await;
         health.record_key_read(name, &result);
+
         match result {
             Err(StoreError::NotFound) if is_pending => Err(KeyIsPending.into()),
             result => result,
@@ -211,6 +213,7 @@ impl KeystoreHandle {
             StoreCall::List if self.store().circuit().is_some() => REMOTE_LISTING_TIMEOUT,
             _ => STORE_CALL_TIMEOUT,
         };
+
         let began = Instant::now();
         let call = AssertUnwindSafe(call.instrument(span.clone())).catch_unwind();
         let result = match tokio::time::timeout(timeout, call).await {
@@ -218,6 +221,7 @@ impl KeystoreHandle {
             Ok(Err(_panic)) => Err(failed("the call of the keystore panicked")),
             Err(_elapsed) => Err(timed_out(timeout)),
         };
+
         let outcome = self.record_call_result(operation, health, &result, began.elapsed());
         record_span_outcome(&span, outcome);
         result
@@ -234,6 +238,7 @@ impl KeystoreHandle {
     ) -> CallOutcome {
         let outcome = health.record_call(operation, result, time);
         self.shared.calls.count(operation, outcome, time);
+
         let contradicts = match self.status() {
             StoreStatus::Online => outcome.is_outage() || outcome == CallOutcome::Failed,
             StoreStatus::Offline => outcome == CallOutcome::Ok,
@@ -241,6 +246,7 @@ impl KeystoreHandle {
         if contradicts && operation != StoreCall::Status {
             self.shared.doubted.notify_one();
         }
+
         outcome
     }
 }
@@ -262,6 +268,7 @@ fn record_span_outcome(span: &Span, outcome: CallOutcome) {
     if span.is_disabled() {
         return;
     }
+
     span.record("kes.keystore.outcome", outcome.as_str());
     if outcome.is_outage() {
         span.record("otel.status_code", "ERROR");

@@ -72,6 +72,7 @@ impl FailureLog {
         let Some(episode) = &mut *current else {
             return Summary::Nothing;
         };
+
         let has_failed = std::mem::take(&mut episode.has_failed);
         match std::mem::take(&mut episode.untold) {
             0 if has_failed || is_away => Summary::Nothing,
@@ -143,6 +144,7 @@ impl KeystoreHandle {
                 tracing::info!(requests, "requests no longer fail because of the keystore");
             }
         }
+
         match self.shared.refusals.summarize(false) {
             Summary::Nothing => {}
             Summary::More(requests, last) => tracing::error!(

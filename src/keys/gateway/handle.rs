@@ -130,6 +130,7 @@ impl KeystoreHandle {
             runtime: runtime.clone(),
             closed: AtomicBool::new(false),
         };
+
         let shared = GatewayShared {
             current: Published::new(current),
             generation: AtomicU64::new(0),
@@ -144,6 +145,7 @@ impl KeystoreHandle {
             writer: Mutex::new(()),
             runtime,
         };
+
         Self {
             shared: Arc::new(shared),
         }
@@ -200,6 +202,7 @@ impl KeystoreHandle {
             Extension::Migration(migration) => migration.view(),
             _ => None,
         };
+
         KeystoreStatusSnapshot {
             description: StoreDescription {
                 location: redact_urls(&description.location),
@@ -279,6 +282,7 @@ impl KeystoreHandle {
         let Some(sample) = current.health.probe_key() else {
             return Ok(latency);
         };
+
         match self
             .get_from(current, sample.borrowed(), FIRST_VERSION)
             .await
@@ -316,6 +320,7 @@ impl KeystoreHandle {
                 None => false,
             }
         };
+
         if task::spawn_unsupervised_on(&self.shared.runtime, look)
             .await
             .unwrap_or(false)
@@ -351,6 +356,7 @@ impl KeystoreHandle {
             // Replacing a keystore with itself would close it.
             return;
         }
+
         self.publish_store(store, Arc::default());
         self.shared.offline_since.send_replace(None);
     }
@@ -366,11 +372,13 @@ impl KeystoreHandle {
     fn publish_store(&self, store: Arc<dyn KeyStore>, health: Arc<Health>) {
         let generation = self.generation() + 1;
         let ignores_case = store.properties().ignores_case;
+
         // Enable the stricter name checks before publishing a case-insensitive keystore, and disable them only after it
         // is replaced.
         if ignores_case {
             self.shared.ignores_case.store(true, Ordering::Release);
         }
+
         self.shared.current.publish(CurrentStore {
             store,
             health,
@@ -379,6 +387,7 @@ impl KeystoreHandle {
             closed: AtomicBool::new(false),
         });
         self.shared.generation.store(generation, Ordering::Release);
+
         let order = Ordering::Release;
         self.shared.ignores_case.store(ignores_case, order);
     }

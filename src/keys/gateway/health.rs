@@ -195,6 +195,7 @@ impl Health {
             .as_ref()
             .err()
             .map_or(CallOutcome::Ok, CallOutcome::of);
+
         let mut state = self.state();
         match (outcome, result) {
             (CallOutcome::Overloaded, _) => {}
@@ -262,10 +263,12 @@ impl HealthState {
         {
             return;
         }
+
         self.last_success = Some(Instant::now());
         if operation == StoreCall::Status {
             self.latency = Some(time);
         }
+
         // A successful status call doesn't clear the error of an ordinary call, because a service may report itself
         // healthy and still reject requests.
         let is_over = |failing: &OngoingFailure| {

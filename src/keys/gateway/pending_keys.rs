@@ -44,17 +44,20 @@ impl KeystoreHandle {
         let store = Arc::downgrade(store);
         let names = Arc::new(names);
         self.shared.pending_keys.publish(Arc::downgrade(&names));
+
         drop(task::spawn(async move {
             let mut logged = String::new();
             while let Some(store) = store.upgrade()
                 && let Err(error) = ensure_keys(&*store, &parse_key_names(&names), &creator).await
             {
                 drop(store);
+
                 let text = error.to_string();
                 if text != logged {
                     tracing::warn!("{text}; will retry");
                     logged = text;
                 }
+
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }));

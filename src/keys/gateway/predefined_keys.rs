@@ -79,6 +79,7 @@ pub async fn clients_key_warning(
     if created_by == creator.admin || is_created_by_server(&created_by) {
         return None;
     }
+
     let (creator, hint) = match (created_by.as_str(), store.central()) {
         ("", _) => ("an unknown client", REPLACEMENT),
         (creator, None) => (creator, REPLACEMENT),
@@ -106,6 +107,7 @@ async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String>
         let known = central.describe_key(name.as_str(), false).await;
         return known.ok().map(|known| known.created_by);
     }
+
     let stored = store.get_all(name, FIRST_VERSION).await;
     let key = stored.ok()?.decode().ok()?;
     Some(key.hmac_created_by().to_owned())
@@ -124,6 +126,7 @@ pub async fn ensure_keys(
     creator: &KeyCreationSettings,
 ) -> Result<(), EnsureKeysError> {
     let was_empty = is_empty(store, names).await;
+
     // Warn about a new keystore only if this node created a key. If another cluster node created the keys first, that
     // node logs the warning.
     let mut is_first = names.is_empty();
@@ -136,6 +139,7 @@ pub async fn ensure_keys(
                 if let Some(warning) = removed_key_warning(store, *name, created_by).await {
                     tracing::warn!("{warning}");
                 }
+
                 let change = OwnChange {
                     route: "/v1/key/create/",
                     key: name.as_str(),
@@ -155,9 +159,11 @@ pub async fn ensure_keys(
             }
         }
     }
+
     if let Some(warning) = clients_key_warning(store, creator).await {
         tracing::warn!("{warning}");
     }
+
     let description = store.describe();
     // Skip the warning for an in-memory keystore, which is always new.
     if was_empty && is_first && !description.location.is_empty() {
@@ -167,6 +173,7 @@ pub async fn ensure_keys(
              settings are correct"
         );
     }
+
     Ok(())
 }
 
@@ -189,6 +196,7 @@ async fn removed_key_warning(
     // Ignore errors: most keystores keep no removed keys.
     let (removed, _) = listing.await.ok()?.ok()?;
     removed.iter().find(|key| key.name == name.as_str())?;
+
     let (effect, flags) = match created_by {
         CLIENTS_KEY_CREATOR => ("rejects the secrets of all AWS KMS clients", "--add --hmac"),
         _ => ("does not decrypt the data of the removed one", "--add"),
@@ -206,6 +214,7 @@ async fn ensure_key(
 ) -> Result<(), EnsureKeyCause> {
     let value = KeyVersion::generate_encoded(created_by)?;
     let command = KeyCommand::new(name, Change::Create(value, KeyOrigin::Generated));
+
     let created = tokio::time::timeout(STORE_CALL_TIMEOUT, store.change(&command)).await;
     match created.map_err(|_elapsed| EnsureKeyCause::NoAnswer)? {
         Ok(_) => Ok(()),
@@ -221,6 +230,7 @@ async fn exists_at_central_server(store: &dyn KeyStore, name: KeyName<'_>) -> bo
     let Some(central) = store.central() else {
         return false;
     };
+
     let described = central.describe_key(name.as_str(), false);
     let described = tokio::time::timeout(STORE_CALL_TIMEOUT, described).await;
     matches!(described, Ok(Ok(_)))

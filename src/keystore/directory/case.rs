@@ -21,6 +21,7 @@ pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
             return Ok(answer);
         }
     }
+
     let Ok(name) = temporary_name() else {
         return Ok(false);
     };
@@ -28,6 +29,7 @@ pub(super) fn ignores_case(directory: BorrowedFd<'_>) -> Result<bool, Errno> {
     let Ok(_file) = openat(directory, &name, flags, Mode::RUSR | Mode::WUSR) else {
         return Ok(false);
     };
+
     let answer = is_found_in_other_case(look, &name);
     // Ignore the error: a leftover temporary file is removed later, when it is stale.
     let _ = unlinkat(directory, &name, AtFlags::empty());
@@ -47,6 +49,7 @@ fn is_found_in_other_case(look: impl Fn(&str) -> Result<Stat, Errno>, name: &str
     if other == name {
         return None;
     }
+
     let found = look(name).ok()?;
     let is_directory = FileType::from_raw_mode(found.st_mode).is_dir();
     match look(&other) {

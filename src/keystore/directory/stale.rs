@@ -34,6 +34,7 @@ pub(super) fn remove_stale(directory: BorrowedFd<'_>, path: &Path) -> io::Result
         if !is_temporary_name(name) || !is_stale(directory, name) {
             continue;
         }
+
         // Another process may remove the same file concurrently.
         if let Err(error) = unlinkat(directory, name, AtFlags::empty())
             && error != Errno::NOENT
@@ -42,6 +43,7 @@ pub(super) fn remove_stale(directory: BorrowedFd<'_>, path: &Path) -> io::Result
             tracing::warn!(path = %path.display(), %error, "failed to remove a stale temporary file");
         }
     }
+
     Ok(())
 }
 
@@ -55,6 +57,7 @@ fn is_stale(directory: BorrowedFd<'_>, name: &str) -> bool {
     let Ok(found) = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
         return false;
     };
+
     let seconds = u64::try_from(found.st_mtime).unwrap_or_default();
     let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
     let age = SystemTime::now().duration_since(modified);

@@ -42,6 +42,7 @@ impl Stamps {
             inode: found.ino(),
             written: (found.mtime(), found.mtime_nsec()),
         };
+
         let mut state = self.state();
         if let Some(known) = state.files.get_mut(name) {
             *known = stamp;
@@ -70,6 +71,7 @@ impl Directory {
         let Ok(found) = fstat(&self.opened) else {
             return false;
         };
+
         let now = Some(stamp_of(&found).written);
         let files: Vec<(String, FileIdentity)> = {
             let mut state = self.stamps.state();
@@ -78,9 +80,11 @@ impl Directory {
             if before == [now; 2] {
                 return false;
             }
+
             let files = state.files.iter();
             files.map(|(name, stamp)| (name.clone(), *stamp)).collect()
         };
+
         let is_there =
             |name: &str, stamp: FileIdentity| match statat(&self.opened, name, AtFlags::empty()) {
                 Ok(found) => stamp_of(&found) == stamp,
@@ -97,12 +101,14 @@ impl Directory {
                 }
             }
         }
+
         // An untracked file can't be checked, so assume that it was removed.
         let mut state = self.stamps.state();
         if std::mem::take(&mut state.has_missed) {
             state.files.clear();
             has_lost = true;
         }
+
         has_lost
     }
 }

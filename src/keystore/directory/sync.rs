@@ -37,6 +37,7 @@ impl DirectorySyncer {
     pub(super) fn sync(&self, fsync: impl FnOnce() -> Result<(), Errno>) -> Result<(), Errno> {
         let mut state = self.state();
         let enough = state.started + 1;
+
         loop {
             if let Some(failure) = state.failure {
                 return Err(failure);
@@ -47,6 +48,7 @@ impl DirectorySyncer {
             if !state.is_running {
                 return self.run(state, fsync);
             }
+
             state = self
                 .ended
                 .wait(state)
@@ -68,7 +70,9 @@ impl DirectorySyncer {
         state.is_running = true;
         let number = state.started;
         drop(state);
+
         let result = fsync();
+
         let mut state = self.state();
         state.is_running = false;
         match result {

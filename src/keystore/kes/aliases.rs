@@ -34,11 +34,13 @@ impl KesStore {
         if denied_at.is_some_and(|at| at.elapsed() < DENIAL_PAUSE) {
             return Ok(alias.to_owned());
         }
+
         let query = match freshness {
             Freshness::Local => ALIAS_QUERY,
             Freshness::Confirmed => CONFIRMED_ALIAS_QUERY,
         };
         let request = Request::new(Method::GET, format!("{}?{query}", path("describe", alias)));
+
         let target = match self.send_if_supported(request, "resolve an alias").await {
             Ok(response) => {
                 parse_response::<AliasResolution>(&response, |body| serde_json::from_slice(body))?
@@ -51,6 +53,7 @@ impl KesStore {
             Err(StoreError::NotFound | StoreError::RejectedByCentral { .. }) => None,
             Err(error) => return Err(error),
         };
+
         match target {
             Some(name) if name.is_empty() => Err(StoreError::NotFound),
             name => Ok(name.unwrap_or_else(|| alias.to_owned())),

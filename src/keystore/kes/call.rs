@@ -45,6 +45,7 @@ impl KesStore {
         if with_versions {
             path.push_str(key::WITH_VERSIONS);
         }
+
         let request = Request::new(Method::GET, path).response_bytes_max(KEY_DESCRIPTION_BYTES_MAX);
         let answer = self.send_expecting_ok(request, "describe a key").await?;
         parse_response(&answer, key::parse_key_description)
@@ -60,6 +61,7 @@ impl KesStore {
         let answer = self
             .send_expecting_ok(request.read_only(), "generate a data key")
             .await?;
+
         let data_key = parse_response(&answer, response::parse_data_key)?;
         match data_key.plaintext.expose().is_empty() || data_key.ciphertext.is_empty() {
             true => Err(incomplete_response_error()),
@@ -83,6 +85,7 @@ impl KesStore {
         let answer = self
             .send_expecting_ok(request.read_only(), "encrypt")
             .await?;
+
         let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
         match ciphertext.is_empty() {
             true => Err(incomplete_response_error()),
@@ -127,6 +130,7 @@ impl KesStore {
         let answer = self
             .send_if_supported(request.read_only(), "rewrap")
             .await?;
+
         let ciphertext = parse_response(&answer, response::parse_ciphertext)?;
         match ciphertext.is_empty() {
             true => Err(incomplete_response_error()),
@@ -189,6 +193,7 @@ impl KesStore {
         let answer = self
             .send_expecting_ok(request.read_only(), "compute an HMAC")
             .await?;
+
         let hmac = parse_response(&answer, response::parse_hmac)?;
         let version = answer.headers.get(HMAC_VERSION_HEADER);
         let version = version.map_or(Some(FIRST_VERSION), |value| {
@@ -201,12 +206,14 @@ impl KesStore {
 
     pub(super) async fn send(&self, request: &Request) -> Result<RemoteResponse, StoreError> {
         self.start_fail_back_if_due();
+
         let mut request = self.for_cluster(request.clone())?;
         if let Some(query) = self.transit {
             request.path = format!("{}?{query}", request.path);
         }
         let request = request.header(HeaderName::from_static(key::DOTTED_NAMES_HEADER), "true");
         let request = request.map_err(|error| error.into_store(STORE))?;
+
         let answer = self.shared.client.send(&request).await;
         answer.map_err(|error| error.into_store(STORE))
     }

@@ -27,6 +27,7 @@ impl KesStore {
         let name = command.name().as_str();
         let of_version = |version| to_go_json(&KeyVersionChangeRequest { version });
         let mut changed = ChangeOutcome::default();
+
         let (operation, body) = match command.change {
             // Don't retry a create after a lost response: this server couldn't tell whether its own first attempt
             // created the key.
@@ -94,6 +95,7 @@ impl KesStore {
                 ("purge", to_go_json(&request))
             }
         };
+
         // Don't retry after a lost response: the retry would find nothing to purge or restore. A purge can be slow,
         // because it waits until the key material is erased from every disk in the central cluster.
         let request = json(Method::PUT, operation, name, body)?;
@@ -101,6 +103,7 @@ impl KesStore {
             .retry_policy(RetryPolicy::IfNoEffect)
             .with_long_timeout();
         let answer = self.send_if_supported(request, "change a key").await?;
+
         // Only the response to a purge has a body.
         changed.unwiped_nodes = key::parse_key_purge(&answer.body)
             .unwrap_or_default()
@@ -145,6 +148,7 @@ fn restore_request(deleted: Deleted, how: &RestoreMode) -> RestoreOrPurgeRequest
         }
         Deleted::Key(id) => request.id = Some(format!("{id:032x}")),
     }
+
     match how {
         RestoreMode::OriginalName | RestoreMode::Disabled => {}
         RestoreMode::As(to) => request.to = Some(to.clone()),
@@ -153,5 +157,6 @@ fn restore_request(deleted: Deleted, how: &RestoreMode) -> RestoreOrPurgeRequest
             request.hmac = *gives_hmac;
         }
     }
+
     request
 }

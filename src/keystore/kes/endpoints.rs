@@ -73,16 +73,19 @@ impl KesStore {
         ) else {
             return false;
         };
+
         let responses = self.shared.client.probe_all(&request).await.into_iter();
         let ids: Vec<_> = responses
             .map(|(endpoint, answer)| (endpoint, answer.ok().as_ref().and_then(cluster_id_in)))
             .collect();
+
         let mut others = ids
             .iter()
             .filter_map(|(endpoint, id)| Some((endpoint, id.as_ref().filter(|id| **id != known)?)));
         let Some((endpoint, other)) = others.next() else {
             return false;
         };
+
         let is_replaced = ids.iter().all(|(_, id)| id.as_ref() == Some(other));
         if is_replaced {
             tracing::warn!(
@@ -99,6 +102,7 @@ impl KesStore {
                  {known}. List only the servers of one cluster in `keystore.kes.endpoint`"
             );
         }
+
         is_replaced
     }
 

@@ -97,6 +97,7 @@ pub(super) fn refusal_or_unsupported(
         }
         _ => return refusal(what, answer, identity),
     };
+
     StoreError::RejectedByCentral {
         status: 501,
         message,
@@ -122,6 +123,7 @@ pub(super) fn not_ready(answer: &RemoteResponse, identity: &Identity) -> StoreEr
         None if answer.status >= 500 => message(answer),
         None => return store_error("readiness check", answer, identity),
     };
+
     StoreError::Unavailable {
         store: STORE,
         source: format!("the central server is not ready: {reason}").into(),

@@ -38,6 +38,7 @@ impl KesStore {
                 error => error,
             });
         }
+
         let list = parse_response(&answer, key::parse_key_list)?;
         let next = Some(list.continue_at).filter(|next| !next.is_empty());
         match next {

@@ -37,6 +37,7 @@ impl KesStore {
     /// [`RestOpenError`] if the service is unavailable or a setting is wrong. The error names the setting.
     pub async fn connect(&self) -> Result<(), RestOpenError> {
         self.check().await?;
+
         if self.shared.client.addresses().len() > 1 {
             let store = self.clone();
             // Don't delay the start, because some central servers may not respond.
@@ -44,6 +45,7 @@ impl KesStore {
                 store.compare_clusters().await
             }));
         }
+
         Ok(())
     }
 
@@ -65,14 +67,17 @@ impl KesStore {
         for endpoint in &config.endpoints {
             addresses.push(rest::address(SECTION, &to_https_url(endpoint)?)?);
         }
+
         let (identity, credentials_setting) = match &config.login {
             KesAuthMethod::ApiKey(key) => (key.identity(), "credentials.key"),
             KesAuthMethod::Certificate { certificate, .. } => {
                 (identity_of(certificate)?, "tls.cert")
             }
         };
+
         let client = client(config, ClientSettings::new(STORE, addresses));
         let client = client.map_err(|error| setting_error("tls", error.to_string()))?;
+
         Ok(Self {
             transit: None,
             shared: Arc::new(KesStoreInner {
@@ -97,11 +102,13 @@ impl KesStore {
             let answer = self.shared.client.probe_addresses(&request, is_ready).await;
             answer.map_err(|error| error.into_store(STORE))
         };
+
         let mut answer = probe().await?;
         if answer.status == error_mapping::MISDIRECTED && self.compare_clusters().await {
             answer = probe().await?;
         }
         self.record_cluster_id(&answer);
+
         match is_ready(&answer) {
             true => Ok(began.elapsed()),
             false => Err(error_mapping::not_ready(&answer, &self.shared.identity)),
@@ -119,10 +126,12 @@ impl KesStore {
         let answer = answer.map_err(|error| {
             setting_error("endpoint", error.to_string()).transient_if(error.may_end_by_itself())
         })?;
+
         if answer.status == 200 {
             self.record_cluster_id(&answer);
             return Ok(());
         }
+
         if error_mapping::is_not_allowed(&answer) {
             let route = request.path.trim_end_matches("?decrypt");
             let problem = format!(
@@ -135,6 +144,7 @@ impl KesStore {
             let error = setting_error(self.shared.credentials_setting, problem);
             return Err(error.transient_if(self.shared.is_sidecar));
         }
+
         let error = error_mapping::not_ready(&answer, &self.shared.identity);
         Err(setting_error("endpoint", error.to_string()).transient_if(answer.status >= 500))
     }
@@ -175,6 +185,7 @@ fn client(config: &KesConfig, settings: ClientSettings) -> Result<HttpClient, Se
         requests_max: requests_max(),
         ..settings
     };
+
     match &config.login {
         KesAuthMethod::ApiKey(key) => HttpClient::with_api_key(settings, key.clone()),
         KesAuthMethod::Certificate { .. } => HttpClient::new(settings),
@@ -188,6 +199,7 @@ fn identity_of(path: &Path) -> Result<Identity, RestOpenError> {
     let text = text.map_err(|error| unusable(os_error::describe("open", path, &error)))?;
     let chain = pem::certificates(&text)
         .map_err(|error| unusable(format!("'{}': {error}", path.display())))?;
+
     let first = chain.first().map(|first| certificate::identity_of(first));
     match first {
         Some(Ok(identity)) => Ok(identity),

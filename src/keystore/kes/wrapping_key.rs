@@ -35,6 +35,7 @@ impl KesWrappingKey {
                 format!("'{key}' is not the name of a key"),
             ));
         }
+
         Ok(Self {
             server: KesStore::new(config)?,
             key: key.to_owned(),
@@ -51,6 +52,7 @@ impl KesWrappingKey {
         )?;
         let request =
             RequiredRootKeys::ask(request.read_only()).map_err(|error| error.into_store(STORE))?;
+
         let answer = self.server.send_expecting_ok(request, "decrypt").await?;
         self.required.record(&answer);
         parse_response(&answer, response::parse_plaintext)
@@ -72,6 +74,7 @@ impl KesWrappingKey {
             }
             error => return error,
         };
+
         StoreError::Failed {
             store: STORE,
             source: format!("key '{}': {problem}", self.key).into(),

@@ -117,6 +117,7 @@ impl LiveMigration {
             is_stopped: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
         });
+
         drop(task::spawn_on(
             runtime,
             copying::copy_keys(Arc::downgrade(&migration), lag),
@@ -129,6 +130,7 @@ impl LiveMigration {
         if self.is_cut_over() {
             return None;
         }
+
         let mut state = self.progress.get().unwrap_or_default();
         if state.problem.is_empty()
             && self.is_complete.load(Ordering::Acquire)
@@ -137,6 +139,7 @@ impl LiveMigration {
             "the change of a key has an unknown outcome; the key will be compared again"
                 .clone_into(&mut state.problem);
         }
+
         Some(MigrationView {
             to: self.to.describe().to_string(),
             is_complete: self.is_complete(),
@@ -214,6 +217,7 @@ impl LiveMigration {
             return self.to.create(name, value).await;
         }
         self.ensure_running()?;
+
         let _name = self.locks.lock(name).await;
         let doubt = self.begin_change(name, &value);
         match self.from.create(name, value.clone()).await {
@@ -225,6 +229,7 @@ impl LiveMigration {
                 return Err(error);
             }
         }
+
         // The key now exists, even if writing to the new keystore fails. In that case, the background task copies it
         // later.
         match timeout(LIVE_COPY_TIMEOUT, self.write_copy(name, &value)).await {
@@ -244,16 +249,19 @@ impl LiveMigration {
                 "failed to copy a new key to the target keystore; will retry"
             ),
         }
+
         Ok(())
     }
 
     /// Writes `value` to the new keystore, and verifies it by reading it back.
     async fn write_copy(&self, name: KeyName<'_>, value: &SecretBytes) -> Result<(), StoreError> {
         self.ensure_incomplete_marker().await?;
+
         match self.to.create(name, value.clone()).await {
             Ok(()) | Err(StoreError::Exists) => {}
             Err(error) => return Err(error),
         }
+
         match is_written_value(self.to.get_newest(name).await, value)? {
             true => Ok(()),
             false => Err(Conflict::Differs.error()),
@@ -266,6 +274,7 @@ impl LiveMigration {
             return self.to.delete(name).await;
         }
         self.ensure_running()?;
+
         let _name = self.locks.lock(name).await;
         let value = match self.from.get_newest(name).await {
             Ok(value) => value,
@@ -277,6 +286,7 @@ impl LiveMigration {
             }
             Err(error) => return Err(error),
         };
+
         let doubt = self.begin_change(name, &value);
         for copy in other_spellings(&*self.from, &*self.to, name).await? {
             if let Some(copy) = KeyName::parse(&copy) {
@@ -284,6 +294,7 @@ impl LiveMigration {
             }
         }
         self.remove_copy(name, |found| *found == value).await?;
+
         self.from.delete(name).await?;
         doubt.end();
         Ok(())
@@ -373,6 +384,7 @@ impl KeyStore for LiveMigration {
             if self.is_source_in_fallback.load(Ordering::Acquire) {
                 return self.to.close().await;
             }
+
             let (from, to) = tokio::join!(self.from.close(), self.to.close());
             from.and(to)
         })

@@ -114,6 +114,7 @@ pub(super) fn marker_text(
         store: "note",
         source: source.into(),
     })?;
+
     let other = describe_store(other);
     let id = u128::from_be_bytes(id);
     let doubt = match successor {
@@ -121,6 +122,7 @@ pub(super) fn marker_text(
         SuccessorStatus::Perhaps => PERHAPS.to_owned(),
         SuccessorStatus::Either => format!("{PERHAPS}\n{BOTH}"),
     };
+
     let text = format!("{other}\n{id:032x}\n{doubt}");
     Ok(SecretBytes::new(text.into_bytes()))
 }
@@ -138,6 +140,7 @@ async fn read_once(
     if store.central().is_some() {
         return Ok(None);
     }
+
     match within_timeout(store.get(name)).await {
         Ok(text) => Ok(Some(text)),
         Err(StoreError::NotFound | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
@@ -170,6 +173,7 @@ async fn read_with(
         Err(error) if error.is_access_denied() => {}
         read => return read,
     }
+
     let other_call = match readable {
         Some(key) => within_timeout(store.get(key)).await.map(drop),
         None => within_timeout(store.sample(1)).await.map(drop),
@@ -178,6 +182,7 @@ async fn read_with(
         Ok(()) | Err(StoreError::NotFound | StoreError::Deleted { .. }) => {}
         Err(error) => return Err(error),
     }
+
     match read_once(store, name).await {
         Err(error) if error.is_access_denied() => {
             tracing::warn!(
@@ -243,12 +248,14 @@ fn check_markers(
     let [incomplete, moved] = notes
         .each_ref()
         .map(|text| text.as_ref().map(MigrationMarker::parse));
+
     if let Some(note) = incomplete {
         return Err(KeystoreUnusable::Incomplete {
             store: describe_store(store),
             from: note.other,
         });
     }
+
     match moved {
         Some(note) if !note.is_perhaps => Err(KeystoreUnusable::Moved {
             store: describe_store(store),
@@ -303,9 +310,11 @@ pub(super) async fn ensure_in_use_with(
         read(KeyName::INCOMPLETE).await?,
         read(KeyName::MOVED).await?,
     ];
+
     if !allows_missing_keys {
         check_markers(store, &notes)?;
     }
+
     for (name, text) in [KeyName::INCOMPLETE, KeyName::MOVED].into_iter().zip(notes) {
         if let Some(note) = text.as_ref().map(MigrationMarker::parse) {
             let used = describe_store(store);
@@ -320,6 +329,7 @@ pub(super) async fn ensure_in_use_with(
                     "{used} is used from now on; keys that only {other} has are missing"
                 ),
             }
+
             if let Err(problem) = erase(store, name).await {
                 tracing::warn!(
                     %problem,
@@ -328,6 +338,7 @@ pub(super) async fn ensure_in_use_with(
             }
         }
     }
+
     Ok(())
 }
 
@@ -350,6 +361,7 @@ pub async fn mark_incomplete(store: &dyn KeyStore, from: &dyn KeyStore) -> Resul
         }
         Err(error) => Err(error),
     };
+
     match noted {
         Err(StoreError::Exists | StoreError::Deleted { .. } | StoreError::InvalidName { .. }) => {
             Ok(())

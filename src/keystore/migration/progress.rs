@@ -64,6 +64,7 @@ impl CopyProgress {
         state.seen += 1;
         state.copied += u64::from(reconciled == ReconcileOutcome::Copied);
         state.absent += u64::from(reconciled == ReconcileOutcome::Absent);
+
         if reconciled == ReconcileOutcome::Absent && state.absent <= REPORTED_CONFLICTS_MAX as u64 {
             tracing::info!(key = %name, "skipped a key that is listed but was deleted");
         }
@@ -73,6 +74,7 @@ impl CopyProgress {
     pub(crate) fn record_conflict(&self, name: &str) -> bool {
         let mut state = self.state();
         state.seen += 1;
+
         let has_room = state.conflicts.len() < REPORTED_CONFLICTS_MAX;
         if has_room {
             state.conflicts.push(name.to_owned());

@@ -80,13 +80,16 @@ pub async fn compare_all(
         progress,
         logged_at: Instant::now(),
     };
+
     let known = all_names(copying.source()).await?;
     round.copy(Vec::from_iter(known.iter().cloned())).await?;
+
     // Also check keys that only the new keystore has, because clients would see them after the cut-over.
     let mut extra = copying.unlisted();
     extra.extend(all_names(copying.target()).await?);
     extra.retain(|name| !known.contains(name));
     round.copy(extra).await?;
+
     Conflicts::check(progress)
 }
 
@@ -151,12 +154,14 @@ impl<C: KeyCopier> Round<'_, C> {
         let copying = self.copying;
         let progress = self.progress;
         let waiter = &QuotaWaiter::default();
+
         let copied = stream::iter(names).map(|name| async move {
             let Some(parsed) = KeyName::parse(&name) else {
                 // Skip an invalid name, which no request can refer to.
                 progress.count(&name, ReconcileOutcome::Same);
                 return Ok(());
             };
+
             let is_in_progress = || copying.ensure_in_progress().is_ok();
             let copied = waiter.run_while(is_in_progress, || copying.copy_one(parsed));
             match copied.await {
@@ -169,12 +174,14 @@ impl<C: KeyCopier> Round<'_, C> {
             }
             Ok(())
         });
+
         let mut copied = copied.buffer_unordered(KEY_COPY_CONCURRENCY);
         while let Some(result) = copied.next().await {
             result?;
             self.log_progress();
             copying.ensure_in_progress()?;
         }
+
         Ok(())
     }
 

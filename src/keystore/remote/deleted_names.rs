@@ -57,6 +57,7 @@ impl RecentlyDeletedNames {
                 .named
                 .retain(|_, deleted_at| is_recent(*deleted_at));
         }
+
         match deletions.named.len() < DELETED_NAMES_MAX {
             true => drop(deletions.named.insert(name.to_owned(), Instant::now())),
             false => deletions.unnamed = Some(Instant::now()),

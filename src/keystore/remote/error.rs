@@ -19,6 +19,7 @@ impl IntoStoreError for RemoteError {
             Self::CircuitOpen { is_unreachable, .. } => *is_unreachable,
             error => error.is_transport_error(),
         };
+
         match self {
             Self::Overloaded => StoreError::Overloaded { store },
             error if is_unreachable => StoreError::Unreachable {

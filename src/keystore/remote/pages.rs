@@ -34,11 +34,13 @@ where
         if next.is_none() || has_enough_names(&names, enough) {
             return Ok(names);
         }
+
         if next == mark {
             break;
         }
         mark = next;
     }
+
     Err(StoreError::Failed {
         store,
         source: "the listing does not end".into(),

@@ -114,6 +114,7 @@ impl<S: RemoteStore> KeyStore for S {
             self.remove_with_outcome(name.to_entry_name().borrowed())
                 .await
         };
+
         command.create_or_delete(self, create, delete)
     }
 

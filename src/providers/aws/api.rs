@@ -78,6 +78,7 @@ impl Api {
         let request = request
             .header(TARGET, &target)?
             .header(CONTENT_TYPE, JSON)?;
+
         let send = |token: Arc<Token>| {
             let request = request.clone();
             let target = &target;
@@ -91,6 +92,7 @@ impl Api {
                     &signed,
                     request.body_bytes(),
                 )?;
+
                 let mut request = request;
                 for (name, value) in signature {
                     request = request.secret_header(name, &value)?;
@@ -98,6 +100,7 @@ impl Api {
                 self.client.send(&request).await
             }
         };
+
         self.session.call(send).await
     }
 }

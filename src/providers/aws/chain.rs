@@ -51,6 +51,7 @@ pub(super) fn start(region: &str) -> Lookup {
             drop(sender.send(runtime.block_on(within(LOOKUP_TIMEOUT, look_up(region)))));
         }
     };
+
     // Ignore the error: it drops the sender, which the receiver reports.
     let _ = std::thread::Builder::new()
         .name("aws-credentials".to_owned())
@@ -68,6 +69,7 @@ async fn within<T>(
     if let Ok(found) = timeout(limit, &mut lookup).await {
         return found;
     }
+
     let children = system::children_of_thread().unwrap_or_else(|| {
         tracing::warn!("the lookup of AWS credentials timed out; if a `credential_process` hangs, stop it by hand");
         Vec::new()
@@ -77,6 +79,7 @@ async fn within<T>(
         let _ = kill_process(child, Signal::KILL);
     }
     drop(timeout(EXIT_TIMEOUT, lookup).await);
+
     Err(RemoteError::TimedOut {
         origin: ORIGIN.to_owned(),
         limit,
@@ -96,6 +99,7 @@ async fn look_up(region: Region) -> Result<Credentials, RemoteError> {
         .with_region(Some(region))
         .with_use_fips(variant("AWS_USE_FIPS_ENDPOINT"))
         .with_use_dual_stack(variant("AWS_USE_DUALSTACK_ENDPOINT"));
+
     let files = EnvConfigFiles::builder()
         .with_contents(
             EnvConfigFileKind::Config,
@@ -109,6 +113,7 @@ async fn look_up(region: Region) -> Result<Credentials, RemoteError> {
         .configure(&config)
         .profile_files(files.build())
         .profile_name(variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned()));
+
     let chain = CredentialsProviderChain::first_try(
         "Environment",
         EnvironmentVariableCredentialsProvider::new(),
@@ -130,6 +135,7 @@ async fn look_up(region: Region) -> Result<Credentials, RemoteError> {
             .configure(&config)
             .build(),
     );
+
     let found = chain.provide_credentials().await;
     found.map_err(|error| lookup_error(&error, http.latest.load().as_deref()))
 }
@@ -147,6 +153,7 @@ fn profile_file(path_variable: &str, name: &str) -> String {
         (Some(below), Some(home)) => PathBuf::from(home).join(below),
         _ => PathBuf::from(path),
     };
+
     let content = Zeroizing::new(std::fs::read(path).unwrap_or_default());
     String::from_utf8_lossy(&decoding::utf8(&content)).into_owned()
 }
@@ -164,6 +171,7 @@ fn lookup_error(
     if is_tls_mismatch {
         reason.push_str(" (AWS_CA_BUNDLE is not used to look up credentials; set SSL_CERT_FILE)");
     }
+
     let origin = ORIGIN.to_owned();
     match (error, latest) {
         // The instance metadata service is the last source. It may be unreachable while the machine starts.

@@ -86,11 +86,13 @@ impl AwsAuthenticator {
                 renewable: false,
             });
         }
+
         let mut lookup = self.lookup.lock().await;
         let found = lookup
             .get_or_insert_with(|| chain::start(&self.region))
             .await;
         *lookup = None;
+
         let found = found.map_err(|_| {
             RemoteError::Unusable("failed to start the lookup of AWS credentials".to_owned())
         })?;
@@ -105,6 +107,7 @@ fn to_session_token(found: &SdkCredentials) -> IssuedToken {
         secret_key: secret(found.secret_access_key()),
         session_token: secret(found.session_token().unwrap_or_default()),
     };
+
     let left = |expiry: SystemTime| expiry.duration_since(SystemTime::now()).unwrap_or_default();
     IssuedToken {
         secret: Credentials::pack(&parts),

@@ -130,6 +130,7 @@ impl AwsStore {
             }
             _ => return Err(error_from_response(&answer, "read a key")),
         }
+
         let value: SecretValue = answer.json().map_err(|error| error.into_store(STORE))?;
         if value.name != name.as_str() {
             return Err(failed(format!(
@@ -137,6 +138,7 @@ impl AwsStore {
                 value.name.escape_default()
             )));
         }
+
         value.into_bytes().ok_or_else(|| {
             failed(format!(
                 "the secret '{name}' is not a key: neither text nor binary content found"
@@ -158,6 +160,7 @@ impl AwsStore {
         };
         // Retrying is safe: the service rejects an existing name and recognizes a retry by its token.
         let request = api::request(&body)?.retry_policy(RetryPolicy::Always);
+
         let answer = match self.api.call(Operation::CreateSecret, request).await {
             Ok(answer) => answer,
             Err(error) => {
@@ -167,6 +170,7 @@ impl AwsStore {
                     .await;
             }
         };
+
         match (answer.status, code(&answer)) {
             (200, _) => Ok(CreateOutcome::Done),
             (_, Some(AwsErrorCode::Exists)) => {
@@ -273,12 +277,14 @@ impl RemoteStore for AwsStore {
             Err(error) if error.is_transient() => return Err(error),
             read => matches!(read, Err(StoreError::NotFound)),
         };
+
         let body = DeleteSecret {
             secret_id: name.as_str(),
             force_delete_without_recovery: true,
         };
         let request = api::request(&body)?.retry_policy(RetryPolicy::Always);
         let answer = self.call(Operation::DeleteSecret, request).await?;
+
         match (answer.status, code(&answer)) {
             (200, _) if is_absent => Err(StoreError::NotFound),
             (200, _) => Ok(()),
@@ -304,10 +310,12 @@ impl RemoteStore for AwsStore {
             .read_only();
             // Allow a large response, because each secret has a description and up to 50 tags.
             let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+
             let answer = self.call(Operation::ListSecrets, request).await?;
             if answer.status != 200 {
                 return Err(error_from_response(&answer, "list keys"));
             }
+
             let page: SecretList = answer.json().map_err(|error| error.into_store(STORE))?;
             Ok(page.into_names())
         })

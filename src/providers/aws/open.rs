@@ -55,10 +55,12 @@ impl AwsStore {
         reached.map_err(|error| {
             invalid_setting("endpoint", &error).transient_if(error.may_end_by_itself())
         })?;
+
         let credentials = self.api.session.first_token(self.startup_timeout).await;
         credentials.map_err(|error| {
             invalid_setting("credentials", &error).transient_if(error.may_end_by_itself())
         })?;
+
         self.check_credentials().await
     }
 
@@ -77,11 +79,13 @@ impl AwsStore {
             max_results: 1,
         };
         let request = request(&body).map_err(|error| invalid_setting("endpoint", error))?;
+
         let answer = self.api.call(Operation::ListSecrets, request).await;
         let answer = answer.map_err(|error| match &error {
             RemoteError::Unusable(_) => invalid_setting("credentials", error),
             _ => invalid_setting("endpoint", &error).transient_if(error.may_end_by_itself()),
         })?;
+
         let problem = || error_from_response(&answer, "check the credentials");
         match (answer.status, code(&answer)) {
             (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),
@@ -100,6 +104,7 @@ impl Api {
     pub(super) fn new(service: Service, settings: &AwsSettings) -> Result<Self, RestOpenError> {
         let url = url(&settings.endpoint)?;
         check_static_credentials(settings)?;
+
         let client = HttpClient::new(ClientSettings {
             tls: TlsOptions {
                 roots: settings.ca.clone().map_or(Roots::System, Roots::Only),
@@ -109,6 +114,7 @@ impl Api {
             ..ClientSettings::new(STORE, vec![url.clone()])
         });
         let client = client.map_err(|error| invalid_setting("endpoint", error))?;
+
         let log_in = AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
         Ok(Self {
             service,
@@ -149,16 +155,19 @@ pub(super) fn url(endpoint: &str) -> Result<Url, RestOpenError> {
         true => endpoint.to_owned(),
         false => format!("https://{endpoint}"),
     };
+
     let url = Url::parse(&text).ok().filter(|url| {
         let is_http = matches!(url.scheme(), "http" | "https") && url.has_host();
         // Reject a query or user name, which requests wouldn't include.
         is_http && url.query().is_none() && url.username().is_empty()
     });
+
     // Requests go to the path with a trailing slash, and the signature must cover the same path.
     let url = url.map(|mut url| {
         url.set_path(&format!("{}/", url.path().trim_end_matches('/')));
         url
     });
+
     // Don't quote an endpoint that may contain a password.
     let shown = if text.contains('@') {
         "<redacted>"

@@ -75,6 +75,7 @@ impl S3Bucket {
             "" => url(&public_endpoint(S3, &settings.region))?,
             endpoint => url(endpoint)?,
         };
+
         let host = endpoint.host_str().unwrap_or_default();
         Ok(Self {
             is_aws: settings.endpoint.is_empty() || host.ends_with(".amazonaws.com"),
@@ -101,9 +102,11 @@ impl S3Bucket {
                 ..ClientSettings::new(STORE, vec![self.endpoint.clone()])
             });
             let client = client.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+
             let log_in = AwsAuthenticator::new(settings.credentials.as_ref(), &settings.region);
             Ok::<_, RemoteError>((client, Session::new(STORE, log_in)))
         };
+
         self.client.get_or_try_init(create).await
     }
 
@@ -132,6 +135,7 @@ impl S3Bucket {
         let url = format!("{}{path}", self.endpoint.as_str().trim_end_matches('/'));
         let request = Request::new(method.clone(), path).retry_policy(RetryPolicy::Always);
         let request = complete(request)?;
+
         let (client, session) = self.client().await?;
         let send = |token: Arc<Token>| {
             let mut request = request.clone();
@@ -150,9 +154,11 @@ impl S3Bucket {
                 for (name, value) in sign((method, url), scope, &credentials, &headers, body)? {
                     request = request.secret_header(name, &value)?;
                 }
+
                 client.send(&request).await
             }
         };
+
         let deadline = Instant::now() + RETRY_TIME_MAX;
         let mut pause = FIRST_RETRY_PAUSE;
         loop {
@@ -163,6 +169,7 @@ impl S3Bucket {
             {
                 return Ok(response);
             }
+
             sleep(with_jitter(pause, 0.25)).await;
             pause = next_pause(pause, RETRY_TIME_MAX);
         }
@@ -209,19 +216,23 @@ impl Bucket for S3Bucket {
             );
             let mut path = first.clone();
             let mut objects = Vec::new();
+
             for _ in 0..PAGES_MAX {
                 let response = self.send(Method::GET, path, Ok).await?;
                 let page = xml::object_page(&successful(response, "list the objects")?.body);
                 let page = page.ok_or_else(|| malformed("is not a listing of objects"))?;
+
                 objects.extend(page.objects.into_iter().filter_map(|object| {
                     let name = object.name.strip_prefix(&self.folder)?.to_owned();
                     (!name.is_empty()).then_some(ListedObject { name, ..object })
                 }));
+
                 match page.next {
                     Some(next) => path = format!("{first}&continuation-token={}", encode(&next)),
                     None => return Ok(objects),
                 }
             }
+
             Err(malformed("has too many pages; use a folder of its own"))
         })
     }
@@ -234,6 +245,7 @@ impl Bucket for S3Bucket {
                 Ok(request.response_bytes_max(PART_BYTES).with_long_timeout())
             });
             let mut response = response.await?;
+
             let code = xml::field(&response.body, "Error", "Code");
             let object_bytes = match response.status {
                 404 if code.as_deref() == Some("NoSuchKey") => return Ok(None),
@@ -249,6 +261,7 @@ impl Bucket for S3Bucket {
                 }
                 _ => return Err(response.refused("read an object", explain)),
             };
+
             Ok(Some(ObjectPart {
                 encryption: self.encryption_of(&response),
                 bytes: std::mem::take(&mut *response.body),
@@ -306,6 +319,7 @@ impl Bucket for S3Bucket {
             let body = format!(
                 r#"<CompleteMultipartUpload xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{parts}</CompleteMultipartUpload>"#
             );
+
             let response = self.send(Method::POST, self.upload_path(upload), |request| {
                 Ok(request.body(body.into_bytes().into()).with_long_timeout())
             });
@@ -355,6 +369,7 @@ fn explain(response: &RemoteResponse) -> Option<String> {
     let region =
         header(response, &BUCKET_REGION).filter(|_| matches!(response.status, 301 | 307 | 400));
     let region = region.map(|region| format!(" (the bucket is in the region {region})"));
+
     Some(format!(
         "{code}{}: {}",
         region.unwrap_or_default(),

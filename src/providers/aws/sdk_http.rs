@@ -59,6 +59,7 @@ impl HttpConnector for Connector {
                 .client
                 .latest
                 .store(Some(Arc::new(status.map_err(Clone::clone))));
+
             answer.map_err(|error| match error {
                 RemoteError::TimedOut { .. } => ConnectorError::timeout(error.into()),
                 error if error.is_transport_error() => ConnectorError::io(error.into()),
@@ -72,11 +73,13 @@ impl Connector {
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, RemoteError> {
         let request = request.try_into_http1x().map_err(unusable)?;
         let url = Url::parse(&request.uri().to_string()).map_err(unusable)?;
+
         let connect_timeout = self.connect_timeout.unwrap_or(REMOTE_CONNECT_TIMEOUT);
         let timeout = match self.read_timeout {
             Some(read_timeout) => connect_timeout + read_timeout,
             None => REMOTE_ATTEMPT_TIMEOUT,
         };
+
         let client = HttpClient::new(ClientSettings {
             uses_proxy: !is_metadata_service(&url),
             connect_timeout,
@@ -85,9 +88,11 @@ impl Connector {
             ..ClientSettings::new("aws", vec![origin(&url)?])
         });
         let client = client.map_err(unusable)?;
+
         let answer = client
             .probe_addresses(&convert_sdk_request(request)?, |_| true)
             .await?;
+
         let mut response = http::Response::builder().status(answer.status);
         if let Some(headers) = response.headers_mut() {
             *headers = answer.headers;
@@ -106,6 +111,7 @@ fn convert_sdk_request(request: http::Request<SdkBody>) -> Result<Request, Remot
         // Treat every header as secret, because headers can contain tokens.
         converted = converted.secret_header(name.clone(), value.to_str().map_err(unusable)?)?;
     }
+
     let body = body.bytes().unwrap_or_default();
     Ok(match body.is_empty() {
         true => converted,

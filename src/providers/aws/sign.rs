@@ -28,12 +28,14 @@ pub(super) fn sign(
     let unusable = |error: &dyn std::error::Error| {
         RemoteError::Unusable(format!("failed to sign the request: {error}"))
     };
+
     let mut settings = SigningSettings::default();
     if service == S3 {
         settings.percent_encoding_mode = PercentEncodingMode::Single;
         settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
         settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
     }
+
     let identity = credentials.for_sdk().into();
     let params = SigningParams::builder()
         .identity(&identity)
@@ -43,6 +45,7 @@ pub(super) fn sign(
         .settings(settings)
         .build()
         .map_err(|error| unusable(&error))?;
+
     // Pass only the hash of the body, because the signing library logs its input.
     let digest = SignableBody::Precomputed(hex::encode(Sha256::digest(body)));
     let headers = headers.iter().copied();
@@ -50,6 +53,7 @@ pub(super) fn sign(
         .map_err(|error| unusable(&error))?;
     let signed = sign_http(request, &params.into()).map_err(|error| unusable(&error))?;
     let (instructions, _signature) = signed.into_parts();
+
     let headers = instructions.headers().map(|(name, value)| {
         let name = HeaderName::from_bytes(name.as_bytes());
         name.map(|name| (name, value.to_owned()))

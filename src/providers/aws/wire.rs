@@ -74,6 +74,7 @@ impl SecretValue {
         if let Some(text) = self.secret_string {
             return Some(SecretBytes::new(text.0.expose().as_bytes().to_vec()));
         }
+
         let encoded = self.secret_binary?;
         let bytes = base64::decode(encoded.0.expose().as_bytes()).ok()?;
         Some(SecretBytes::new(bytes))
@@ -138,6 +139,7 @@ fn parse_error_body(answer: &RemoteResponse) -> Option<AwsErrorBody> {
     let kind = failure
         .kind
         .or_else(|| Some(header?.to_str().ok()?.to_owned()))?;
+
     // The error type can have the form `namespace#Code` or `Code:address`.
     let code = kind.rsplit('#').next().unwrap_or_default();
     let code = code.split(':').next().unwrap_or_default().to_owned();
@@ -154,6 +156,7 @@ pub(super) fn code(answer: &RemoteResponse) -> Option<AwsErrorCode> {
     if answer.status < 400 {
         return None;
     }
+
     let kind = parse_error_body(answer)?.kind?;
     Some(match kind.as_str() {
         "ResourceExistsException" => AwsErrorCode::Exists,

@@ -64,9 +64,11 @@ impl AwsWrappingKey {
         if settings.kms_key.is_empty() {
             return Err(invalid_setting("key", "not specified"));
         }
+
         if settings.endpoint.is_empty() {
             settings.endpoint = public_endpoint(KMS.name, &settings.region);
         }
+
         Ok(Self {
             api: Api::new(KMS, &settings)?,
             key: settings.kms_key,
@@ -82,9 +84,11 @@ impl AwsWrappingKey {
     ) -> Result<T, StoreError> {
         let request =
             RequiredRootKeys::ask(request(body)?).map_err(|error| error.into_store(STORE))?;
+
         let answer = self.api.call(operation, request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         self.required.record(&answer);
+
         match answer.status {
             200 => answer.json().map_err(|error| error.into_store(STORE)),
             _ => Err(answer.refused(what, explain).into_store(STORE)),
@@ -101,6 +105,7 @@ impl WrappingKey for AwsWrappingKey {
             };
             let what = format!("encrypt with the KMS key '{}'", self.key);
             let reply: EncryptResponse = self.call_kms(Operation::Encrypt, &body, &what).await?;
+
             let wrapped = base64::decode(reply.ciphertext_blob.as_bytes());
             wrapped.map_err(|_| failed("the response of KMS contains no ciphertext"))
         })
@@ -114,6 +119,7 @@ impl WrappingKey for AwsWrappingKey {
             };
             let what = format!("decrypt with the KMS key '{}'", self.key);
             let reply: DecryptResponse = self.call_kms(Operation::Decrypt, &body, &what).await?;
+
             let secret = base64::decode(reply.plaintext.0.expose().as_bytes());
             let secret = secret.map_err(|_| failed("the response of KMS contains no plaintext"))?;
             Ok(SecretBytes::new(secret))

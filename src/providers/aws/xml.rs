@@ -18,6 +18,7 @@ pub(super) fn field(body: &[u8], root: &str, field: &str) -> Option<String> {
     if element.start_el().local() != root {
         return None;
     }
+
     while let Some(mut child) = element.next_tag() {
         if child.start_el().local() == field {
             return text(&mut child);
@@ -33,6 +34,7 @@ pub(super) fn object_page(body: &[u8]) -> Option<ObjectPage> {
         "false" => None,
         _ => Some(field(body, ROOT, "NextContinuationToken")?),
     };
+
     let mut document = Document::try_from(body).ok()?;
     let mut root = document.root_element().ok()?;
     let mut objects = Vec::new();
@@ -41,6 +43,7 @@ pub(super) fn object_page(body: &[u8]) -> Option<ObjectPage> {
             objects.push(listed_object(&mut child)?);
         }
     }
+
     Some(ObjectPage { objects, next })
 }
 
@@ -56,6 +59,7 @@ fn listed_object(element: &mut ScopedDecoder<'_, '_>) -> Option<ListedObject> {
             _ => {}
         }
     }
+
     Some(ListedObject {
         name: name?,
         bytes: bytes?,

@@ -54,6 +54,7 @@ impl Api {
                 self.client.send(&request).await
             }
         };
+
         self.session.call(send).await
     }
 
@@ -69,6 +70,7 @@ impl Api {
             at: None,
         };
         let mut path = path;
+
         for _ in 0..REMOTE_PAGES_MAX {
             let answer = self.call(Request::new(Method::GET, path.clone())).await;
             let answer = answer.map_err(|error| error.into_store(STORE))?;
@@ -77,9 +79,11 @@ impl Api {
                 404 if is_secret_not_found(&answer) && listing.items.is_empty() => return Ok(None),
                 _ => return Err(error_from_response(&answer, "list secrets")),
             }
+
             let page: SecretListPage = answer.json().map_err(|error| error.into_store(STORE))?;
             listing.items.extend(page.value);
             listing.at = date(&answer);
+
             let next = page.next.filter(|next| !next.is_empty());
             let Some(next) = next.filter(|_| !listing.has_keys(enough)) else {
                 return Ok(Some(listing));
@@ -90,6 +94,7 @@ impl Api {
             }
             path = next;
         }
+
         Err(failed("the listing does not end"))
     }
 

@@ -30,16 +30,19 @@ impl Challenge {
         if !scheme.eq_ignore_ascii_case("bearer") {
             return None;
         }
+
         let parameter = |wanted: &[&str]| {
             rest.split([',', ' '])
                 .filter_map(|part| part.trim().split_once('='))
                 .find(|(name, _)| wanted.contains(name))
                 .map(|(_, value)| value.trim_matches('"'))
         };
+
         let resource = parameter(&["resource", "scope"])?;
         let resource = resource.trim_end_matches("/.default").trim_end_matches('/');
         let authority = parameter(&["authorization", "authorization_uri"]);
         let authority = authority.and_then(|text| Url::parse(text).ok());
+
         vault_matches_resource(vault, resource).then(|| Self {
             authority,
             resource: resource.to_owned(),
@@ -67,6 +70,7 @@ fn vault_matches_resource(vault: &Url, resource: &str) -> bool {
     let (Some(vault), Some(service)) = (vault.host_str(), resource.host_str()) else {
         return false;
     };
+
     let above = vault.strip_suffix(service);
     above.is_some_and(|above| above.is_empty() || above.ends_with('.'))
 }

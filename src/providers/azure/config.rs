@@ -78,6 +78,7 @@ impl AzureEnvironment {
         let lookup = |name: &str| lookup(name).filter(|value| !value.is_empty());
         let secret = |name: &str| lookup(name).map(SecretString::new);
         let has = |name: &str| lookup(name).is_some();
+
         Self {
             authority_host: lookup("AZURE_AUTHORITY_HOST"),
             tenant_id: lookup("AZURE_TENANT_ID"),

@@ -95,6 +95,7 @@ impl Credential {
             .map(ApplicationAuth::Secret);
         let federated = environment.federated_token_file.clone();
         let proof = secret.or_else(|| federated.map(ApplicationAuth::Federated));
+
         match (
             environment.tenant_id.clone(),
             environment.client_id.clone(),
@@ -124,6 +125,7 @@ impl Credential {
                 format!("managed identities of {host} are not supported; set '{APPLICATION}'");
             return Err((MANAGED, problem));
         }
+
         let source = match environment.identity_service.clone() {
             Some((url, header)) => ManagedTokenSource::Service { url, header },
             None => {
@@ -156,6 +158,7 @@ impl Credential {
             } => {
                 let path = Request::path_of([tenant_id.as_str(), "oauth2", "v2.0", "token"]);
                 let scope = format!("{resource}/.default");
+
                 let mut form = Form::default();
                 form.add("grant_type", "client_credentials");
                 form.add("client_id", client_id);
@@ -167,6 +170,7 @@ impl Credential {
                         form.add("client_assertion", &read_federated_token(file).await?);
                     }
                 }
+
                 let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
                 Ok(request.header(CONTENT_TYPE, FORM)?.body(form.0))
             }
@@ -188,6 +192,7 @@ fn managed(
             utf8_percent_encode(id, URL_ENCODE_SET)
         ));
     }
+
     match source {
         ManagedTokenSource::Metadata(_) => {
             let path = "/metadata/identity/oauth2/token?api-version=2018-02-01";

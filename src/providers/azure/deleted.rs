@@ -41,10 +41,12 @@ impl Api {
         let Some(latest) = versions.max_by_key(|item| item.attributes.created) else {
             return Ok(());
         };
+
         // An update replaces all tags.
         let mut tags = latest.tags.unwrap_or_default();
         let now = listing.at.unwrap_or_else(Timestamp::now);
         tags.insert(DELETION_TAG.to_owned(), now.seconds.to_string());
+
         let request = Request::new(Method::PATCH, path(["secrets", name.as_str(), ""]));
         let answer = async { self.call(request.json(&SecretUpdate { tags })?).await };
         let answer = answer.await.map_err(|error| error.into_store(STORE))?;
@@ -70,6 +72,7 @@ impl Api {
             404 if is_secret_not_found(&answer) => return Ok(None),
             _ => return Err(error_from_response(&answer, "read a deleted key")),
         }
+
         let secret: DeletedSecret = answer.json().map_err(|error| error.into_store(STORE))?;
         let requested = secret
             .tags

@@ -66,6 +66,7 @@ impl AzureAuthenticator {
                 ..
             } => parse(url, "IDENTITY_ENDPOINT")?,
         };
+
         let settings = ClientSettings {
             tls: self.tls.clone(),
             status_of: match &self.credential {
@@ -81,6 +82,7 @@ impl AzureAuthenticator {
         };
         let tokens = HttpClient::new(settings);
         let tokens = tokens.map_err(|error| RemoteError::Unusable(error.to_string()))?;
+
         Ok(TokenEndpoint {
             resource: challenge.resource,
             tokens,
@@ -94,6 +96,7 @@ impl AzureAuthenticator {
         if answer.status >= 500 || answer.status == 429 {
             return Err(answer.refused("look up the login authority", |_| None));
         }
+
         let headers = answer.headers.get_all(WWW_AUTHENTICATE);
         let mut headers = headers.iter().filter_map(|header| header.to_str().ok());
         let found = headers.find_map(|header| Challenge::parse(header, &self.vault));
@@ -109,6 +112,7 @@ impl AzureAuthenticator {
         if let Some(host) = &self.authority {
             return parse(host, "AZURE_AUTHORITY_HOST");
         }
+
         challenge.known_authority().ok_or_else(|| {
             let named = challenge.authority.as_ref().and_then(Url::host_str);
             RemoteError::Malformed(format!(
@@ -124,11 +128,13 @@ impl AzureAuthenticator {
             .entrance
             .get_or_try_init(|| self.discover_token_endpoint())
             .await?;
+
         let request = self.credential.request(&entrance.resource).await?;
         let answer = entrance.tokens.send(&request).await?;
         if answer.status != 200 {
             return Err(answer.refused("log in to Azure", explain_login));
         }
+
         let reply: TokenReply = answer.json()?;
         let lifetime = reply.expires_in.or_else(|| {
             let now = u64::try_from(Timestamp::now().seconds).ok()?;

@@ -47,6 +47,7 @@ impl AzureStore {
         if self.read_spare(name).await?.is_some() {
             return Err(StoreError::Exists);
         }
+
         match self.create_first(name, value.clone()).await {
             Err(error) if error.is_access_denied() => {
                 self.write_spare(name, rest::text_of(STORE, &value)?).await
@@ -61,6 +62,7 @@ impl AzureStore {
         if was_in_spare {
             self.write_spare(name, REMOVED).await?;
         }
+
         match self.delete_and_purge(name).await {
             Err(StoreError::NotFound) if was_in_spare => Ok(()),
             deleted => deleted.map(drop),
@@ -77,6 +79,7 @@ impl AzureStore {
         let Some(listing) = self.api.listing(versions, usize::MAX).await? else {
             return Ok(None);
         };
+
         let mut newest = None;
         for item in &listing.items {
             let version = item.attributes.created.zip(version_in(&item.id));
@@ -85,6 +88,7 @@ impl AzureStore {
                     failed("unexpected item in the listing of versions")
                 })?));
         }
+
         let now = listing.at.map(|at| at.seconds);
         Ok(newest.map(|(created, id)| (created, id.to_owned(), now)))
     }
@@ -107,12 +111,14 @@ impl AzureStore {
                 sleep(self.settles).await;
             }
         }
+
         let request = Request::new(Method::PUT, path(["secrets", &spare_name(name)]));
         let answer = async {
             let request = request.json(&NewSecret { value: text })?;
             self.api.call(request).await
         };
         let answer = answer.await.map_err(|error| error.into_store(STORE))?;
+
         match answer.status {
             200 => Ok(()),
             _ => Err(error_from_response(&answer, "write a marker")),

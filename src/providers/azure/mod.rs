@@ -95,11 +95,13 @@ impl AzureStore {
                 sleep(Duration::from_secs(1).min(self.settles)).await;
                 continue;
             }
+
             // If the version was deleted between the two requests, list the versions again.
             if let Some(value) = self.read(name.as_str(), first.version.as_deref()).await? {
                 return Ok(value);
             }
         }
+
         Err(StoreError::Unavailable {
             store: STORE,
             source: format!("the key '{name}' is being created or deleted").into(),
@@ -111,6 +113,7 @@ impl AzureStore {
         if is_metadata_entry(name.as_str()) {
             return StoreError::NotFound;
         }
+
         match self.api.deletion_origin(name).await {
             Ok(Some(DeletionOrigin::Unknown)) => recoverable(name),
             // Ignore an error: the key is certainly absent, and a create checks the origin again.
@@ -132,6 +135,7 @@ impl AzureStore {
             404 if is_secret_not_found(&answer) => return Ok(None),
             _ => return Err(error_from_response(&answer, "read a key")),
         }
+
         let secret: Secret = answer.json().map_err(|error| error.into_store(STORE))?;
         if let Some(seconds) = secret.attributes.expires {
             let end = Timestamp { seconds, nanos: 0 };
@@ -142,6 +146,7 @@ impl AzureStore {
                  remove the expiration date of the secret"
             );
         }
+
         match unusable_reason(&secret.attributes, Timestamp::now()) {
             Some(reason) => Err(failed(format!(
                 "the secret of the key '{name}' cannot be used: {reason}"

@@ -38,6 +38,7 @@ impl AzureStore {
         let setting = credential.setting();
         let is_managed = matches!(credential, Credential::Managed { .. });
         let api = Api::new(&config.endpoint, credential, &circumstances)?;
+
         // Wait for a managed identity token only if the vault is reachable.
         let startup_timeout =
             match is_managed && rest::check_reachable(STORE, &api.client).await.is_ok() {
@@ -49,6 +50,7 @@ impl AzureStore {
         {
             return Err(RestOpenError::login_failed(SECTION, setting, &error));
         }
+
         Ok(Self {
             location: config.endpoint,
             api: Arc::new(api),
@@ -86,6 +88,7 @@ impl Api {
             let problem = format!("'{endpoint}' must be the URL of a vault, without a path");
             return Err(invalid_setting("endpoint", problem));
         }
+
         let settings = ClientSettings {
             tls: circumstances.tls.clone(),
             ..ClientSettings::new(STORE, vec![vault.clone()])
@@ -93,12 +96,14 @@ impl Api {
         let client = HttpClient::new(settings);
         let client = client.map_err(|error| invalid_setting("endpoint", error.to_string()))?;
         let client = Arc::new(client);
+
         let log_in = AzureAuthenticator::new(
             vault.clone(),
             Arc::clone(&client),
             credential,
             circumstances,
         );
+
         Ok(Self {
             vault,
             client,

@@ -66,11 +66,13 @@ impl Purges {
         let Ok(runtime) = Handle::try_current() else {
             return;
         };
+
         let mut tasks = self.tasks();
         while tasks.try_join_next().is_some() {}
         if tasks.len() >= AZURE_PURGES_MAX {
             return warn_not_purged(name.as_str(), &"too many purges in progress");
         }
+
         let name = name.as_str().to_owned();
         let pause = self.pause;
         tasks.spawn_on(async move { purge(&api, &name, pause).await }, &runtime);
@@ -88,6 +90,7 @@ impl Purges {
                  retention period ends; purge the deleted secrets there"
             );
         }
+
         tasks.abort_all();
     }
 
@@ -118,6 +121,7 @@ fn warn_not_purged(key: &str, reason: &dyn std::fmt::Display) {
     if is_metadata_entry(key) {
         return;
     }
+
     tracing::warn!(
         store = STORE,
         key,

@@ -46,12 +46,14 @@ impl AzureStore {
                 _ => {}
             }
         }
+
         let mut pending = self.purges.pending(&self.api, name);
         let request = Request::new(Method::DELETE, path(["secrets", name.as_str()]));
         let answer = self.api.call(request).await.map_err(|error| {
             pending.is_needed = error.may_have_been_done();
             error.into_store(STORE)
         })?;
+
         let was_there = match answer.status {
             200 => true,
             404 if is_key_vault_error(&answer) => answer.may_have_been_done,
@@ -61,11 +63,13 @@ impl AzureStore {
                 return Err(error_from_response(&answer, "delete a key"));
             }
         };
+
         let purged = self.purge_with_retries(name).await;
         pending.is_needed = match &purged {
             Ok(outcome) => *outcome == PurgeOutcome::BeingDeleted,
             Err(error) => error.is_transient(),
         };
+
         match purged {
             Ok(PurgeOutcome::Absent) if !was_there => Err(StoreError::NotFound),
             Err(error) if !was_there && error.is_access_denied() => Err(StoreError::NotFound),

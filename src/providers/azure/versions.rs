@@ -24,6 +24,7 @@ pub(super) fn oldest_version(listing: &Listing) -> Option<FirstVersion> {
         let created = item.attributes.created?;
         Some((created, version_in(&item.id)?))
     });
+
     // On a tie, `min_by_key` returns the version that is listed first.
     let oldest = dated.min_by_key(|(created, _)| *created);
     match oldest {

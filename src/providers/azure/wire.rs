@@ -91,6 +91,7 @@ fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::
         Number(u64),
         Text(String),
     }
+
     Ok(match Number::deserialize(deserializer)? {
         Number::Number(number) => Some(number),
         Number::Text(text) => text.parse().ok(),
@@ -146,6 +147,7 @@ pub(super) fn explain_login(answer: &RemoteResponse) -> Option<String> {
         #[serde(default)]
         error_description: String,
     }
+
     let body: Body = answer.json().ok()?;
     Some(format!("{}: {}", body.error, body.error_description))
 }

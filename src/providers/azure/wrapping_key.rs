@@ -76,6 +76,7 @@ impl AzureWrappingKey {
                 format!("'{key}' is not the name of a key"),
             ));
         }
+
         let credential = credential(config.login, circumstances)?;
         Ok(Self {
             api: Api::new(&config.endpoint, credential, circumstances)?,
@@ -100,6 +101,7 @@ impl AzureWrappingKey {
         let request = Request::new(Method::GET, path(["keys", &self.key, ""]));
         let answer = self.call(request, "read").await?;
         let found: Key = answer.json().map_err(|error| error.into_store(STORE))?;
+
         let version = found.key.kid.rsplit('/').next().unwrap_or_default();
         let is_version =
             version != self.key && version.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -124,9 +126,11 @@ impl AzureWrappingKey {
         let request = Request::new(Method::POST, path(["keys", &self.key, version, action]));
         let request = request.retry_policy(RetryPolicy::Always).json(&body);
         let request = request.map_err(|error| error.into_store(STORE))?;
+
         let answer = self.call(request, &format!("{action} with")).await?;
         let outcome: KeyOperationResponse =
             answer.json().map_err(|error| error.into_store(STORE))?;
+
         let value = URL_SAFE_NO_PAD.decode(outcome.value.0.expose());
         let value = value.map_err(|_| failed("the response of the vault contains no value"))?;
         Ok(SecretBytes::new(value))
@@ -146,6 +150,7 @@ impl WrappingKey for AzureWrappingKey {
             // Store the key version with the ciphertext, because only that version can unwrap it.
             let version = self.version().await?;
             let wrapped = self.run_key_operation(&version, "wrapkey", secret).await?;
+
             let mut all = version.into_bytes();
             all.push(SEPARATOR);
             all.extend_from_slice(wrapped.expose());
@@ -159,6 +164,7 @@ impl WrappingKey for AzureWrappingKey {
             let place = wrapped.iter().position(|byte| *byte == SEPARATOR);
             let (version, wrapped) = wrapped.split_at(place.ok_or_else(unknown)?);
             let version = std::str::from_utf8(version).map_err(|_| unknown())?;
+
             self.run_key_operation(version, "unwrapkey", &wrapped[1..])
                 .await
         })

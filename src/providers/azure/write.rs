@@ -55,6 +55,7 @@ impl AzureStore {
             }
             self.write(name, text).await
         };
+
         match written {
             Ok(version) => {
                 sleep(self.settles).await;
@@ -83,6 +84,7 @@ impl AzureStore {
         if first.version.as_deref() == Some(version) {
             return Ok(());
         }
+
         match self.read(name.as_str(), first.version.as_deref()).await? {
             Some(stored) if stored.expose() == text.as_bytes() => Ok(()),
             Some(_) => {
@@ -121,14 +123,17 @@ impl AzureStore {
             let request = request.json(&NewSecret { value: text })?;
             let answer = self.api.call(request).await?;
             *earlier |= answer.may_have_been_done;
+
             match answer.status {
                 200 => return version(&answer),
                 409 if is_deletion_conflict(&answer) => {}
                 _ => return Err(answer.refused("create a key", explain).into()),
             }
+
             if Instant::now() > deadline {
                 return Err(being_deleted(name).into());
             }
+
             // Pause even after a successful purge, because the name only becomes free a moment later.
             self.purge_if_requested(name).await?;
             sleep(deletion_pause()).await;
@@ -140,6 +145,7 @@ impl AzureStore {
         if is_metadata_entry(name.as_str()) {
             return self.api.purge(name.as_str()).await.map(drop);
         }
+
         match self.api.deletion_origin(name).await? {
             None => Ok(()),
             Some(DeletionOrigin::Unknown) => Err(recoverable(name)),

@@ -52,11 +52,13 @@ impl EntrustAuthenticator {
         if answer.status != 200 {
             return Err(answer.refused(what, extract_error_message));
         }
+
         let grant: TokenGrant = answer.json()?;
         if grant.access_token.0.expose().is_empty() {
             let problem = format!("{what}: response contains no token");
             return Err(RemoteError::Malformed(problem));
         }
+
         Ok(IssuedToken {
             secret: grant.access_token.0,
             lifetime: Some(lifetime(grant.expires_at.as_deref(), Timestamp::now())),
@@ -80,6 +82,7 @@ impl Authenticator for EntrustAuthenticator {
                 username: &self.username,
                 password: self.password.expose(),
             })?;
+
             let addresses = self.client.addresses().iter().map(reqwest::Url::as_str);
             let parts = addresses.chain([&self.vault_id, &self.username, self.password.expose()]);
             let record = CredentialRecord::of_login(
@@ -89,6 +92,7 @@ impl Authenticator for EntrustAuthenticator {
             if let Some(message) = record.earlier_rejection() {
                 return Err(RemoteError::Unusable(message));
             }
+
             let issued = self.request_token("log in", request).await;
             if let Err(error @ RemoteError::Refused { status: 401, .. }) = &issued {
                 record.record_rejection(&error.to_string());

@@ -81,6 +81,7 @@ impl EntrustStore {
             _ => request.read_only(),
         };
         let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+
         let send = |token: Arc<Token>| {
             let request = request.clone();
             async move {
@@ -88,6 +89,7 @@ impl EntrustStore {
                 self.client.send(&request).await
             }
         };
+
         self.session.call(send).await
     }
 
@@ -133,6 +135,7 @@ impl EntrustStore {
              '{}' to none",
             self.box_id
         );
+
         let source = match self.remove(name).await {
             Ok(()) => format!("{problem}, and create the key again"),
             Err(error) => {
@@ -163,6 +166,7 @@ impl EntrustStore {
             max_items: PAGE,
             next_token: mark.as_deref(),
         };
+
         let is_silent = |answer: &RemoteResponse| answer.status == 404 && answer.body.is_empty();
         let mut answer = self.call_or_store_error("ListSecretIds", &body).await?;
         if is_silent(&answer) && mark.is_none() {
@@ -175,11 +179,13 @@ impl EntrustStore {
                 return Ok((Vec::new(), None));
             }
         }
+
         if answer.status != 200 {
             return Err(answer
                 .refused("list keys", extract_error_message)
                 .into_store(STORE));
         }
+
         let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
         // Skip expired secrets, because they can't be read.
         let live = page.secrets.into_iter().filter(|secret| !secret.expired);
@@ -228,10 +234,12 @@ impl RemoteStore for EntrustStore {
             expires_at: (),
         };
         let answer = self.call("CreateSecret", &secret).await;
+
         let confirmed = answer.as_ref().ok().filter(|answer| answer.status == 200);
         let confirmed =
             confirmed.and_then(|answer| answer.json::<wire::CreateSecretResponse>().ok());
         let mut expiry = confirmed.and_then(|created| created.expires_at.time());
+
         let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
         let created = CreateOutcome::from_response(answer, 200, exists, extract_error_message);
         // If the response was lost, the secret is read back, and has the expiry time too.
@@ -243,6 +251,7 @@ impl RemoteStore for EntrustStore {
         created
             .into_final_result(STORE, value.expose(), stored)
             .await?;
+
         match expiry {
             Some(end) => Err(self.roll_back_create(name, &end).await),
             None => Ok(()),
@@ -259,6 +268,7 @@ impl RemoteStore for EntrustStore {
                  remove the expiration of the secret"
             );
         }
+
         rest::decode_base64_value(STORE, &secret.secret_data)
     }
 

@@ -26,6 +26,7 @@ impl EntrustStore {
             config.username,
             config.password,
         );
+
         Ok(Self {
             location: config.endpoint,
             box_id: config.box_id,
@@ -44,6 +45,7 @@ impl EntrustStore {
             let settings = "credentials or vault_id";
             return Err(RestOpenError::login_failed(SECTION, settings, &error));
         }
+
         self.check_box().await.map_err(|error| {
             let setting = if error.is_refusal() {
                 "box_id"

@@ -69,6 +69,7 @@ impl FortanixStore {
         };
         let request = Request::new(Method::POST, "/crypto/v1/keys/export").json(&name);
         let request = request.map_err(|error| error.into_store(STORE))?;
+
         // An export only reads, so the POST is safe to retry.
         let answer = self.call(request.read_only()).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
@@ -93,6 +94,7 @@ impl FortanixStore {
             path.push_str("&start=");
             path.push_str(&Request::path_of([start.as_str()])[1..]);
         }
+
         let request = Request::new(Method::GET, path).response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let answer = self.call(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
@@ -101,6 +103,7 @@ impl FortanixStore {
                 .refused("list keys", extract_error_message)
                 .into_store(STORE));
         }
+
         let objects: Vec<Object> = answer.json().map_err(|error| error.into_store(STORE))?;
         let is_full = objects.len() >= PAGE;
         // Objects may have no name. Each page repeats the last name of the previous page, and `all_pages` stops a
@@ -109,6 +112,7 @@ impl FortanixStore {
             .into_iter()
             .filter_map(|object| object.name)
             .collect();
+
         match names.last().cloned() {
             None if is_full => Err(StoreError::Failed {
                 store: STORE,
@@ -153,6 +157,7 @@ impl RemoteStore for FortanixStore {
         let request = Request::new(Method::PUT, "/crypto/v1/keys").json(&object);
         let request = request.map_err(|error| error.into_store(STORE))?;
         let answer = self.call(request).await;
+
         let exists = |answer: &RemoteResponse| is_error_response(answer, 409, EXISTS);
         let created = CreateOutcome::from_response(answer, 201, exists, extract_error_message);
         let stored = self.value(name);
@@ -177,6 +182,7 @@ impl RemoteStore for FortanixStore {
         let path = Request::path_of(["crypto", "v1", "keys", &object.kid]);
         let answer = self.call(Request::new(Method::DELETE, path)).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
+
         match answer.status {
             204 => Ok(()),
             404 if is_error_response(&answer, 404, ABSENT) && answer.may_have_been_done => Ok(()),

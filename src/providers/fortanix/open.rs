@@ -23,6 +23,7 @@ impl FortanixStore {
         let roots = config.ca.map_or(Roots::System, Roots::Only);
         let client = rest::client(STORE, SECTION, &config.endpoint, roots)?;
         let authorization = format!("Basic {}", config.api_key.expose());
+
         Ok(Self {
             location: config.endpoint,
             client,
@@ -73,11 +74,13 @@ impl FortanixStore {
         if answer.status != 200 {
             return Err(answer.refused("create a session", extract_error_message));
         }
+
         let session: LoginResponse = answer.json()?;
         let bearer = Zeroizing::new(format!("Bearer {}", session.access_token.0.expose()));
         let request = Request::new(Method::POST, "/sys/v1/session/terminate")
             .retry_policy(RetryPolicy::Always)
             .secret_header(AUTHORIZATION, &bearer)?;
+
         let answer: RemoteResponse = self.client.send(&request).await?;
         match answer.status {
             204 => Ok(()),

@@ -61,6 +61,7 @@ pub(super) fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
     struct Body {
         message: String,
     }
+
     match answer.json::<Body>() {
         Ok(body) => Some(body.message),
         Err(_) => String::from_utf8(answer.body.to_vec()).ok(),

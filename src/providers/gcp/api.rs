@@ -31,6 +31,7 @@ impl Api {
             Some(project) => request.header(QUOTA_PROJECT, project)?,
             None => request,
         };
+
         let send = |token: Arc<Token>| {
             let request = request.clone();
             async move {
@@ -38,6 +39,7 @@ impl Api {
                 self.client.send(&request).await
             }
         };
+
         self.session.call(send).await
     }
 }

@@ -146,6 +146,7 @@ impl GcpStore {
         let Ok(answer) = self.call(request).await else {
             return false;
         };
+
         let age = answer.json::<SecretCreationTime>().ok();
         let age = age.and_then(|secret| secret.age_at(&answer));
         answer.status == 200 && age.is_some_and(|age| age >= ABANDONED_AFTER)
@@ -170,6 +171,7 @@ impl GcpStore {
             if attempt > 0 {
                 sleep(VERSION_READ_PAUSE).await;
             }
+
             match self.value(name).await {
                 Err(StoreError::NotFound)
                     if is_own || (attempt == 0 && self.is_abandoned(name).await) =>
@@ -185,6 +187,7 @@ impl GcpStore {
                 }
             }
         }
+
         Err(StoreError::Unavailable {
             store: STORE,
             source: RetryLater(format!("the key '{name}' is being created")).into(),
@@ -199,6 +202,7 @@ impl GcpStore {
         is_new: bool,
     ) -> Result<(), StoreError> {
         let added = self.add_first_version(name, value, is_new).await;
+
         let mut unfinished = self.unfinished();
         if added.as_ref().is_err_and(StoreError::is_transient) {
             if unfinished.len() >= UNFINISHED_NAMES_MAX {
@@ -208,6 +212,7 @@ impl GcpStore {
         } else {
             unfinished.remove(name.as_str());
         }
+
         added
     }
 
@@ -223,10 +228,12 @@ impl GcpStore {
         let request = Request::new(Method::POST, path).retry_policy(RetryPolicy::Always);
         let request = request.json(&NewPayload::of(value.expose()));
         let request = request.map_err(|error| error.into_store(STORE))?;
+
         let answer = match self.api.call(request).await {
             Ok(answer) => answer,
             Err(error) => return self.resolve_add_version(name, value, error).await,
         };
+
         match answer.json::<AddedVersion>() {
             Ok(added) if answer.status == 200 && added.is_first() => Ok(()),
             // Version 1 was added by another client, or by an earlier attempt of this request.
@@ -303,6 +310,7 @@ impl RemoteStore for GcpStore {
         let answer = self
             .call(request.map_err(|error| error.into_store(STORE))?)
             .await?;
+
         match (answer.status, status(&answer)) {
             (200, _) => self.complete(name, &value, true).await,
             (_, Some(Status::AlreadyExists)) => {
@@ -328,6 +336,7 @@ impl RemoteStore for GcpStore {
             (_, Some(Status::NotFound)) => return Err(StoreError::NotFound),
             _ => return Err(refused(&answer, "read a key")),
         }
+
         let version: AccessedVersion = answer.json().map_err(|error| error.into_store(STORE))?;
         if !version
             .name
@@ -338,6 +347,7 @@ impl RemoteStore for GcpStore {
                 version.name.escape_default()
             )));
         }
+
         version.into_bytes().ok_or_else(|| {
             failed(format!(
                 "the secret '{name}' is not a key: no content found"
@@ -365,10 +375,12 @@ impl RemoteStore for GcpStore {
             let page = format!("pageSize={PAGE_MAX}&pageToken={mark}&fields={LIST_FIELD_MASK}");
             let request = Request::new(Method::GET, format!("{}?{page}", self.secrets()));
             let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
+
             let answer = self.call(request).await?;
             if answer.status != 200 {
                 return Err(refused(&answer, "list keys"));
             }
+
             let page: SecretList = answer.json().map_err(|error| error.into_store(STORE))?;
             page.into_names()
                 .ok_or_else(|| failed("the listing contains a secret without a name"))

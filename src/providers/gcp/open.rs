@@ -50,10 +50,12 @@ impl GcpStore {
         reached.map_err(|error| {
             setting_error("endpoint", &error).transient_if(error.may_end_by_itself())
         })?;
+
         let token = self.api.session.first_token(self.startup_timeout).await;
         token.map_err(|error| {
             setting_error("credentials", &error).transient_if(error.may_end_by_itself())
         })?;
+
         self.check_credentials().await
     }
 
@@ -72,6 +74,7 @@ impl GcpStore {
         let answer = answer.map_err(|error| {
             setting_error("endpoint", &error).transient_if(error.may_end_by_itself())
         })?;
+
         let problem = || refused(&answer, "check the credentials");
         match (answer.status, status(&answer)) {
             (200, _) if answer.json::<SecretList>().is_ok() => Ok(()),
@@ -105,12 +108,14 @@ impl Api {
         let url = url(public, &settings.endpoint)?;
         let client = HttpClient::new(ClientSettings::new(STORE, vec![url]));
         let client = client.map_err(|error| setting_error("endpoint", error))?;
+
         let log_in =
             GcpAuthenticator::new(settings).map_err(|error| setting_error("credentials", error))?;
         let startup_timeout = match log_in.uses_metadata_server() {
             true => settings.ambient.startup_timeout,
             false => Duration::ZERO,
         };
+
         let api = Self {
             quota_project: log_in.quota_project.clone(),
             client: Arc::new(client),
@@ -132,6 +137,7 @@ fn url(public: &str, endpoint: &str) -> Result<Url, RestOpenError> {
         let is_http = matches!(url.scheme(), "http" | "https") && url.has_host();
         is_http && url.query().is_none() && url.username().is_empty()
     });
+
     // Don't show an endpoint that may contain a password.
     let shown = if text.contains('@') {
         "<redacted>"

@@ -147,6 +147,7 @@ pub(super) fn status(answer: &RemoteResponse) -> Option<Status> {
     if answer.status < 400 {
         return None;
     }
+
     let failure = failure(answer)?;
     let message = failure.message.unwrap_or_default();
     Some(match failure.status?.as_str() {

@@ -73,6 +73,7 @@ impl GcpWrappingKey {
                 format!("'{key}' is not of the form {form}"),
             ));
         }
+
         let (api, _patience) = Api::new(PUBLIC_ENDPOINT, settings)?;
         Ok(Self {
             api,
@@ -90,6 +91,7 @@ impl GcpWrappingKey {
         let request = request
             .json(body)
             .map_err(|error| error.into_store(STORE))?;
+
         let answer = self.api.call(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         let what = || format!("{action} with the key '{}'", self.key);
@@ -118,6 +120,7 @@ impl WrappingKey for GcpWrappingKey {
                 ciphertext: wrapped,
             };
             let reply: DecryptResponse = self.call_kms("decrypt", &body).await?;
+
             let secret = base64::decode(reply.plaintext.0.expose().as_bytes());
             let secret =
                 secret.map_err(|_| failed("the response of Cloud KMS contains no plaintext"))?;

@@ -38,6 +38,7 @@ impl KeySecureAuthenticator {
             refresh_token: self.refresh_token.expose(),
             domain: &self.domain,
         })?;
+
         let answer = self
             .client
             .send(&request.retry_policy(RetryPolicy::Always))
@@ -45,11 +46,13 @@ impl KeySecureAuthenticator {
         if answer.status != 200 {
             return Err(answer.refused("log in", extract_error_message));
         }
+
         let grant: TokenGrant = answer.json()?;
         if grant.token_type != "Bearer" || grant.duration == 0 {
             let problem = "the login response contains no bearer token with a duration";
             return Err(RemoteError::Malformed(problem.to_owned()));
         }
+
         Ok(IssuedToken {
             secret: grant.jwt.0,
             lifetime: Some(Duration::from_secs(grant.duration)),

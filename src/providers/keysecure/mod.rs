@@ -67,6 +67,7 @@ impl KeySecureStore {
         let roots = config.ca.map_or(Roots::System, Roots::Only);
         let client = rest::client(STORE, SECTION, &config.endpoint, roots)?;
         let client = Arc::new(client);
+
         let log_in = KeySecureAuthenticator::new(Arc::clone(&client), config.token, config.domain);
         let session = Session::new(STORE, log_in);
         Ok(Self {
@@ -104,6 +105,7 @@ impl KeySecureStore {
                 self.client.send(&request).await
             }
         };
+
         self.session.call(send).await
     }
 
@@ -118,6 +120,7 @@ impl KeySecureStore {
                 .refused("list keys", extract_error_message)
                 .into_store(STORE));
         }
+
         let page: Secrets = answer.json().map_err(|error| error.into_store(STORE))?;
         match page.skip == skip {
             true => Ok(page),
@@ -133,12 +136,14 @@ impl KeySecureStore {
         let mut names = Vec::new();
         let mut total = None;
         let mut skip = 0;
+
         for _ in 0..REMOTE_PAGES_MAX {
             let page = self.page(skip).await?;
             if total.is_some_and(|total| page.total < total) {
                 return Ok(None);
             }
             total = Some(page.total);
+
             let Some(secrets) = page.resources.or((skip >= page.total).then(Vec::new)) else {
                 return Err(failed("a page of the listing has no secrets"));
             };
@@ -149,6 +154,7 @@ impl KeySecureStore {
                 return Ok(Some(names));
             }
         }
+
         Err(failed("the listing does not end"))
     }
 }
@@ -188,6 +194,7 @@ impl RemoteStore for KeySecureStore {
         let request = Request::new(Method::POST, "/api/v1/vault/secrets");
         let request = request.json(&NewSecret::new(name.as_str(), text));
         let request = request.map_err(|error| error.into_store(STORE))?;
+
         // The request is safe to retry, because the service refuses a duplicate create.
         let answer = self.call(request.retry_policy(RetryPolicy::Always)).await;
         let exists = |answer: &RemoteResponse| answer.status == 409;
@@ -203,6 +210,7 @@ impl RemoteStore for KeySecureStore {
         let request = Request::new(Method::POST, path).read_only();
         let answer = self.call(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
+
         match answer.status {
             200 => {
                 let secret = answer.json::<Secret>();
@@ -220,6 +228,7 @@ impl RemoteStore for KeySecureStore {
         let path = format!("{}?type=name", secret_path(name, &[]));
         let answer = self.call(Request::new(Method::DELETE, path)).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
+
         match answer.status {
             204 => Ok(()),
             // The service also returns 404 if the deletion is not permitted, so check whether the key still exists.
@@ -242,6 +251,7 @@ impl RemoteStore for KeySecureStore {
                 return Ok(names);
             }
         }
+
         Err(StoreError::Unavailable {
             store: STORE,
             source: "secrets are being deleted: the listing would be incomplete".into(),

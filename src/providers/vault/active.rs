@@ -30,6 +30,7 @@ impl Api {
             }
             leader => leader?,
         };
+
         if !leader.ha_enabled {
             // Without high availability, this is the only node.
             return self.call(request).await;
@@ -37,6 +38,7 @@ impl Api {
         if leader.leader_address.is_empty() {
             return Err(no_active_node("Vault has no active node at the moment"));
         }
+
         let address = match self.active_address(&leader.leader_address).await {
             Ok(address) => address,
             Err(error) => {
@@ -44,6 +46,7 @@ impl Api {
                 return self.call(request).await;
             }
         };
+
         let request = in_namespace(request, &self.namespace)?;
         let send = |token: Arc<Token>| {
             let request = request.clone();
@@ -54,6 +57,7 @@ impl Api {
             }
         };
         let answer = self.session.call(send).await?;
+
         match self.health(&address).await?.may_be_behind() {
             None => Ok(answer),
             Some(_) => Err(no_active_node("the active node changed during the request")),
@@ -83,11 +87,13 @@ impl Api {
         let unusable = |problem: &str| {
             RemoteError::Unusable(format!("the active node's api_addr, {text}, {problem}"))
         };
+
         let configured = self.client.preferred_address();
         let address = Url::parse(text).map_err(|_| unusable("is not a URL"))?;
         if address.scheme() != "https" && configured.scheme() == "https" {
             return Err(unusable("is not https"));
         }
+
         let here = self.health(configured).await?;
         let there = self.health(&address).await?;
         match here.cluster_id == there.cluster_id {
@@ -116,6 +122,7 @@ impl Api {
                 }
             }
         }
+
         Ok(())
     }
 }

@@ -64,6 +64,7 @@ impl Api {
                 self.client.send(&request).await
             }
         };
+
         let answer = self.session.call(send).await?;
         self.progress.record_index(&answer.headers);
         Ok(answer)

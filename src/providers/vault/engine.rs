@@ -56,12 +56,14 @@ impl Engine {
             .and_then(|request| with_token(request, token.expose()))
             .and_then(|request| api.progress.require_freshness(Freshness::AsBefore, request))
             .map_err(|error| setting_error("namespace", error.to_string()))?;
+
         // Don't use `api.call`, which logs in again after a 403. That wouldn't help here.
         let answer = api.client.send(&request).await;
         let mut answer = answer.map_err(|error| {
             setting_error("endpoint", error.to_string()).transient_if(error.may_end_by_itself())
         })?;
         api.progress.record_index(&answer.headers);
+
         if answer.status == 403
             && api.progress.cluster().is_none()
             && let Ok(newest) = api.call_newest(self.mount_request()).await
@@ -69,12 +71,14 @@ impl Engine {
             // The 403 may have come from a lagging standby that doesn't know the token yet.
             answer = newest;
         }
+
         if answer.status == 503 {
             let problem = answer
                 .refused("look up the secrets engine", extract_error_message)
                 .to_string();
             return Err(setting_error("endpoint", problem).transient_if(true));
         }
+
         match self.parse_mount_response(&answer) {
             MountLookup::Right { id } => {
                 // Ignore the error: an earlier attempt to connect has already set the ID.
@@ -94,6 +98,7 @@ impl Engine {
         if answer.status >= 500 || answer.status == 429 {
             return Err(refused(&answer, "look up the secrets engine"));
         }
+
         let opened = self.opened.get().map_or("", String::as_str);
         match self.parse_mount_response(&answer) {
             MountLookup::Wrong {
@@ -136,6 +141,7 @@ impl Engine {
                 problem: format!("'{name}': {problem} ({said})"),
             };
         }
+
         let reply = answer.json::<Reply<Mount>>().ok();
         let Some(mount) = reply
             .and_then(|reply| reply.data)
@@ -143,12 +149,14 @@ impl Engine {
         else {
             return MountLookup::Unknown;
         };
+
         if !matches!(mount.kind.as_str(), "kv" | "generic") {
             return MountLookup::Wrong {
                 setting: "engine",
                 problem: format!("'{name}' is an engine of type '{}', not kv", mount.kind),
             };
         }
+
         let options = mount.options.as_ref();
         let version = match options.and_then(|options| options.version.as_deref()) {
             Some("2") => KvVersion::V2,
@@ -162,6 +170,7 @@ impl Engine {
                 problem: format!("the engine '{name}' has version {version}, not {wanted}"),
             };
         }
+
         let id = mount.uuid.or(mount.accessor).unwrap_or_default();
         MountLookup::Right { id }
     }

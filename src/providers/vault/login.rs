@@ -82,6 +82,7 @@ impl VaultAuthenticator {
             ROOT => "",
             other => other,
         };
+
         Some(Self {
             path: engine_path(&["auth"], engine, &["login"])?,
             namespace: namespace.to_owned(),
@@ -107,6 +108,7 @@ impl VaultAuthenticator {
                 })
             }
         };
+
         in_namespace(request?, &self.namespace)
     }
 
@@ -131,6 +133,7 @@ impl VaultAuthenticator {
         let VaultAuthMethod::AppRole { id, secret, .. } = &self.login else {
             return None;
         };
+
         let addresses = self.client.addresses().iter().map(reqwest::Url::as_str);
         let parts = addresses.chain([&self.namespace, &self.path, id.expose(), secret.expose()]);
         Some(CredentialRecord::of_login(
@@ -152,6 +155,7 @@ impl VaultAuthenticator {
             }
             _ => return error,
         };
+
         match error {
             RemoteError::Refused {
                 what,
@@ -177,6 +181,7 @@ impl VaultAuthenticator {
         let request = Request::new(Method::GET, "/v1/auth/token/lookup-self");
         let request = in_namespace(request, &self.store_namespace)?;
         let request = with_token(request, token.expose())?;
+
         // Ask the active node, because a standby may briefly still accept a revoked token.
         let request = self
             .progress
@@ -197,8 +202,10 @@ impl VaultAuthenticator {
         if answer.status != 200 {
             return Err(answer.refused(what, extract_error_message));
         }
+
         // Record the replication index, so that later requests are only served by nodes that know the new token.
         self.progress.record_index(&answer.headers);
+
         let reply: Reply<IgnoredAny> = answer.json()?;
         let auth = reply
             .auth
@@ -217,9 +224,11 @@ impl Authenticator for VaultAuthenticator {
             {
                 return Err(RemoteError::Unusable(message));
             }
+
             let request = self.request().await?;
             let issued = self.request_token("log in", &request).await;
             let issued = issued.map_err(|error| self.with_lockout_hint(error));
+
             if let (Some(record), Err(error @ RemoteError::Refused { status: 400, .. })) =
                 (record, &issued)
             {
@@ -258,6 +267,7 @@ impl Authenticator for VaultAuthenticator {
             let request = Request::new(Method::POST, "/v1/auth/token/revoke-self");
             let request = in_namespace(request, &self.store_namespace)?;
             let request = with_token(request, token.expose())?;
+
             let answer = self.client.send(&request).await?;
             match answer.status {
                 200 | 204 => Ok(()),
@@ -297,6 +307,7 @@ async fn service_account_token(
         }
         KubernetesTokenSource::File(path) => path,
     };
+
     let unusable = |reason: String| RemoteError::Unusable(reason);
     let bytes = tokio::fs::read(path).await.map(Zeroizing::new);
     let bytes = bytes.map_err(|error| unusable(os_error::describe("open", path, &error)))?;

@@ -86,12 +86,14 @@ impl VaultStore {
             // The node that responded may be stale, so confirm with the active node.
             stored = self.read_authoritative(name).await?;
         }
+
         let StoredText { text, end } = match stored {
             EntryState::Key(stored) => stored,
             EntryState::Absent => return Err(StoreError::NotFound),
             EntryState::Deleted => return Err(soft_deleted_error(name)),
             EntryState::Pruned { latest } => return Err(pruned_error(name, latest)),
         };
+
         if let Some(end) = end {
             tracing::warn!(
                 store = STORE,
@@ -100,6 +102,7 @@ impl VaultStore {
                  was created; set it to 0s, and undelete version 1 of the entry"
             );
         }
+
         match (&self.transit, is_wrapped(text.expose())) {
             (_, false) => Ok(SecretBytes::new(text.expose().as_bytes().to_vec())),
             (Some(transit), true) => transit.unwrap(&self.api, text.expose(), None).await,
@@ -169,12 +172,15 @@ impl RemoteStore for VaultStore {
         let request = request.response_bytes_max(REMOTE_LISTING_BYTES_MAX);
         let answer = self.api.call_newest(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
+
         let reply = match answer.status {
             200 | 404 => answer.json::<Reply<Names>>(),
             _ => return Err(refused(&answer, "list keys")),
         };
+
         // Verify the engine, because callers treat unlisted keys as nonexistent.
         self.engine.check(&self.api).await?;
+
         let reply = reply.map_err(|error| error.into_store(STORE))?;
         match reply.data {
             // Names that end in a slash are folders.
@@ -192,6 +198,7 @@ impl RemoteStore for VaultStore {
             store: STORE,
             source: source.into(),
         };
+
         let began = Instant::now();
         let request = api::health_request();
         let request = request.map_err(|error| error.into_store(STORE))?;
@@ -201,6 +208,7 @@ impl RemoteStore for VaultStore {
             .probe_addresses(&request, |answer| check_health_response(answer).is_ok())
             .await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
+
         check_health_response(&answer).map_err(|problem| match problem {
             Some(problem) => unreachable(problem.to_owned()),
             None => refused(&answer, "health check"),

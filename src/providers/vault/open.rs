@@ -42,6 +42,7 @@ impl VaultStore {
         })?;
         let layout = Layout::new(version, &config.engine, &config.prefix)
             .ok_or_else(|| parent_segment_error("engine or prefix"))?;
+
         let transit = match &config.transit {
             None => None,
             Some(transit) => {
@@ -49,10 +50,12 @@ impl VaultStore {
                 Some(transit.ok_or_else(|| parent_segment_error("transit"))?)
             }
         };
+
         let location = config.endpoints.join(", ");
         let auth_method = method(&config.login);
         let engine = Engine::new(&config.engine, &layout);
         let api = Api::new(config)?;
+
         Ok(Self {
             location,
             auth_method,
@@ -98,6 +101,7 @@ impl Api {
             &config.namespace,
         );
         let log_in = log_in.ok_or_else(|| parent_segment_error(method))?;
+
         Ok(Self {
             session: Session::new(STORE, log_in),
             client,
@@ -122,6 +126,7 @@ fn client(config: &VaultConfig) -> Result<HttpClient, RestOpenError> {
     if addresses.is_empty() {
         return Err(setting_error("endpoint", "no endpoint specified"));
     }
+
     let roots = match &config.ca {
         None => Roots::System,
         Some(path) => Roots::Only(path.clone()),
@@ -143,6 +148,7 @@ fn client(config: &VaultConfig) -> Result<HttpClient, RestOpenError> {
 fn address(endpoint: &str) -> Result<Url, RestOpenError> {
     let url = Url::parse(endpoint.trim()).ok();
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
+
     // Don't show an endpoint that may contain a password.
     let shown = if endpoint.contains('@') {
         "<redacted>"

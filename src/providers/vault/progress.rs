@@ -51,6 +51,7 @@ impl ReplicationProgress {
         let Some(index) = headers.get(INDEX).and_then(|text| parse(text.as_bytes())) else {
             return;
         };
+
         let index = Arc::new(index);
         self.newest.rcu(|newest| match newest {
             Some(newest) if newest.cluster == index.cluster && newest.value >= index.value => {
@@ -76,12 +77,14 @@ impl ReplicationProgress {
         let Some(newest) = newest.as_ref() else {
             return Ok(request);
         };
+
         let value = match freshness {
             Freshness::AsBefore => newest.value,
             // No node ever reaches this index, so a standby always forwards. The active node serves the request
             // regardless.
             Freshness::Newest => u64::MAX,
         };
+
         request
             .header(INDEX, &encode_index_header(&newest.cluster, value))?
             .header(INCONSISTENT, "forward-active-node")

@@ -54,6 +54,7 @@ impl VaultStore {
             KvVersion::V1 => self.layout.item(name),
             KvVersion::V2 => self.layout.first_version(name),
         };
+
         let cluster = self.api.progress.cluster();
         let request = Request::new(Method::GET, path);
         let answer = match freshness {
@@ -61,11 +62,13 @@ impl VaultStore {
             Freshness::Newest => self.api.call_newest(request).await,
         };
         let answer = answer.map_err(|error| error.into_store(STORE))?;
+
         let stored = match self.parse_read_response(&answer, name)? {
             VersionLookup::Text(text, version) => EntryState::key(text, version),
             VersionLookup::Nothing => EntryState::Absent,
             VersionLookup::Deleted => EntryState::Deleted,
         };
+
         match freshness {
             Freshness::AsBefore => Ok(stored),
             Freshness::Newest => self.check_cluster(cluster).map(|()| stored),
@@ -94,6 +97,7 @@ impl VaultStore {
             KvVersion::V1 => self.read_v1_entry(name).await,
             KvVersion::V2 => self.read_v2_entry(name).await,
         };
+
         // Verify the engine only if Vault responded.
         if let Ok(_) | Err(StoreError::Failed { .. }) = &stored {
             self.engine.check(&self.api).await?;
@@ -117,6 +121,7 @@ impl VaultStore {
         let Some(latest) = self.latest_version(name).await? else {
             return Ok(EntryState::Absent);
         };
+
         Ok(
             match self
                 .read_newest(self.layout.first_version(name), name)
@@ -137,11 +142,13 @@ impl VaultStore {
         let request = Request::new(Method::GET, self.layout.item(name));
         let answer = self.api.call_newest(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
+
         let reply = match answer.status {
             200 | 404 => answer.json::<Reply<VersionedEntry>>(),
             _ => return Err(refused(&answer, "read a key")),
         };
         let reply = reply.map_err(|error| error.into_store(STORE))?;
+
         match &reply.data {
             Some(latest) => Ok(Some(latest.metadata.version.unwrap_or(1))),
             None if answer.status == 404 && has_no_errors_or_warnings(&reply) => Ok(None),
@@ -169,6 +176,7 @@ impl VaultStore {
         if !matches!(answer.status, 200 | 404) {
             return Err(refused(answer, "read a key"));
         }
+
         let not_json = |error: RemoteError| error.into_store(STORE);
         let (fields, metadata, is_silent) = match self.layout.version {
             KvVersion::V1 => {
@@ -186,6 +194,7 @@ impl VaultStore {
                 }
             }
         };
+
         match fields {
             Some(mut fields) if answer.status == 200 => match fields.remove(name.as_str()) {
                 Some(Field::Text(text)) => Ok(VersionLookup::Text(text, metadata)),

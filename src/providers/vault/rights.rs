@@ -46,15 +46,18 @@ impl VaultStore {
             .retry_policy(RetryPolicy::Always)
             .json(&question);
         let request = request.map_err(|error| error.into_store(STORE))?;
+
         let answer = self.api.call(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
         if answer.status != 200 {
             return Err(refused(&answer, "look up the token's capabilities"));
         }
+
         let reply: Reply<CapabilitiesResponse> =
             answer.json().map_err(|error| error.into_store(STORE))?;
         let CapabilitiesResponse(granted) =
             reply.data.unwrap_or(CapabilitiesResponse(BTreeMap::new()));
+
         let told = needed.iter().filter_map(|(path, needed)| {
             let granted = granted.get(path).map(Vec::as_slice).unwrap_or_default();
             let missing = missing(needed, granted);

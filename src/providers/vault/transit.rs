@@ -53,6 +53,7 @@ impl TransitKeyPaths {
             "wrap a key with transit",
         )
         .await?;
+
         let reply: Reply<EncryptResponse> =
             answer.json().map_err(|error| error.into_store(STORE))?;
         match reply.data {
@@ -78,10 +79,12 @@ impl TransitKeyPaths {
         if required.is_some() {
             request = request.and_then(RequiredRootKeys::ask);
         }
+
         let answer = send(api, request, "unwrap a key with transit").await?;
         if let Some(required) = required {
             required.record(&answer);
         }
+
         let reply: Reply<DecryptResponse> =
             answer.json().map_err(|error| error.into_store(STORE))?;
         let plaintext = reply.data.map(|data| data.plaintext.0);

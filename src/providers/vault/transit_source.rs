@@ -114,11 +114,13 @@ impl TransitSource {
             .filter(|url| matches!(url.scheme(), "http" | "https"));
         let address =
             address.ok_or("the address must be a URL such as https://vault.example.org:8200")?;
+
         let settings = ClientSettings {
             tls,
             redirects: Redirects::AnyHost,
             ..ClientSettings::new(STORE, vec![address])
         };
+
         Ok(Self {
             client: HttpClient::new(settings).map_err(|error| error.to_string())?,
             token,
@@ -154,6 +156,7 @@ impl TransitSource {
         for operation in info.test_operations() {
             needed.insert(format!("{mount}/{operation}/{name}"), "update");
         }
+
         let request = Request::new(Method::POST, "/v1/sys/capabilities-self")
             .json(&json!({"paths": Vec::from_iter(needed.keys())}))?;
         let granted: BTreeMap<String, Vec<String>> =
@@ -164,6 +167,7 @@ impl TransitSource {
                 }
                 response => data(&response?)?,
             };
+
         let lacking = needed.iter().find(|(path, right)| {
             granted
                 .get(*path)
@@ -184,6 +188,7 @@ impl TransitSource {
             }) => Ok(()),
             result => result,
         };
+
         is_allowed(self.backup(name).await.map(drop))?;
         for operation in info.test_operations() {
             is_allowed(
@@ -192,6 +197,7 @@ impl TransitSource {
                     .map(drop),
             )?;
         }
+
         Ok(())
     }
 
@@ -213,6 +219,7 @@ impl TransitSource {
         struct Backup {
             backup: SecretText,
         }
+
         let response = self
             .send(
                 self.request(Method::GET, &["backup", name]),
@@ -234,6 +241,7 @@ impl TransitSource {
         let text = data::<EncryptResponse>(&self.put(&["encrypt", name], &body, "encrypt").await?)?
             .ciphertext
             .0;
+
         let encoded = text.expose().strip_prefix(&format!("vault:v{version}:"));
         let ciphertext = encoded.and_then(|encoded| base64::decode(encoded.as_bytes()).ok());
         ciphertext.ok_or_else(|| {
@@ -279,6 +287,7 @@ impl TransitSource {
         )?;
         let request = with_token(request, self.token.expose())?;
         let what = format!("failed to {what}");
+
         // The outer error stands for a rate limit.
         let attempt = || async {
             match self.client.send(&request).await {
@@ -292,6 +301,7 @@ impl TransitSource {
                 result => Ok(result),
             }
         };
+
         let result = self.quota.run(attempt).await;
         result.map_err(|_| RemoteError::Refused {
             what,

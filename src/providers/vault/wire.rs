@@ -192,6 +192,7 @@ pub(super) fn status_of(answer: &RemoteResponse) -> u16 {
         let said = extract_error_message(answer).unwrap_or_default();
         said.contains("active cluster node not found")
     };
+
     match answer.status {
         // A Vault Enterprise node doesn't know a new token yet. The request had no effect.
         412 => 429,

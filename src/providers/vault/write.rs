@@ -25,6 +25,7 @@ impl VaultStore {
             Some(transit) => transit.wrap(&self.api, value.expose()).await?,
             None => text_of(&value)?,
         };
+
         match self.layout.version {
             KvVersion::V2 => self.store_first_version(name, text.expose()).await,
             KvVersion::V1 => self.store_if_absent(name, text.expose()).await,
@@ -37,6 +38,7 @@ impl VaultStore {
     /// for MinIO KES don't grant it.
     async fn store_first_version(&self, name: KeyName<'_>, text: &str) -> Result<(), StoreError> {
         self.check_absent(name).await?;
+
         let entry = Entry {
             name: name.as_str(),
             value: text,
@@ -44,6 +46,7 @@ impl VaultStore {
         let request = Request::new(Method::PUT, self.layout.item(name));
         let request = request.json(&FirstVersion::new(entry));
         let request = request.map_err(|error| error.into_store(STORE))?;
+
         let end = match self.api.call_newest(request).await {
             Ok(answer) if matches!(answer.status, 200 | 204) => {
                 first_version(&answer)?.scheduled_deletion()
@@ -63,6 +66,7 @@ impl VaultStore {
                 self.scheduled_deletion_of(name).await?
             }
         };
+
         match end {
             None => Ok(()),
             Some(end) => Err(self.roll_back_create(name, &end).await),
@@ -84,6 +88,7 @@ impl VaultStore {
             "Vault would delete the new key '{name}' at {end}; set delete_version_after of the \
              engine to 0s"
         );
+
         match self.remove_entry(name).await {
             Ok(()) => failed(format!("{problem}, and create the key again")),
             Err(error) => failed(format!(
@@ -155,12 +160,14 @@ impl VaultStore {
     async fn store_if_absent(&self, name: KeyName<'_>, text: &str) -> Result<(), StoreError> {
         let _lock = self.locks.lock(name).await;
         self.check_absent(name).await?;
+
         let entry = Entry {
             name: name.as_str(),
             value: text,
         };
         let request = Request::new(Method::PUT, self.layout.item(name)).json(&entry);
         let request = request.map_err(|error| error.into_store(STORE))?;
+
         match self.api.call_newest(request).await {
             Ok(answer) if matches!(answer.status, 200 | 204) => {
                 // Read the entry back: another process may have written concurrently, and the last write wins.
@@ -209,6 +216,7 @@ impl VaultStore {
         let request = Request::new(Method::DELETE, self.layout.history(name));
         let answer = self.api.call_newest(request).await;
         let answer = answer.map_err(|error| error.into_store(STORE))?;
+
         match answer.status {
             200 | 204 => {
                 self.deleted.add(name.as_str());

@@ -24,6 +24,7 @@ impl KeyCache {
         if !self.contains(name) || !self.checked_names().insert(name.as_str().to_owned()) {
             return;
         }
+
         let cache = self.clone();
         let name = OwnedKeyName::from(name);
         drop(task::spawn_unsupervised_on(

@@ -69,6 +69,7 @@ impl KeyCache {
         let joined = self.join(name, wanted)?;
         let is_older = matches!(joined, KeySource::Older(_));
         let loaded = joined.outcome().await;
+
         // A load that began before this request may have missed a creation or rotation on another server. If the cache
         // is outdated, it may also have missed a deletion. One retry is enough, because any current load began after
         // this request.
@@ -88,6 +89,7 @@ impl KeyCache {
             true => wanted,
             false => FIRST_VERSION,
         };
+
         // Check the cache again, because a load may have completed since the caller's miss.
         if let Some(key) = self.shared.with_usable(name.as_str(), Arc::clone)
             && key.generation() == generation
@@ -95,12 +97,14 @@ impl KeyCache {
         {
             return Ok(KeySource::Cached(key));
         }
+
         if let Some(pending) = flights.join(name.as_str(), generation, wanted) {
             return Ok(KeySource::Older(pending));
         }
         if flights.in_progress() >= KEY_LOADS_MAX {
             return Err(StoreError::Overloaded { store: SHORT_NAME }.into());
         }
+
         let (outcome, pending) = watch::channel(None);
         let landing = LoadGuard {
             cache: self.clone(),
@@ -109,6 +113,7 @@ impl KeyCache {
             has_landed: false,
         };
         drop(flights);
+
         let span = child_span!("cache load", kes.key.name = name.as_str());
         let load = async move {
             let loaded = landing
@@ -122,6 +127,7 @@ impl KeyCache {
             self.shared.gateway.runtime(),
             with_current_request(load.instrument(span)),
         ));
+
         Ok(KeySource::New(pending))
     }
 
@@ -166,6 +172,7 @@ impl KeySource {
             Self::Cached(key) => return Ok(key),
             Self::Older(pending) | Self::New(pending) => pending,
         };
+
         let aborted = || Err(LoadAborted.into());
         match pending.wait_for(Option::is_some).await {
             Ok(outcome) => outcome.clone().unwrap_or_else(aborted),
@@ -198,6 +205,7 @@ impl LoadGuard {
                 .map
                 .insert(self.name.as_str(), Arc::clone(key));
         }
+
         drop(flights);
         self.has_landed = true;
     }

@@ -107,12 +107,14 @@ pub async fn ensure_pair(
     if !allows_missing_keys {
         check_pair(from, to).await?;
     }
+
     if perhaps_moved_marker(from).await?.is_some() {
         // Remove the old keystore's marker first. If it were the only marker left, it would indicate that the keys have
         // moved.
         markers::remove(from, KeyName::MOVED).await?;
         markers::remove(to, KeyName::MOVED).await?;
     }
+
     Ok(markers::ensure_in_use(from, allows_missing_keys).await?)
 }
 
@@ -128,6 +130,7 @@ pub async fn ensure_pair(
 pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), MigrationStartError> {
     let from_text = describe_store(from);
     let to_text = describe_store(to);
+
     let marker = perhaps_moved_marker(from).await?;
     match &marker {
         None => markers::check_in_use(from).await?,
@@ -142,6 +145,7 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
         }
         Some(_) => {}
     }
+
     let (old, new) = tokio::try_join!(all_names(from), all_names(to))?;
     let is_extra =
         |key: &KeyComparison| matches!(key, KeyComparison::OnlyInNew(_) | KeyComparison::Differs);
@@ -154,6 +158,7 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
             names,
         });
     }
+
     if marker.is_some()
         && let Some(names) = find_names(
             from,
@@ -169,6 +174,7 @@ pub async fn check_pair(from: &dyn KeyStore, to: &dyn KeyStore) -> Result<(), Mi
             names,
         });
     }
+
     Ok(())
 }
 
@@ -202,11 +208,13 @@ impl LiveMigration {
         if self.is_noted.load(Ordering::Acquire) {
             return Ok(());
         }
+
         let mut note = self.note.lock().await;
         let has_ended = self.is_cut_over() || self.is_stopped.load(Ordering::Acquire);
         if has_ended || self.is_noted.load(Ordering::Acquire) {
             return Ok(());
         }
+
         let text = markers::marker_text(&*self.from, SuccessorStatus::Certain)?;
         match self.to.create(KeyName::INCOMPLETE, text.clone()).await {
             Ok(()) => *note = Some(text),
@@ -228,6 +236,7 @@ impl LiveMigration {
                 KeyName::INCOMPLETE
             ),
         }
+
         // The new keystore is marked as moved if the keys are migrating back to it.
         markers::remove(&*self.to, KeyName::MOVED).await?;
         self.is_noted.store(true, Ordering::Release);

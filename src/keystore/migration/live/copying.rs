@@ -29,6 +29,7 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
     // keystores.
     let listed_at = settled_at + lag;
     let mut attempts = RetrySchedule::new(settled_at, COPY_PAUSE_MAX);
+
     loop {
         let Some(migration) = migration
             .upgrade()
@@ -36,15 +37,18 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
         else {
             return;
         };
+
         if let Err(error) = migration.ensure_incomplete_marker().await {
             migration.progress.record_problem(error.to_string());
         }
         migration.recheck_suspects().await;
+
         if migration.is_complete.load(Ordering::Acquire) || !attempts.is_due() {
             drop(migration);
             sleep(CLAIMS_INTERVAL).await;
             continue;
         }
+
         let is_certain = Instant::now() >= listed_at;
         match migration.copy_all(is_certain).await {
             Ok(()) if is_certain => attempts.record_success(),
@@ -55,6 +59,7 @@ pub(super) async fn copy_keys(migration: Weak<LiveMigration>, lag: Duration) {
                 attempts.record_failure();
             }
         }
+
         drop(migration);
         sleep(CLAIMS_INTERVAL).await;
     }
@@ -71,14 +76,17 @@ impl LiveMigration {
             to = %self.to.describe(),
             "copying keys; requests continue to be served"
         );
+
         self.progress.begin(0);
         self.was_missed.store(false, Ordering::Release);
         let state = compare_all(self, &self.progress).await?;
+
         if !is_certain {
             self.progress
                 .record_problem(report_listing_lag(&*self.from));
             return Ok(());
         }
+
         self.progress.record_problem(String::new());
         // Set the flag before checking `was_missed`, so that a concurrent `mark_incomplete` call is never lost.
         self.is_complete.store(true, Ordering::Release);
@@ -93,6 +101,7 @@ impl LiveMigration {
                  'kes reload'"
             );
         }
+
         Ok(())
     }
 
@@ -103,6 +112,7 @@ impl LiveMigration {
                 self.suspects.clear(&name);
                 continue;
             };
+
             match self.copy_one(parsed).await {
                 Ok(_) => self.suspects.clear(&name),
                 Err(problem) => {
@@ -131,6 +141,7 @@ impl LiveMigration {
         if !is_known {
             return Err(StoreError::Overloaded { store: "migration" });
         }
+
         match self.write_copy(name, value).await {
             Ok(()) => {
                 doubt.end();
@@ -158,6 +169,7 @@ impl LiveMigration {
         {
             return wanted.map(|_| ReconcileOutcome::Absent);
         }
+
         let is_damaged = wanted
             .as_ref()
             .is_ok_and(|value| KeyVersion::decode(value.expose()).is_err());
@@ -166,6 +178,7 @@ impl LiveMigration {
         if is_damaged && compared.is_difference() {
             return Err(Conflict::Damaged.error());
         }
+
         match ReconcileStep::of(compared, |found| {
             self.suspects.may_have_written(name, found)
         })? {
@@ -191,6 +204,7 @@ impl KeyCopier for LiveMigration {
     async fn copy_one(&self, name: KeyName<'_>) -> Result<ReconcileOutcome, StoreError> {
         let _turn = self.turn.read().await;
         self.ensure_in_progress()?;
+
         let _name = self.locks.lock(name).await;
         let reconciled = self.reconcile(name).await?;
         self.uses.record_compared(name);

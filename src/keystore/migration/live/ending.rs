@@ -81,11 +81,13 @@ async fn mark_moved(
             Err(_elapsed) => Ok(false),
         }
     };
+
     let problem = match QuotaWaiter::default().run(create).await {
         Ok(true) => return true,
         Ok(false) => "timed out".to_owned(),
         Err(error) => error.to_string(),
     };
+
     tracing::warn!(
         problem,
         "{}: failed to create the entry '{}' that marks the keys as moved; make sure that only one \
@@ -126,6 +128,7 @@ impl LiveMigration {
                 .await
         })
         .await?;
+
         let doubtful = self.find_doubtful_keys(next).await?;
         run_step(|| self.switch_to(next, doubtful.clone())).await?;
         mark_moved(&*self.from, &*self.to, SuccessorStatus::Certain).await;
@@ -139,10 +142,12 @@ impl LiveMigration {
             find_keys(&*self.from, next, names, is_wanted, RECHECKED_KEYS_MAX)
         };
         let mut found = differing(Vec::from_iter(all_names(&*self.from).await?)).await?;
+
         // List again, to notice keys that another program has created or deleted during the comparison.
         let (old, new) = tokio::try_join!(all_names(&*self.from), all_names(next))?;
         let in_only_one = Vec::from_iter(old.symmetric_difference(&new).cloned());
         found.extend(differing(in_only_one).await?);
+
         Ok(Vec::from_iter(found.into_iter().map(|(name, _)| name)))
     }
 
@@ -156,6 +161,7 @@ impl LiveMigration {
         // Hold the lock, so that the "incomplete" marker can't be written again during the cut-over.
         let note = self.note.lock().await;
         self.check_cut_over(next, note.as_ref()).await?;
+
         let mut found =
             find_keys(&*self.from, next, doubtful, KeyComparison::is_difference, 1).await?;
         if let Some((name, _)) = found.pop() {
@@ -163,6 +169,7 @@ impl LiveMigration {
             self.mark_incomplete();
             return Err(CutOverError::Differs(name));
         }
+
         // If the cut-over is interrupted from here on, the marker must be written again.
         self.is_noted.store(false, Ordering::Release);
         if note.is_some() {
@@ -178,6 +185,7 @@ impl LiveMigration {
         if !self.uses.is_enabled() {
             return next;
         }
+
         self.is_source_in_fallback.store(true, Ordering::Release);
         let old = Arc::clone(&self.from);
         let uses = Arc::clone(&self.uses);
@@ -191,12 +199,15 @@ impl LiveMigration {
         if self.is_cut_over() {
             return;
         }
+
         self.is_stopped.store(true, Ordering::Release);
         self.stop_copying();
+
         let note = self.note.lock().await;
         if !self.is_complete() {
             return;
         }
+
         let erased = match *note {
             Some(_) => remove_incomplete_marker(&*self.to).await,
             None => Ok(()),
@@ -228,6 +239,7 @@ impl LiveMigration {
         if marker.is_some() && markers::read(next, KeyName::INCOMPLETE).await?.as_ref() != marker {
             return Err(CutOverError::Another);
         }
+
         match self.is_complete() {
             true => Ok(()),
             false => Err(CutOverError::Incomplete),

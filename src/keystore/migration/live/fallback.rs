@@ -42,6 +42,7 @@ impl FallbackKeyStore {
         if self.uses.is_compared(name) {
             return Ok(());
         }
+
         let Ok(answer) = timeout(LIVE_COPY_TIMEOUT, self.old.get_newest(name)).await else {
             return Err(old_keystore_error("timed out"));
         };
@@ -64,6 +65,7 @@ impl FallbackKeyStore {
             ) => {}
             Err(error) => return Err(old_keystore_error(error)),
         }
+
         self.uses.record_compared(name);
         Ok(())
     }
@@ -115,6 +117,7 @@ impl KeyStore for FallbackKeyStore {
             self.uses.record_deleted(name);
             self.new.delete(name).await
         };
+
         command.create_or_delete(self, create, delete)
     }
 

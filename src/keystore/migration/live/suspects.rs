@@ -70,6 +70,7 @@ impl Drop for ChangeGuard<'_> {
                 suspect.is_abandoned = true;
             }
             drop(map);
+
             tracing::warn!(
                 key = %self.name,
                 "the change of a key has an unknown outcome; the cut-over waits until the key has been compared again"
@@ -95,10 +96,12 @@ impl UnsettledKeys {
             since: Instant::now(),
             is_abandoned: is_known,
         };
+
         let has_room = is_known || map.len() < LIVE_UNCONFIRMED_KEYS_MAX;
         if has_room {
             map.insert(name.as_str().to_owned(), suspect);
         }
+
         let doubt = ChangeGuard {
             suspects: self,
             name: name.as_str().to_owned(),

@@ -52,6 +52,7 @@ impl KeyUseTracker {
         if !self.are_noted || self.is_compared(name) {
             return false;
         }
+
         let mut state = self.state();
         if state.waiting.len() < LIVE_UNCONFIRMED_KEYS_MAX {
             state.waiting.insert(name.as_str().to_owned());
@@ -64,6 +65,7 @@ impl KeyUseTracker {
         if !self.are_noted {
             return;
         }
+
         let mut state = self.state();
         state.waiting.remove(name.as_str());
         if state.compared.len() < CLUSTER_KEYS_MAX {
@@ -86,6 +88,7 @@ impl KeyUseTracker {
     /// Records that the key `name` was deleted from the new keystore, so that it isn't copied again under any spelling.
     pub(super) fn record_deleted(&self, name: KeyName<'_>) {
         self.record_compared(name);
+
         let mut state = self.state();
         if state.deleted.len() < CLUSTER_KEYS_MAX {
             let hash = state.hasher.hash_one(name.as_str().to_ascii_lowercase());

@@ -89,6 +89,7 @@ impl ExternalAccount {
             }
             _ => None,
         };
+
         let source = match (source.file, source.url, source.environment_id) {
             (Some(path), ..) => SubjectSource::File(path),
             (None, Some(url), None) => SubjectSource::Url(
@@ -105,6 +106,7 @@ impl ExternalAccount {
                 ));
             }
         };
+
         let impersonation = file.service_account_impersonation_url;
         let impersonation = impersonation.map(|url| Endpoint::new(&url, true));
         Ok(Self {
@@ -120,6 +122,7 @@ impl ExternalAccount {
 
     pub(super) async fn issue(&self) -> Result<IssuedToken, RemoteError> {
         let subject = self.subject().await?;
+
         // Impersonation itself needs the default scope, regardless of the scopes requested for the service account.
         let scope = match &self.impersonation {
             Some(_) => DEFAULT_SCOPE.to_owned(),
@@ -139,9 +142,11 @@ impl ExternalAccount {
             ("subject_token_type", self.token_type.as_str()),
             ("subject_token", subject.expose()),
         ];
+
         let what = "exchange the token of the external account";
         let answer = self.exchange.post_form(what, &fields).await?;
         let token: TokenResponse = answer.json()?;
+
         match &self.impersonation {
             None => Ok(token.into_issued_token()),
             Some(endpoint) => {
@@ -161,8 +166,10 @@ impl ExternalAccount {
             scope: &self.scopes,
         })?;
         let request = with_token(request, token)?;
+
         let what = "impersonate the service account";
         let answer: ImpersonationResponse = endpoint.send(what, &request).await?.json()?;
+
         let expiry = Timestamp::parse_rfc3339(&answer.expire_time)
             .ok_or_else(|| RemoteError::Malformed(format!("{what}: token has no expiry")))?;
         let left = expiry.seconds.saturating_sub(Timestamp::now().seconds);
@@ -192,6 +199,7 @@ impl ExternalAccount {
                     .body
             }
         };
+
         let bytes = keswick_base::text::decoding::utf8(&bytes);
         let text = match &self.member {
             Some(member) => json_string_field(&bytes, member),
@@ -199,6 +207,7 @@ impl ExternalAccount {
                 .ok()
                 .map(|text| text.trim().to_owned()),
         };
+
         let text = text.filter(|text| !text.is_empty()).map(SecretString::new);
         text.ok_or_else(|| {
             RemoteError::Unusable("the source of the external account contains no token".to_owned())

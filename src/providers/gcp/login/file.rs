@@ -78,6 +78,7 @@ fn parse(bytes: &[u8], scopes: &[&str]) -> Result<(Source, Option<String>), Cred
             )));
         }
     };
+
     let quota_project = kind.quota_project_id;
     Ok((source, quota_project.filter(|project| !project.is_empty())))
 }

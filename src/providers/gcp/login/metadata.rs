@@ -24,6 +24,7 @@ impl MetadataServer {
             "http://{}/computeMetadata/v1/instance/service-accounts/default/token?scopes={scopes}",
             host.unwrap_or(HOST)
         );
+
         // Bypass any proxy, because it can't reach this machine's metadata server.
         let endpoint = Endpoint::new(&url, false)?;
         Ok(Self { endpoint })
@@ -34,6 +35,7 @@ impl MetadataServer {
             .endpoint
             .request(Method::GET)
             .header(FLAVOR, "Google")?;
+
         let what = "get the token of this machine's service account";
         let answer = self.endpoint.send(what, &request).await;
         let answer = answer.map_err(|error| match error {
@@ -46,6 +48,7 @@ impl MetadataServer {
             },
             other => other,
         })?;
+
         Ok(answer.json::<TokenResponse>()?.into_issued_token())
     }
 }

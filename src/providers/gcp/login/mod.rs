@@ -48,6 +48,7 @@ impl GcpAuthenticator {
         if scopes.is_empty() {
             scopes.push(DEFAULT_SCOPE);
         }
+
         let (source, quota_project) = match &settings.service_account {
             Some(account) => {
                 let account = ServiceAccountSigner::new(account, &scopes)?;
@@ -55,6 +56,7 @@ impl GcpAuthenticator {
             }
             None => find_default_credentials(&settings.ambient, &scopes)?,
         };
+
         Ok(Self {
             source,
             quota_project,
@@ -85,6 +87,7 @@ fn find_default_credentials(
     if let Some(path) = &ambient.file {
         return file::load(path, scopes);
     }
+
     match ambient.user_file.as_ref().filter(|path| path.exists()) {
         Some(path) => file::load(path, scopes),
         None => {

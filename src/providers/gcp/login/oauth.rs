@@ -33,11 +33,13 @@ impl Endpoint {
         if !matches!(parsed.scheme(), "http" | "https") || !parsed.has_host() {
             return Err(problem());
         }
+
         let path = match parsed.query() {
             Some(query) => format!("{}?{query}", parsed.path()),
             None => parsed.path().to_owned(),
         };
         let server = parsed.join("/").map_err(|_| problem())?;
+
         let settings = ClientSettings {
             uses_proxy,
             ..ClientSettings::new(STORE, vec![server])
@@ -98,6 +100,7 @@ fn extract_error_message(answer: &RemoteResponse) -> Option<String> {
         error: String,
         error_description: Option<String>,
     }
+
     let Ok(OAuthErrorBody {
         error,
         error_description,
@@ -159,6 +162,7 @@ impl UserAccount {
             ("client_secret", self.client_secret.expose()),
             ("refresh_token", self.refresh_token.expose()),
         ];
+
         let answer = self
             .endpoint
             .post_form("log in as the user", &fields)

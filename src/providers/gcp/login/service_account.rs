@@ -72,6 +72,7 @@ impl ServiceAccountSigner {
         if let Some((_, problem)) = parts.iter().find(|(part, _)| part.is_empty()) {
             return Err(unusable(*problem));
         }
+
         Self::with_key(
             &account.client_email,
             &account.private_key_id,
@@ -89,6 +90,7 @@ impl ServiceAccountSigner {
         let text = Zeroizing::new(private_key.replace("\\n", "\n"));
         let der = pem::private_key(text.as_bytes(), None)
             .map_err(|error| unusable(format!("the private key cannot be used: {error}")))?;
+
         Ok(Self {
             email: email.to_owned(),
             key_id: key_id.to_owned(),
@@ -100,6 +102,7 @@ impl ServiceAccountSigner {
     pub(super) fn issue(&self) -> Result<IssuedToken, RemoteError> {
         let now = Timestamp::now().seconds - CLOCK_TOLERANCE_SECONDS;
         let lifetime = LIFETIME.as_secs().try_into().unwrap_or(i64::MAX);
+
         let header = Header {
             alg: "RS256",
             typ: "JWT",
@@ -117,6 +120,7 @@ impl ServiceAccountSigner {
             encode_jwt_part(&header)?,
             encode_jwt_part(&claims)?
         );
+
         let mut signature = vec![0; self.key.public_modulus_len()];
         let signed = self.key.sign(
             &RSA_PKCS1_SHA256,
@@ -126,10 +130,12 @@ impl ServiceAccountSigner {
         );
         signed
             .map_err(|_| RemoteError::Unusable("failed to sign with the private key".to_owned()))?;
+
         // Reserve space for the signature, so that no reallocation leaves a copy of the complete token in memory.
         token.reserve(1 + signature.len().div_ceil(3) * 4);
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(&signature, &mut token);
+
         Ok(IssuedToken {
             secret: SecretString::new(token),
             lifetime: Some(LIFETIME),
