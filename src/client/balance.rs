@@ -75,6 +75,7 @@ impl Balancer {
         if is_probe {
             states[index] = State::Probed;
         }
+
         Some(ServerPermit {
             balancer: self,
             index,

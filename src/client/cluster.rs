@@ -102,6 +102,7 @@ impl Client {
             let count = self.endpoints.len();
             return Err(ClientError::SeveralServers { count });
         };
+
         let call = membership_call_with_force("/v1/cluster/leave", force);
         let answer = self.send_once_to(endpoint, &call).await?;
         answer.into_success().await.map(drop)
@@ -120,6 +121,7 @@ impl Client {
             true => "/v1/cluster/root-key/rotate?allow_former_key",
             false => "/v1/cluster/root-key/rotate",
         };
+
         let call = Call::new(Method::POST, path).with_timeout(REWRITE_TIMEOUT);
         let answer = self.send_once_to(&endpoint, &call).await?;
         read(answer, RESPONSE_BYTES_MAX, cluster::parse_rotation_summary).await
@@ -140,6 +142,7 @@ impl Client {
         let call = Call::new(Method::POST, "/v1/cluster/unseal");
         let call = call.with_body(share.expose().as_bytes().to_vec());
         let call = call.with_timeout(UNSEAL_TIMEOUT);
+
         let results = self
             .send_to_all(&call, cluster::parse_key_share_status)
             .await;

@@ -37,6 +37,7 @@ impl Failures {
             Err(error) if error.is_unsent() => self.refused.push(server),
             _ => {}
         }
+
         if result.is_ok() || !matches!(self.most_informative, Some(Ok(_))) {
             self.most_informative = Some(result);
         }
@@ -95,15 +96,18 @@ impl Client {
         if let [endpoint] = self.endpoints.as_slice() {
             return self.send_to(endpoint, call).await;
         }
+
         let balancer = self.balancer().await;
         let start = usize::try_from(retry::random_number()).unwrap_or(0) % self.endpoints.len();
         let round = balancer.server_order(start);
+
         let mut failures = Failures::default();
         let healthy = round
             .iter()
             .copied()
             .filter_map(|index| balancer.try_acquire(index));
         let mut response = self.first_response(healthy, call, &mut failures).await;
+
         let force = |index| balancer.force_acquire(index);
         if response.is_none() && failures.most_informative.is_none() {
             // All servers have failed recently. Try each once, without the extra entry for the preferred server.
@@ -112,6 +116,7 @@ impl Client {
                 .first_response(each.map(force), call, &mut failures)
                 .await;
         }
+
         for _ in 1..retry::ATTEMPTS_MAX {
             if response.is_some() || failures.refused.is_empty() {
                 break;
@@ -122,6 +127,7 @@ impl Client {
                 .first_response(refused.map(force), call, &mut failures)
                 .await;
         }
+
         let has_response = response.is_some() || matches!(failures.most_informative, Some(Ok(_)));
         if !has_response && !failures.slow.is_empty() && self.allow_slow_connections() {
             let slow = std::mem::take(&mut failures.slow).into_iter();
@@ -129,6 +135,7 @@ impl Client {
                 .first_response(slow.map(force), call, &mut failures)
                 .await;
         }
+
         let result = response.map(Ok).or(failures.most_informative);
         let result =
             result.unwrap_or_else(|| Err(ClientError::Setup("no server to ask".to_owned())));
@@ -152,6 +159,7 @@ impl Client {
                     .endpoint
             }
         };
+
         let mut result = self.attempt(&endpoint, call).await;
         for _ in 1..retry::ATTEMPTS_MAX {
             if retry::may_have_arrived(&result) {
@@ -160,6 +168,7 @@ impl Client {
             (self.pause)(retry::delay()).await;
             result = self.transport.send(&endpoint, call).await;
         }
+
         let parsed = async { read(result?, RESPONSE_BYTES_MAX, parse).await };
         parsed
             .await
@@ -193,6 +202,7 @@ impl Client {
                 ))
             });
             let results = join_all(requests).await;
+
             let none_arrived = results
                 .iter()
                 .all(|result| result.as_ref().is_err_and(ClientError::is_unsent));
@@ -231,6 +241,7 @@ impl Client {
                     &mut failures.doubts,
                 )
                 .await;
+
             let failed = retry::needs_failover(&result);
             permit.finish(!failed);
             if !failed {
@@ -302,6 +313,7 @@ impl Client {
             if fails_over || tries == retry::ATTEMPTS_MAX || !retry::is_retryable(&result) {
                 return result;
             }
+
             drop(result);
             tries += 1;
             (self.pause)(retry::delay()).await;

@@ -58,6 +58,7 @@ impl Endpoint {
         if bare.is_empty() {
             return Err(invalid(configured, "host is missing"));
         }
+
         let text = format!("https://{bare}");
         let url = Url::parse(&text).map_err(|error| invalid(configured, &error.to_string()))?;
         if !url.username().is_empty() || url.password().is_some() {
@@ -66,6 +67,7 @@ impl Endpoint {
         if url.query().is_some() || url.fragment().is_some() {
             return Err(invalid(configured, "must end with the host and the port"));
         }
+
         let host = url.host_str().unwrap_or_default();
         let host = host
             .trim_start_matches('[')
@@ -75,6 +77,7 @@ impl Endpoint {
             Ok(ip) => ip.to_canonical().is_loopback(),
             Err(_) => host == "localhost",
         };
+
         Ok(Self {
             text,
             host,
@@ -95,6 +98,7 @@ impl Endpoint {
         if let Ok(ip) = self.host.parse::<IpAddr>() {
             return Some(SocketAddr::new(ip, self.port));
         }
+
         let lookup = tokio::net::lookup_host((self.host.as_str(), self.port));
         let mut addresses = tokio::time::timeout(LOOKUP_TIMEOUT, lookup)
             .await
@@ -129,6 +133,7 @@ pub(crate) async fn localities(endpoints: &[Endpoint]) -> Vec<Locality> {
         .map(|interface| interface.addr)
         .collect();
     let interfaces = &interfaces;
+
     let each = endpoints.iter().map(|endpoint| async move {
         if endpoint.is_loopback {
             return Locality::Localhost;
@@ -145,6 +150,7 @@ fn locality_of(ip: IpAddr, interfaces: &[IfAddr]) -> Locality {
     if interfaces.iter().any(|interface| interface.ip() == ip) {
         return Locality::Localhost;
     }
+
     let shares_network = |interface: &IfAddr| match (interface, ip) {
         (IfAddr::V4(v4), IpAddr::V4(ip)) => {
             let mask = v4.netmask.to_bits();

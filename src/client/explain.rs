@@ -30,6 +30,7 @@ pub(crate) async fn to_client_error(
         is_timeout: error.is_timeout(),
         is_unsent: error.is_connect(),
     };
+
     if let Some(tls) = tls_error(error) {
         return match tls {
             rustls::Error::AlertReceived(alert) => {
@@ -47,6 +48,7 @@ pub(crate) async fn to_client_error(
     if let Some(alert) = chain(error).find_map(|error| alert_of(&error.to_string())) {
         return connection(format!("remote error: tls: {}", alert_text(alert)));
     }
+
     if error.is_connect() && has_message(error, "dns error") {
         return connection(format!("dial tcp: lookup {}: no such host", endpoint.host));
     }
@@ -59,10 +61,12 @@ pub(crate) async fn to_client_error(
             (false, None) => format!("dial tcp {address}: {}", root_cause_text(error)),
         });
     }
+
     if error.is_timeout() {
         let awaiting = "(Client.Timeout exceeded while awaiting headers)";
         return connection(format!("context deadline exceeded {awaiting}"));
     }
+
     connection(match io_error(error) {
         Some(io) if is_eof(io) => "EOF".to_owned(),
         Some(io) => format!(
@@ -186,6 +190,7 @@ fn certificate_text(error: &CertificateError, host: &str) -> String {
         let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         Timestamp { seconds, nanos: 0 }.to_rfc3339()
     };
+
     match error {
         CertificateError::UnknownIssuer => {
             const TEXT: &str = "certificate signed by unknown authority";
@@ -244,6 +249,7 @@ fn name_mismatch_text(presented: &[String], host: &str) -> String {
         true => names("IpAddress("),
         false => names("DnsName("),
     };
+
     match (is_ip, valid_for.is_empty()) {
         (true, true) => {
             format!("cannot validate certificate for {host} because it doesn't contain any IP SANs")

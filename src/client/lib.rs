@@ -141,6 +141,7 @@ impl Client {
     fn with_pause(config: ClientConfig, pause: RetrySleep) -> Result<Self, ClientError> {
         let endpoints = Endpoint::parse_all(&config.endpoints)?;
         let tls = TlsConfigs::new(config.credentials, config.trust)?;
+
         Ok(Self {
             texts: endpoints
                 .iter()
@@ -479,6 +480,7 @@ impl Client {
         let call = Call::new(Method::POST, format!("{AWS_SECRETS_PATH}{query}"))
             .with_body(to_go_json(change));
         let call = call.with_timeout(Duration::from_secs(60));
+
         self.send_once(
             &call,
             parse_aws_secrets,
@@ -561,6 +563,7 @@ fn path(route: &str, kind: NameKind, name: &str) -> Result<String, ClientError> 
             utf8_percent_encode(name, PATH_SEGMENT)
         ));
     }
+
     let message = match kind {
         NameKind::Key => {
             format!("key name '{name}' is empty, too long or contains invalid characters")

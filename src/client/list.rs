@@ -41,6 +41,7 @@ impl Client {
         let mut keys = Vec::new();
         let mut seen = HashSet::new();
         let mut pattern = prefix.to_owned();
+
         loop {
             let page = self.deleted_keys_page(&pattern).await?;
             let is_last = page.keys.is_empty() || page.continue_at.is_empty();
@@ -48,6 +49,7 @@ impl Client {
             if is_last {
                 return Ok(keys);
             }
+
             if keys.len() > NAMES_MAX || !seen.insert(page.continue_at.clone()) {
                 return Err(ClientError::EndlessListing(page.continue_at));
             }
@@ -105,6 +107,7 @@ impl Client {
         let mut names = Vec::new();
         let mut pattern = prefix.to_owned();
         let mut seen = HashSet::new();
+
         loop {
             let page = self.page(route, &pattern, parse).await?;
             let is_last = page.names.is_empty() || page.continue_at.is_empty();
@@ -112,6 +115,7 @@ impl Client {
             if is_last {
                 return Ok(names);
             }
+
             if names.len() > NAMES_MAX || !seen.insert(page.continue_at.clone()) {
                 return Err(ClientError::EndlessListing(page.continue_at));
             }
@@ -132,9 +136,11 @@ impl Client {
         };
         let call = Call::new(Method::GET, path);
         let mut answer = self.send(&call).await?.into_success().await?;
+
         if answer.content_type() == "application/x-ndjson" {
             return parse_ndjson_listing(&answer.read(NDJSON_BYTES_MAX).await?);
         }
+
         let body = answer.read(RESPONSE_BYTES_MAX).await?;
         parse(&body).map_err(|error| ClientError::from_json(&error, &body))
     }
@@ -150,6 +156,7 @@ fn parse_ndjson_listing(body: &[u8]) -> Result<KeyList, ClientError> {
         #[serde(default)]
         error: String,
     }
+
     let mut names = Vec::new();
     for line in serde_json::Deserializer::from_slice(body).into_iter::<Line>() {
         let line = line.map_err(|error| ClientError::from_json(&error, body))?;
@@ -158,6 +165,7 @@ fn parse_ndjson_listing(body: &[u8]) -> Result<KeyList, ClientError> {
         }
         names.push(line.name);
     }
+
     names.sort_unstable();
     Ok(KeyList {
         names,

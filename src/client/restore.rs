@@ -102,6 +102,7 @@ impl Client {
         let endpoint = answer.endpoint.clone();
         let begun = read(answer, RESPONSE_BYTES_MAX, cluster::parse_restore_begun).await?;
         let id = utf8_percent_encode(&begun.id, PATH_SEGMENT).to_string();
+
         self.send_chunks(&endpoint, &id, next_part).await?;
         let call = Call::new(Method::POST, format!("{end}{id}")).with_timeout(REWRITE_TIMEOUT);
         self.send_once_to(&endpoint, &call).await
@@ -120,6 +121,7 @@ impl Client {
             if part.is_empty() {
                 return Ok(());
             }
+
             for chunk in part.chunks(RESTORE_CHUNK_BYTES_MAX) {
                 let size = chunk.len() as u64;
                 let path = format!("/v1/cluster/restore/data/{id}/{offset}");
@@ -139,6 +141,7 @@ async fn open(path: &Path) -> Result<File, ClientError> {
     if input_file::is_standard_input(path) {
         return Ok(file);
     }
+
     let metadata = file.metadata().await.map_err(failed("stat"))?;
     let problem = match metadata.len() {
         _ if !metadata.is_file() => "not a regular file",

@@ -81,11 +81,13 @@ async fn download(
             let limit = usize::try_from(SNAPSHOT_BYTES_MAX).unwrap_or(usize::MAX);
             return Err(ClientError::ResponseTooLarge { limit });
         }
+
         let missing = SNAPSHOT_HEAD_BYTES.saturating_sub(head.len());
         head.extend_from_slice(&chunk[..chunk.len().min(missing)]);
         write(&chunk).await?;
         client.count_snapshot_bytes(chunk.len() as u64);
     }
+
     match bytes {
         0 => Err(ClientError::InvalidResponse("EOF".to_owned())),
         _ => Ok((bytes, head)),
@@ -114,11 +116,13 @@ impl Client {
         if !force {
             existing_snapshot_head(&target)?;
         }
+
         let (answer, old) = self.request_snapshot_with_fallback().await?;
         let file = OutputFile::create(&target, PRIVATE, IfExists::Replace);
         let mut file = file.map_err(failed("open"))?;
         let write = async |chunk: &[u8]| file.write_all(chunk).map_err(failed("write"));
         let (bytes, head) = download(self, answer, write).await?;
+
         let info = self.inspect(head).await;
         let new = NewSnapshot {
             info: info.as_ref(),
@@ -128,6 +132,7 @@ impl Client {
             true => file.finish().map(|()| None).map_err(failed("write"))?,
             false => self.place_snapshot(file, &new).await?,
         };
+
         Ok(SavedSnapshot {
             bytes,
             summary: info.and_then(|info| info.summary),
@@ -182,6 +187,7 @@ impl Client {
             }) => message,
             other => return other.map(|answer| (answer, None)),
         };
+
         match self.request_snapshot(LOCAL_SNAPSHOT).await {
             Ok(answer) => {
                 let complete_until = answer.last_modified();
@@ -203,6 +209,7 @@ impl Client {
     /// header is invalid.
     pub(crate) async fn inspect(&self, head: Vec<u8>) -> Option<SnapshotInfo> {
         let header = SnapshotHeader::read(&mut head.as_slice()).ok()?;
+
         let call = Call::new(Method::POST, INSPECT).with_body(head);
         let summary = async {
             let answer = self.send(&call).await?;
@@ -210,6 +217,7 @@ impl Client {
         };
         // Ignore the error: a missing summary must not prevent saving the snapshot.
         let summary = summary.await.ok();
+
         Some(SnapshotInfo { header, summary })
     }
 
@@ -217,6 +225,7 @@ impl Client {
     async fn request_snapshot(&self, path: &str) -> Result<ServerResponse, ClientError> {
         let mut call = Call::new(Method::GET, path);
         call.timeout = None;
+
         let answer = tokio::time::timeout(PREPARE_TIMEOUT, self.send(&call)).await;
         let Ok(answer) = answer else {
             let first = self.texts.first().map_or("", String::as_str);
@@ -228,6 +237,7 @@ impl Client {
                 is_unsent: false,
             });
         };
+
         let answer = answer?.into_success().await?;
         match answer.content_type() {
             // Check the content type, so that a proxy's HTML page isn't saved as a snapshot and noticed only during a

@@ -60,6 +60,7 @@ pub(crate) fn existing_snapshot_head(path: &Path) -> Result<Vec<u8>, ClientError
         },
         Err(error) => format!("it can't be read: {}", os_error::reason(&error)),
     };
+
     let path = path.to_owned();
     Err(ClientError::NoSnapshot { path, reason })
 }
@@ -82,6 +83,7 @@ impl Client {
             Verdict::Keep(reason) => return finish(file, Some(reason)),
             Verdict::Refuse(reason) => reason,
         };
+
         // An earlier run may have saved the only copy of a key under the other name.
         let mut instead = with_suffix(&path, ".new");
         let keep_because = match self.judge(&instead, new).await {
@@ -95,6 +97,7 @@ impl Client {
         };
         file.set_path(instead.clone());
         let kept = finish(file, keep_because)?;
+
         let reason = match kept {
             Some(kept) => format!(
                 "{reason}; the former {} is now {}",
@@ -115,10 +118,12 @@ impl Client {
         if head.is_empty() {
             return Ok(Verdict::Replace);
         }
+
         let (Some(old), Some(info)) = (self.inspect(head).await, new.info) else {
             let reason = "one of the two snapshots has the format of a later release";
             return Ok(Verdict::Keep(reason.to_owned()));
         };
+
         Ok(match reason_not_to_replace(&old, info, new.stale) {
             Some(reason) => Verdict::Refuse(reason),
             None => self.compare_with_cluster(path, &old).await,
@@ -131,6 +136,7 @@ impl Client {
         if summary.is_some_and(|old| old.keys == 0 && old.keys_elsewhere) {
             return Verdict::Replace;
         }
+
         // The prefix keeps a file named `-` from being taken for standard input.
         let path = Path::new(".").join(path);
         let mut compared = self.merge_snapshot(&path, true).await;
@@ -143,6 +149,7 @@ impl Client {
             (self.pause)(retry::delay()).await;
             compared = self.merge_snapshot(&path, true).await;
         }
+
         match compared {
             Ok(compared) if compared.lost => Verdict::Refuse(
                 "the old snapshot has keys or versions that the cluster has lost; add them with 'kes cluster snapshot \
@@ -183,6 +190,7 @@ fn finish(
         let path = &path;
         move |source: io::Error| ClientError::file(operation, path, source)
     };
+
     let kept = keep_because.map(|reason| KeptSnapshot {
         path: unique_name(&path, "unverified"),
         reason,
@@ -195,6 +203,7 @@ fn finish(
             .and_then(|()| sync_parent(&path))
             .map_err(failed("rename"))?;
     }
+
     file.finish().map_err(failed("write"))?;
     Ok(kept)
 }
@@ -228,6 +237,7 @@ fn reason_not_to_replace(
     if old_keys == Some(0) {
         return None;
     }
+
     if old.header.cluster_id != new.header.cluster_id {
         let id = old.header.cluster_id;
         return Some(format!("the old snapshot is of another cluster, {id}"));
@@ -235,6 +245,7 @@ fn reason_not_to_replace(
     if let Some(old_data) = old_data {
         return Some(format!("the new snapshot may be older: {old_data}"));
     }
+
     match (old_keys, new_keys?) {
         (Some(old), new) if new < old.div_ceil(2) => Some(format!(
             "the old snapshot has {old} keys, and the new one {new}"

@@ -37,6 +37,7 @@ impl<T: DeserializeOwned> LogStream<T> {
                 Ok(None) => {}
                 Err(error) => return self.fail(error),
             }
+
             match self.answer.as_mut()?.chunk().await {
                 Ok(Some(chunk)) => self.buffer.extend_from_slice(&chunk),
                 Ok(None) if self.buffer.trim_ascii().is_empty() => {
@@ -68,6 +69,7 @@ impl<T: DeserializeOwned> LogStream<T> {
             }
             Some(Err(_)) | None => None,
         };
+
         match event.is_some() {
             true => {
                 let end = values.byte_offset();

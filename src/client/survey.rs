@@ -39,6 +39,7 @@ impl Client {
             if response.status() != NOT_APPLIED_STATUS {
                 response = response.into_success().await?;
             }
+
             let body = response.read(SURVEY_BYTES_MAX).await?;
             parse_reload_report(&body).map_err(|error| ClientError::from_json(&error, &body))
         });
@@ -55,12 +56,14 @@ impl Client {
         } else {
             DIAGNOSE_PATH
         };
+
         let has_survey = watch::Sender::new(false);
         let is_late = async || {
             tokio::time::sleep(SHORT_TIMEOUT).await;
             // This can't fail, because the sender outlives the requests.
             let _ = has_survey.subscribe().wait_for(|has| *has).await;
         };
+
         let requests = self.endpoints.iter().map(|endpoint| async {
             let result = tokio::select! {
                 biased;

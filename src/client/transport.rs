@@ -148,6 +148,7 @@ impl Transport {
                 .build()
                 .map_err(|error| ClientError::Setup(error.to_string()))
         };
+
         Ok(Self {
             loopback: build(tls.loopback.clone(), false)?,
             remote: build(tls.remote.clone(), true)?,
@@ -162,6 +163,7 @@ impl Transport {
     ) -> Result<ServerResponse, ClientError> {
         let mut url = Url::parse(&format!("{}{}", endpoint.text, call.path))
             .map_err(|error| ClientError::Setup(error.to_string()))?;
+
         for _ in 0..=REDIRECTS_MAX {
             let response = self.send_to(url.clone(), endpoint, call).await?;
             match redirect_target(&response, &url, call, endpoint)? {
@@ -177,6 +179,7 @@ impl Transport {
                 }
             }
         }
+
         Err(refused_redirect(call, endpoint, url.as_str()))
     }
 
@@ -190,6 +193,7 @@ impl Transport {
             true => &self.loopback,
             false => &self.remote,
         };
+
         let mut request = client.request(call.method.clone(), url);
         if let Some(body) = &call.body {
             request = request.body(body.clone());
@@ -203,6 +207,7 @@ impl Transport {
         if let Some(timeout) = call.timeout {
             request = request.timeout(timeout);
         }
+
         match request.send().await {
             Ok(response) => Ok(response),
             Err(error) => Err(to_client_error(&call.method, endpoint, &call.path, &error).await),
@@ -235,6 +240,7 @@ fn redirect_target(
     let Some(location) = location.filter(|_| follows) else {
         return Ok(None);
     };
+
     let to = from.join(location).ok();
     match to.filter(|to| to.origin() == from.origin()) {
         Some(to) => Ok(Some(to)),
@@ -283,11 +289,13 @@ impl ServerResponse {
         if status == 200 {
             return Ok(self);
         }
+
         let (body, _) = self.read_up_to(ERROR_BYTES_MAX).await?;
         let message = error_message(status, self.content_type(), &body);
         if status == 404 && message == ROUTE_NOT_FOUND && is_cluster_only_path(&self.path) {
             return Err(ClientError::NotClustered);
         }
+
         if status == 404 && message == ROUTE_NOT_FOUND && is_newer_key_path(&self.path) {
             let message = message.trim_end();
             let server = &self.endpoint.text;
@@ -295,10 +303,12 @@ impl ServerResponse {
                 format!("{message}: {server} runs an older release without this operation");
             return Err(ClientError::Api { status, message });
         }
+
         if self.is_one_of_several && message == NOT_ALLOWED {
             let message = format!("{message} (at {})", self.endpoint.text);
             return Err(ClientError::Api { status, message });
         }
+
         Err(ClientError::Api { status, message })
     }
 
@@ -345,6 +355,7 @@ impl ServerResponse {
         let announced = self.response.content_length().unwrap_or(4096);
         let capacity = usize::try_from(announced).unwrap_or(limit).min(limit);
         let mut body = Zeroizing::new(Vec::with_capacity(capacity));
+
         while let Some(chunk) = self.chunk().await? {
             let taken = chunk.len().min(limit - body.len());
             secret::append(&mut body, &chunk[..taken]);
@@ -352,6 +363,7 @@ impl ServerResponse {
                 return Ok((body, false));
             }
         }
+
         Ok((body, true))
     }
 }

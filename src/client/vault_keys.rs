@@ -39,6 +39,7 @@ impl Client {
         } else {
             COMPARE_BACKUP_QUERY
         };
+
         match self
             .send_expecting_success(call("/v1/key/import/", name, query, backup.encode())?)
             .await
@@ -76,6 +77,7 @@ impl Client {
             &query.to_string(),
             request::decrypt(ciphertext, context),
         )?;
+
         self.send_and_parse(&call, RESPONSE_BYTES_MAX, response::parse_plaintext)
             .await
     }

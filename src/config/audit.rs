@@ -63,22 +63,27 @@ impl RawAuditConfig {
             key: reader.string(&mut section, "key"),
             ..Self::default()
         };
+
         if let Some(mut file) = reader.subsection(&mut section, "file") {
             audit.path = reader.string(&mut file, "path");
             audit.compress = reader.string(&mut file, "compress");
             audit.sync = reader.string(&mut file, "sync");
+
             if let Some(mut rotate) = reader.subsection(&mut file, "rotate") {
                 audit.rotate_size = reader.string(&mut rotate, "size");
                 audit.rotate_age = reader.optional_duration(&mut rotate, "age");
                 reader.close(&rotate);
             }
+
             if let Some(mut keep) = reader.subsection(&mut file, "keep") {
                 audit.keep_size = reader.string(&mut keep, "size");
                 audit.keep_files = reader.string(&mut keep, "files");
                 reader.close(&keep);
             }
+
             reader.close(&file);
         }
+
         if let Some(mut syslog) = reader.subsection(&mut section, "syslog") {
             audit.syslog = Some(RawSyslogConfig {
                 address: reader.string(&mut syslog, "address"),
@@ -87,6 +92,7 @@ impl RawAuditConfig {
             });
             reader.close(&syslog);
         }
+
         reader.close(&section);
         Some(audit)
     }
@@ -105,9 +111,11 @@ impl RawAuditConfig {
                 return Err(invalid("audit.mode", problem));
             }
         };
+
         if self.path.is_empty() {
             return Err(invalid("audit.file.path", "not specified".to_owned()));
         }
+
         // A missing key file is created, so this text would become the name of a file.
         if self.key.contains("-----BEGIN") && !std::path::Path::new(&self.key).exists() {
             return Err(invalid(
@@ -119,6 +127,7 @@ impl RawAuditConfig {
             true => format!("{}.key", self.path),
             false => self.key,
         };
+
         let rotate_bytes = size(
             "audit.file.rotate.size",
             &self.rotate_size,
@@ -128,6 +137,7 @@ impl RawAuditConfig {
             let problem = "must be at least 4KiB".to_owned();
             return Err(invalid("audit.file.rotate.size", problem));
         }
+
         let rotate_age = match self.rotate_age {
             None => ROTATE_AGE_DEFAULT,
             Some(age) => match age.to_std().filter(|age| !age.is_zero()) {
@@ -138,6 +148,7 @@ impl RawAuditConfig {
                 }
             },
         };
+
         let keep_files = match &*self.keep_files {
             "" => usize::MAX,
             text => text.parse().map_err(|_| {
@@ -145,6 +156,7 @@ impl RawAuditConfig {
                 invalid("audit.file.keep.files", problem)
             })?,
         };
+
         Ok(AuditConfig {
             mode,
             key: key.into(),
@@ -173,6 +185,7 @@ impl RawSyslogConfig {
                 format!("'{}' is not of the form {FORMS}", self.address),
             )
         };
+
         let (scheme, rest) = self.address.split_once("://").ok_or_else(wrong)?;
         let has_port = rest
             .rsplit_once(':')
@@ -187,6 +200,7 @@ impl RawSyslogConfig {
             },
             _ => return Err(wrong()),
         };
+
         Ok(SyslogSettings {
             target,
             app_name: match self.app_name.is_empty() {
@@ -231,6 +245,7 @@ fn size(key: &str, text: &str, default: u64) -> Result<u64, ConfigError> {
     if text.is_empty() {
         return Ok(default);
     }
+
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let shift = match unit.trim_start() {
@@ -241,6 +256,7 @@ fn size(key: &str, text: &str, default: u64) -> Result<u64, ConfigError> {
         "TiB" => Some(40),
         _ => None,
     };
+
     let bytes = shift.and_then(|shift| number.parse::<u64>().ok()?.checked_mul(1 << shift));
     bytes.ok_or_else(|| {
         let problem = format!("'{text}' is not a valid size, such as 100MiB");

@@ -62,10 +62,12 @@ impl RawAwsKmsConfig {
             true => CLIENTS_KEY_DEFAULT.to_owned(),
             false => self.clients_key,
         };
+
         let is_invalid = |host: &&String| host.is_empty() || host.contains(['/', ' ', '*']);
         if let Some(host) = self.hosts.iter().find(is_invalid) {
             return Err(ConfigError::AwsHost(host.clone()));
         }
+
         match is_valid_name(&clients_key) {
             true => Ok(AwsKmsConfig {
                 is_enabled: self.enabled,

@@ -67,6 +67,7 @@ pub fn set(
     let Some((first, _)) = siblings.first() else {
         return Err(EditError::NoSection(section.join(".")));
     };
+
     let path = [section, &[key]].concat();
     let has_value = |root: &Node| {
         find(root, &path)
@@ -76,16 +77,19 @@ pub fn set(
     if has_value(&old) {
         return Ok(SecretString::new(text.to_owned()));
     }
+
     // A JSON string is also a YAML string.
     let quoted = serde_json::Value::from(value).to_string();
     let existing = siblings.iter().find(|(name, _)| is_named(name, key));
     let last_scalar = siblings.iter().rfind(|(_, value)| value.scalar().is_some());
     let neighbour = existing.or(last_scalar).map_or(first, |(name, _)| name);
+
     let mut lines = Vec::from_iter(text.split_inclusive('\n'));
     let index = neighbour.at.line.saturating_sub(1);
     let line = lines.get(index).copied().unwrap_or_default();
     let indent = &line[..line.len() - line.trim_start_matches(' ').len()];
     let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
+
     let (range, new_line) = match (existing, last_scalar) {
         (Some(_), _) => (
             index..index + 1,
@@ -100,6 +104,7 @@ pub fn set(
     if range.end <= lines.len() {
         lines.splice(range, [new_line.as_str()]);
     }
+
     let changed = SecretString::new(lines.concat());
     match parse_document(changed.expose()) {
         Ok(new) if has_value(&new.root) && is_same_except(&old, &new.root, &path) => Ok(changed),
@@ -125,6 +130,7 @@ pub fn comment_out(
     let Some((name, _)) = siblings.iter().find(|(name, _)| is_named(name, key)) else {
         return Ok(SecretString::new(text.to_owned()));
     };
+
     let mut parts = Vec::new();
     // The indentation of the setting, while its lines last.
     let mut setting_indent = None;
@@ -140,6 +146,7 @@ pub fn comment_out(
         }
         parts.push(line);
     }
+
     let changed = SecretString::new(parts.concat());
     match parse_document(changed.expose()) {
         Ok(new) if find(&new.root, &path).is_none() && is_same_except(&old, &new.root, &path) => {
@@ -179,6 +186,7 @@ fn is_same_except(old: &Node, new: &Node, path: &[&str]) -> bool {
     let [key, below @ ..] = path else {
         return true;
     };
+
     let others = |node| {
         let others = entries(node)
             .iter()

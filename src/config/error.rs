@@ -245,6 +245,7 @@ impl ConfigError {
                 | Self::KubernetesToken { .. }
                 | Self::KeystoreNotCompiledIn { .. }
         );
+
         match text.split_once(['\'', '"', '`']) {
             Some((start, _)) if !quotes_only_names => {
                 format!("{start}… (the server's standard error has the rest)")

@@ -106,6 +106,7 @@ impl File {
         if let Some((at, reason)) = ignored_from {
             reader.hint(at, format!("ignored from here on: {reason}"));
         }
+
         let mut file = Self::default();
         let section = reader.section(&root, "", "configuration");
         if let Some(mut root) = section {
@@ -115,6 +116,7 @@ impl File {
         } else {
             check_version_of_invalid(&root)?;
         }
+
         file.certificate_files = std::mem::take(&mut reader.certificate_files);
         file.given = std::mem::take(&mut reader.given);
         file.listing = std::mem::take(&mut reader.listing).into_text();
@@ -142,10 +144,12 @@ impl File {
             audit: RawAuditConfig::read(reader, root),
             ..Self::default()
         };
+
         if let Some(mut admin) = reader.subsection(root, "admin") {
             file.admin = reader.string(&mut admin, "identity");
             reader.close(&admin);
         }
+
         file.cache = RawCacheConfig::read(reader, root);
         if let Some(mut log) = reader.subsection(root, "log") {
             file.log_error = reader.string(&mut log, "error");
@@ -159,6 +163,7 @@ impl File {
             }
             reader.close(&log);
         }
+
         file
     }
 }
@@ -183,6 +188,7 @@ fn check_version_node(node: &Rc<Node>) -> Result<(), ConfigError> {
     let Some(scalar) = node.scalar() else {
         return Err(ConfigError::VersionType { line: node.at.line });
     };
+
     match scalar.text.as_str() {
         "" | "v1" => Ok(()),
         _ if node.is_null() => Ok(()),
@@ -195,12 +201,14 @@ fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> RawTlsConfig {
     let Some(mut tls) = reader.subsection(root, "tls") else {
         return file;
     };
+
     file.key = reader.string(&mut tls, "key");
     file.cert = reader.certificate_file(&mut tls, "cert");
     // Don't trim the password: the private key may have been encrypted with a trailing line break.
     file.password = SecretString::new(reader.string(&mut tls, "password"));
     file.auth = reader.string(&mut tls, "auth");
     file.ca = reader.certificate_file(&mut tls, "ca");
+
     if let Some(mut proxy) = reader.subsection(&mut tls, "proxy") {
         file.proxy_identities = reader.strings(&mut proxy, "identities");
         file.ignores_forwarded_for = reader.boolean(&mut proxy, "ignore_forwarded_for");
@@ -210,6 +218,7 @@ fn read_tls(reader: &mut Reader<'_>, root: &mut Section) -> RawTlsConfig {
         }
         reader.close(&proxy);
     }
+
     reader.close(&tls);
     file
 }
@@ -218,6 +227,7 @@ fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyCo
     let Some(policies) = reader.subsection(root, "policy") else {
         return Vec::new();
     };
+
     let mut files = Vec::new();
     for (name, node) in policies.into_entries() {
         let path = format!("policy.{name}");
@@ -227,6 +237,7 @@ fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyCo
             deny: Vec::new(),
             identities: Vec::new(),
         };
+
         if let Some(mut policy) = reader.section(&node, &path, &path) {
             file.allow = read_patterns(reader, &mut policy, "allow");
             file.deny = read_patterns(reader, &mut policy, "deny");
@@ -235,6 +246,7 @@ fn read_policies(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawPolicyCo
         }
         files.push(file);
     }
+
     files
 }
 
@@ -252,6 +264,7 @@ fn read_patterns(reader: &mut Reader<'_>, policy: &mut Section, key: &'static st
                 ),
             );
         }
+
         if pattern.contains(is_deceptive) {
             let path = policy.path_of(key);
             let pattern = escape_for_display(&pattern);
@@ -262,8 +275,10 @@ fn read_patterns(reader: &mut Reader<'_>, policy: &mut Section, key: &'static st
                 ),
             );
         }
+
         patterns.push(pattern);
     }
+
     patterns
 }
 
@@ -271,12 +286,14 @@ fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawRouteConfig>
     let Some(apis) = reader.subsection(root, "api") else {
         return Vec::new();
     };
+
     let mut files = Vec::new();
     for (path, node) in apis.into_entries() {
         let key_path = format!("api.{path}");
         let Some(mut api) = reader.section(&node, &key_path, &key_path) else {
             continue;
         };
+
         let mut skip_auth = reader.boolean(&mut api, "skip_auth");
         if skip_auth && !OPEN_ROUTES.contains(&path.as_str()) {
             skip_auth = false;
@@ -288,6 +305,7 @@ fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawRouteConfig>
                 ),
             );
         }
+
         let timeout = reader.duration(&mut api, "timeout");
         reader.close(&api);
         files.push(RawRouteConfig {
@@ -296,6 +314,7 @@ fn read_apis(reader: &mut Reader<'_>, root: &mut Section) -> Vec<RawRouteConfig>
             timeout,
         });
     }
+
     files
 }
 
@@ -304,6 +323,7 @@ fn read_migrate(reader: &mut Reader<'_>, root: &mut Section) -> Option<RawMigrat
     let from_fingerprint = section.peek("from").and_then(Node::fingerprint);
     let from = RawKeystoreConfig::read(reader, &mut section, "from");
     reader.close(&section);
+
     Some(RawMigrateConfig {
         from,
         from_fingerprint,
@@ -320,12 +340,14 @@ fn read_keys(reader: &mut Reader<'_>, root: &mut Section) -> Vec<String> {
         root.take("keys");
         return names;
     }
+
     for item in reader.list(root, "keys", "[]keys") {
         if let Some(mut key) = reader.section(&item, "keys", "keys") {
             names.push(reader.string(&mut key, "name"));
             reader.close(&key);
         }
     }
+
     names
 }
 

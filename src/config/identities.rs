@@ -32,6 +32,7 @@ impl IdentityReader {
         let written = written
             .chain([&file.admin])
             .map(|text| Identity::from(text.as_str()));
+
         Self {
             usual: written.filter(Identity::is_key_hash).collect(),
             warnings: Vec::new(),
@@ -52,6 +53,7 @@ impl IdentityReader {
                 "'admin.identity' {mistake}, so the server has no admin; {IDENTITY_FORMAT_HINT}, or 'disabled'"
             ));
         }
+
         admin
     }
 
@@ -68,6 +70,7 @@ impl IdentityReader {
                     "'{key}' has an entry that {mistake}; {IDENTITY_FORMAT_HINT}"
                 ));
             }
+
             identities.push(self.normalize_unless_duplicate(text));
         }
         identities
@@ -99,6 +102,7 @@ fn describe_mistake(text: &str) -> Option<String> {
     if text.starts_with(API_KEY_PREFIX) {
         return Some("is an API key".to_owned());
     }
+
     let digits = text.chars().filter(char::is_ascii_hexdigit).count();
     let has_only_digits = text
         .chars()

@@ -28,6 +28,7 @@ impl GivenSettings {
             Some((line, path, self.problem(path, value, config)?))
         }));
         problems.sort();
+
         problems
             .iter()
             .map(|(line, path, problem)| format!("line {line}: '{path}' {problem}"))
@@ -40,6 +41,7 @@ impl GivenSettings {
         let stores_keys = matches!(config.keystore, KeystoreConfig::Cluster)
             || cluster.is_some_and(|cluster| cluster.migrate);
         let mounts = config.transit.as_ref().map(|transit| &transit.login);
+
         Some(match Vec::from_iter(path.split('.'))[..] {
             ["tls", "ca"] if !config.tls.verify_clients => {
                 "has no effect without 'tls.auth: on': the certificates of clients are not verified"
@@ -110,6 +112,7 @@ impl GivenSettings {
         let address = ["endpoint", "address", "jwks_url"]
             .iter()
             .find_map(|key| self.0.get(&format!("{section}.{key}")));
+
         address.is_some_and(|(_, address)| {
             address.contains("://") && !address.contains("https://") && !address.contains("tls://")
         })
@@ -127,6 +130,7 @@ pub(crate) fn misread_text(text: &str) -> Option<&'static str> {
     let has_inner_reference = text
         .split_once("${")
         .is_some_and(|(_, rest)| rest.contains('}'));
+
     if has_inner_reference
         || text
             .strip_prefix('$')

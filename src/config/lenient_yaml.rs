@@ -57,6 +57,7 @@ fn map_chars(text: &str, map: impl Fn(char) -> char) -> Zeroizing<String> {
 pub(crate) fn fix_syntax_error(text: &str, error: &ScanError) -> Option<Zeroizing<String>> {
     let at = error.marker().byte_offset()?;
     let (before, after) = text.split_at_checked(at)?;
+
     match error.kind() {
         ErrorKind::CommentNotSeparated => Some(concat_zeroizing(&[before, " ", after])),
         ErrorKind::TabInBlockIndentation => {

@@ -42,6 +42,7 @@ impl LogLevel {
             "OFF" | "FALSE" | "NO" => return Some(Self::OFF),
             _ => {}
         }
+
         for (name, level) in [
             ("DEBUG", Self::DEBUG),
             ("INFO", Self::INFO),
@@ -54,9 +55,11 @@ impl LogLevel {
             if rest.is_empty() {
                 return Some(level);
             }
+
             let more = parse_integer(rest.trim_start().strip_prefix('+')?)?;
             return Some(Self(level.0.saturating_add(more)));
         }
+
         parse_integer(text).map(Self)
     }
 }
@@ -77,6 +80,7 @@ impl fmt::Display for LogLevel {
             4..8 => ("WARN", Self::WARN),
             8.. => ("ERROR", Self::ERROR),
         };
+
         match i64::from(self.0) - i64::from(base.0) {
             0 => f.write_str(name),
             distance => write!(f, "{name}{distance:+}"),

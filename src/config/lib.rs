@@ -188,12 +188,14 @@ pub fn load(path: &Path) -> Result<Config, ConfigError> {
             source,
         }
     };
+
     let file = std::fs::File::open(path).map_err(failed("open"))?;
     let mut yaml = Zeroizing::new(Vec::new());
     let limit = u64::try_from(FILE_BYTES_MAX).unwrap_or(u64::MAX);
     file.take(limit.saturating_add(1))
         .read_to_end(&mut yaml)
         .map_err(failed("read"))?;
+
     parse(&yaml, &env::process_variable)
 }
 
@@ -209,6 +211,7 @@ pub fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
             limit: FILE_BYTES_MAX,
         });
     }
+
     let yaml = decoding::utf8(yaml);
     let text = std::str::from_utf8(&yaml).map_err(|error| {
         let valid = yaml.get(..error.valid_up_to()).unwrap_or_default();
@@ -217,14 +220,17 @@ pub fn parse(yaml: &[u8], env: env::Lookup<'_>) -> Result<Config, ConfigError> {
             problem: "invalid UTF-8; save the file as UTF-8".to_owned(),
         }
     })?;
+
     let parsed = file::File::parse(text, env);
     let mut file = parsed.map_err(|error| error.with_hints(look_alikes::look_alike_hints(text)))?;
+
     let mut hints = std::mem::take(&mut file.hints);
     let given = std::mem::take(&mut file.given);
     let mut config = resolve::resolve(file).map_err(|error| {
         hints.extend(look_alikes::look_alike_hints(text));
         error.with_hints(hints)
     })?;
+
     config.warnings.extend(given.warnings(&config));
     Ok(config)
 }

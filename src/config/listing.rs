@@ -73,6 +73,7 @@ impl SettingsListing {
         if part.len() >= PART_BYTES_MAX {
             return;
         }
+
         part.push_str(&escape_for_display(&redact_keys(&format!(
             "{path}: {value}"
         ))));

@@ -44,12 +44,14 @@ pub(crate) fn read(
                 .map(PathBuf::from),
             token_file: optional(reader, mount, "token_file").map(PathBuf::from),
         };
+
         // If the method is invalid, read the settings of both methods, so that they are not also reported as unknown.
         let kubernetes = (method != "jwt").then(|| read_kubernetes(reader, mount, access.clone()));
         let jwt = (method != "kubernetes").then(|| read_jwt(reader, mount, access));
         let roles = read_entries(reader, mount, "roles", |reader, _, role| {
             read_role(reader, role, &method)
         });
+
         if BUILT_IN_MOUNTS.contains(&name) {
             return Err("another login method has this name".to_owned());
         }
@@ -77,6 +79,7 @@ fn read_entries<T>(
         let mut section = reader
             .section(&node, &path, &path)
             .unwrap_or_else(|| Section::new(&path));
+
         // The name of a mount may be a path, as in Vault.
         let segments_max = if key == "login" {
             MOUNT_SEGMENTS_MAX
@@ -94,10 +97,12 @@ fn read_entries<T>(
             ),
             Err(problem) => reader.record_error(node.at, format!("{path}: {problem}")),
         }
+
         for (at, text) in section.unknown_key_errors() {
             reader.record_error(at, text);
         }
     }
+
     entries
 }
 
@@ -113,6 +118,7 @@ fn read_kubernetes(
 ) -> Result<Method, String> {
     let mut address = optional(reader, mount, "address");
     let variable = reader.environment();
+
     // Another API server must not get the pod's token by default.
     if let (None, Some(host), Some(port)) = (
         &address,
@@ -125,6 +131,7 @@ fn read_kubernetes(
             host
         };
         address = Some(format!("https://{host}:{port}"));
+
         access
             .ca
             .get_or_insert(Path::new(POD_CREDENTIALS).join("ca.crt"));
@@ -132,6 +139,7 @@ fn read_kubernetes(
             .token_file
             .get_or_insert(Path::new(POD_CREDENTIALS).join("token"));
     }
+
     let address = address.filter(|_| access.token_file.is_some());
     let address = address.ok_or(
         "'address' and 'token_file' are required outside of a pod, and for another cluster",
@@ -148,6 +156,7 @@ fn read_jwt(
     let files = reader.strings(mount, "public_keys");
     let url = optional(reader, mount, "jwks_url");
     let issuer = optional(reader, mount, "issuer").ok_or("'issuer' is required")?;
+
     let keys = match (files.is_empty(), url) {
         (false, None) if access == IssuerAccess::default() => {
             KeyLocation::Files(files.into_iter().map(PathBuf::from).collect())
@@ -172,6 +181,7 @@ fn read_jwt(
             KeyLocation::Discovery(url, access)
         }
     };
+
     Ok(Method::Jwt { issuer, keys })
 }
 
@@ -184,9 +194,11 @@ fn read_role(reader: &mut Reader<'_>, role: &mut Section, method: &str) -> Resul
     let ttl = ttl.map_or(TTL_DEFAULT, |ttl| {
         ttl.to_std().unwrap_or_default().as_secs()
     });
+
     let binding = accounts
         .xor(claims)
         .ok_or("its mount has no valid 'method'")??;
+
     let problem = if method == "jwt" && audience.is_none() {
         "'audience' is required"
     } else if !is_valid_name(&policy) {
@@ -209,15 +221,18 @@ fn read_service_accounts(reader: &mut Reader<'_>, role: &mut Section) -> Result<
     else {
         return Err("the role binds nothing; set 'namespaces' and 'service_accounts'".to_owned());
     };
+
     let at = namespaces.at;
     let namespaces = read_patterns(reader, role, "namespaces", &namespaces)?;
     let names = read_patterns(reader, role, "service_accounts", &names)?;
+
     if namespaces.matches_all() && names.matches_all() {
         reader.warn(
             at,
             format!("'{}' admits every pod of the Kubernetes cluster", role.path),
         );
     }
+
     Ok(Binding::ServiceAccounts { namespaces, names })
 }
 
@@ -232,6 +247,7 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
         let patterns = read_patterns(reader, role, &format!("claims.{name}"), &node)?;
         claims.insert(name, patterns);
     }
+
     if let Some(node) = subject
         && claims
             .insert(
@@ -242,6 +258,7 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
     {
         return Err("set either 'subject' or 'claims.sub'".to_owned());
     }
+
     // Every client of a shared issuer can get a JWT with that issuer and any audience.
     let restricts = |(name, patterns): (&String, &Patterns)| {
         !matches!(name.trim_start_matches('/'), "iss" | "aud") && !patterns.matches_all()
@@ -279,6 +296,7 @@ fn read_patterns(
         Kind::Sequence(_) => return Err(format!("'{key}' is empty")),
         _ => std::slice::from_ref(node),
     };
+
     let mut patterns = Patterns::default();
     for item in items {
         let text = reader.text(item);
@@ -287,15 +305,18 @@ fn read_patterns(
                 "a value of '{key}' is empty, or has a '*' before its end"
             ));
         }
+
         if let Some(problem) = pattern_problem(key, &text, matches!(node.kind, Kind::Sequence(_))) {
             reader.warn(
                 item.at,
                 format!("'{}' has the value '{text}', {problem}", role.path_of(key)),
             );
         }
+
         reader.listing.add_text(&role.path_of(key), &text);
         patterns.0.insert(text);
     }
+
     Ok(patterns)
 }
 

@@ -125,6 +125,7 @@ fn is_integer(text: &str) -> bool {
         Some("0b") => (&text[2..], 2),
         _ => (text, 10),
     };
+
     digits.starts_with(|c: char| c.is_digit(radix))
         && digits.chars().all(|c| c == '_' || c.is_digit(radix))
 }
@@ -149,6 +150,7 @@ impl Node {
         let Kind::Mapping(entries) = &self.kind else {
             return None;
         };
+
         let is_key = |node: &Self| node.scalar().is_some_and(|scalar| *scalar.text == key);
         let entry = entries.iter().find(|(node, _)| is_key(node));
         entry.map(|(_, value)| value)
@@ -166,11 +168,13 @@ impl Node {
     fn hash_into(&self, hash: &mut Sha256, budget: &mut usize) -> Option<()> {
         // An aliased node is hashed once per alias, so limit the total work. The depth is already limited.
         *budget = budget.checked_sub(1)?;
+
         let mut part = |kind: u8, length: usize, text: &[u8]| {
             hash.update([kind]);
             hash.update((length as u64).to_be_bytes());
             hash.update(text);
         };
+
         match &self.kind {
             Kind::Scalar(scalar) => {
                 part(0, scalar.text.len(), scalar.text.as_bytes());
@@ -190,6 +194,7 @@ impl Node {
                 }
             }
         }
+
         Some(())
     }
 
@@ -220,12 +225,14 @@ pub(crate) fn parse_document(text: &str) -> Result<Document, ConfigError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut mended = lenient_yaml::mask_control_chars(text);
     let mut bytes_left = PARSED_BYTES_MAX;
+
     loop {
         let current = mended.as_deref().map_or(text, String::as_str);
         let error = match first_document(current) {
             Ok(document) => return document,
             Err(error) => error,
         };
+
         bytes_left = bytes_left.saturating_sub(current.len());
         match lenient_yaml::fix_syntax_error(current, &error) {
             Some(text) if bytes_left > 0 => mended = Some(text),
@@ -249,6 +256,7 @@ fn first_document(text: &str) -> Result<Result<Document, ConfigError>, ScanError
             Err(error) => return Ok(Err(error)),
         }
     }
+
     Ok(Err(ConfigError::Empty))
 }
 
@@ -259,6 +267,7 @@ fn find_trailing_text<'a>(
     const SECOND_DOCUMENT: &str =
         "a line with '---' or '...' has ended the configuration; remove that line";
     while !matches!(rest.next()?.ok()?, (Event::DocumentEnd { .. }, _)) {}
+
     rest.find_map(|event| match event {
         Err(error) if matches!(error.kind(), ErrorKind::ExpectedDocumentStart) => Some((
             position(error.marker()),
@@ -320,6 +329,7 @@ impl Builder {
                     ScalarStyle::Plain { .. } => Tag::of_plain(text),
                     _ => Tag::Str,
                 });
+
                 let text = lenient_yaml::unmask_control_chars(text);
                 let kind = Kind::Scalar(Scalar { text, tag });
                 Ok(self.complete(anchor_id, Node { at, kind }))
@@ -348,6 +358,7 @@ impl Builder {
         if self.open.len() == DEPTH_MAX {
             return Err(problem(at.line, "exceeded the maximum nesting depth"));
         }
+
         self.open.push(OpenCollection {
             at,
             anchor,
@@ -414,6 +425,7 @@ fn syntax_error(error: &ScanError) -> ConfigError {
         Some((context, text)) if context.starts_with("while ") => text,
         _ => &info,
     };
+
     let text = if text.starts_with("tab") {
         "found a tab character that violates indentation"
     } else {

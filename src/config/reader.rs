@@ -95,10 +95,12 @@ impl<'a> Reader<'a> {
                 line: at.line,
             });
         }
+
         let hints = sort_by_position(self.hints);
         if !self.issues.is_empty() {
             return Err(ConfigError::Types(sort_by_position(self.issues)).with_hints(hints));
         }
+
         Ok(ReaderWarnings {
             warnings: sort_by_position(self.warnings),
             hints,
@@ -147,6 +149,7 @@ impl<'a> Reader<'a> {
         if !self.keys_are_unique(entries) {
             return None;
         }
+
         let mut section = Section::new(path);
         self.collect(node, &mut section, 0);
         Some(section)
@@ -170,6 +173,7 @@ impl<'a> Reader<'a> {
             if !self.visit(key) {
                 return false;
             }
+
             let Some(scalar) = key.scalar() else { continue };
             if let Some(first) = lines.get(scalar.text.as_str()) {
                 unique = false;
@@ -180,6 +184,7 @@ impl<'a> Reader<'a> {
                 lines.insert(&scalar.text, key.at.line);
             }
         }
+
         unique
     }
 
@@ -193,6 +198,7 @@ impl<'a> Reader<'a> {
             );
             return;
         };
+
         let mut merged = Vec::new();
         for (key, value) in entries {
             if !self.visit(key) {
@@ -205,10 +211,12 @@ impl<'a> Reader<'a> {
                 None => self.mismatch(key, "string", false),
             }
         }
+
         for source in merged {
             if depth >= MERGE_DEPTH_MAX || !self.visit(&source) {
                 return;
             }
+
             match &source.kind {
                 Kind::Sequence(sources) => {
                     for source in sources {
@@ -228,6 +236,7 @@ impl<'a> Reader<'a> {
         for (at, text) in section.misplaced_section_errors() {
             self.record_error(at, text);
         }
+
         for IgnoredKey { at, text, is_hint } in section.unknown_key_warnings() {
             match is_hint {
                 true => self.hint(at, text),
@@ -254,6 +263,7 @@ impl<'a> Reader<'a> {
             self.mismatch(&node, kind, is_secret);
             return Vec::new();
         };
+
         let mut present = Vec::new();
         for item in items {
             if !self.visit(item) {
@@ -289,6 +299,7 @@ impl<'a> Reader<'a> {
             true => self.strings(section, key),
             false => vec![self.string(section, key)],
         };
+
         let items = texts.iter().flat_map(|text| user_input::split_list(text));
         items.map(str::to_owned).collect()
     }
@@ -372,10 +383,12 @@ impl<'a> Reader<'a> {
         const KIND: &str = "time.Duration";
         let node = section.take(key)?;
         let value = self.value(&node, KIND)?;
+
         let parsed = match value.tag {
             Tag::Str => GoDuration::parse(&value.text),
             _ => None,
         };
+
         self.given.add(&section.path_of(key), node.at, &value.text);
         match &parsed {
             Some(duration) => self.listing.add_public(&section.path_of(key), duration),
@@ -393,6 +406,7 @@ impl<'a> Reader<'a> {
         let Some(value) = self.value(&node, KIND) else {
             return false;
         };
+
         let is_on = match value.text.as_str() {
             "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "true" | "True" | "TRUE" => {
                 true
@@ -404,6 +418,7 @@ impl<'a> Reader<'a> {
                 false
             }
         };
+
         self.given.add(&section.path_of(key), node.at, &value.text);
         self.listing.add_public(&section.path_of(key), &is_on);
         is_on
@@ -422,6 +437,7 @@ impl<'a> Reader<'a> {
             self.record_error(node.at, mismatch_text("!!binary", kind));
             return None;
         }
+
         let Some(name) = reference(text) else {
             if let Some(problem) = misread_text(text) {
                 self.warn(node.at, format!("the value {problem}"));
@@ -431,6 +447,7 @@ impl<'a> Reader<'a> {
                 tag: *tag,
             });
         };
+
         match (self.env)(name) {
             Some(text) => Some(Value {
                 text: Zeroizing::new(text),
@@ -465,6 +482,7 @@ impl<'a> Reader<'a> {
         } else {
             text.to_owned()
         };
+
         let found = format!("{} `{shown}`", tag.name());
         self.record_error(at, mismatch_text(&found, kind));
     }

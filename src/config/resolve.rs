@@ -25,12 +25,14 @@ pub(crate) fn resolve(file: File) -> Result<Config, ConfigError> {
     if file.admin.is_empty() {
         return Err(ConfigError::NoAdmin);
     }
+
     let mut identities = IdentityReader::new(&file);
     let admin = identities.admin(&file.admin);
     let tls = resolve_tls(file.tls, &admin, &mut identities)?;
     let proxy_warning = header_warning(&tls);
     let proxies = &tls.proxy_identities;
     let policies = resolve_policies(file.policies, &admin, proxies, &mut identities)?;
+
     let cache = file.cache.resolve()?;
     let log = LogConfig {
         error: resolve_level("log.error", &file.log_error)?,
@@ -38,14 +40,17 @@ pub(crate) fn resolve(file: File) -> Result<Config, ConfigError> {
         modules: resolve_modules(file.log_levels)?,
         format: resolve_format(&file.log_format)?,
     };
+
     let api = resolve_apis(file.apis)?;
     let transit = file.transit.resolve()?;
     let aws_kms = file.aws_kms.resolve()?;
+
     let mut keys = file.keys;
     check_keys(&keys)?;
     if aws_kms.is_enabled && !keys.contains(&aws_kms.clients_key) {
         keys.push(aws_kms.clients_key.clone());
     }
+
     let allow_missing_keys = file.keystore.allow_missing_keys;
     let keystore = file.keystore.resolve()?;
     let cluster = file.cluster.map(RawClusterConfig::resolve).transpose()?;
@@ -78,12 +83,15 @@ pub(crate) fn resolve(file: File) -> Result<Config, ConfigError> {
         (None, Some(_)) => KeystoreConfig::Cluster,
         (None, None) => return Err(ConfigError::NoKeystore),
     };
+
     let migrate = match file.migrate {
         Some(migrate) => Some(resolve_migrate(migrate, &keystore, cluster.is_some())?),
         None => None,
     };
+
     let telemetry = file.telemetry.resolve()?;
     let audit = file.audit.map(RawAuditConfig::resolve).transpose()?;
+
     Ok(Config {
         listing: file.listing,
         certificate_files: file.certificate_files,
@@ -124,6 +132,7 @@ fn resolve_migrate(
             "cannot be combined with `cluster`; use `cluster.migrate` and 'kes cluster migrate'",
         );
     }
+
     let Some(from) = file.from.resolve()? else {
         return refused("no keystore specified in `migrate.from`");
     };
@@ -132,6 +141,7 @@ fn resolve_migrate(
             "a central KES server does not export or import keys; run the migration on that server",
         );
     }
+
     Ok(MigrateConfig {
         from,
         from_fingerprint: file.from_fingerprint,
@@ -149,16 +159,19 @@ fn resolve_tls(
     if file.cert.is_empty() {
         return Err(ConfigError::NoCertificate);
     }
+
     // Tools that write YAML turn `on` into `true`.
     let verify_clients = match file.auth.trim().to_lowercase().as_str() {
         "on" | "true" | "yes" => true,
         "off" | "false" | "no" | "" => false,
         _ => return Err(ConfigError::TlsAuth(file.auth)),
     };
+
     let proxies = identities.list("tls.proxy.identities", &file.proxy_identities);
     if proxies.contains(admin) {
         return Err(ConfigError::ProxyIsAdmin(admin.clone()));
     }
+
     Ok(TlsConfig {
         key: file.key.into(),
         cert: file.cert.into(),
@@ -181,6 +194,7 @@ fn header_warning(tls: &TlsConfig) -> Option<String> {
         }
         Some(_) => return None,
     };
+
     let has_proxies = tls.proxy_identities.iter().any(Identity::is_key_hash);
     has_proxies.then(|| {
         format!(
@@ -215,6 +229,7 @@ fn resolve_policies(
                 });
             }
         }
+
         policies.push(PolicyConfig {
             name: file.name,
             allow: file.allow,
@@ -222,6 +237,7 @@ fn resolve_policies(
             identities: assigned,
         });
     }
+
     Ok(policies)
 }
 
@@ -258,6 +274,7 @@ fn resolve_apis(files: Vec<RawRouteConfig>) -> Result<Vec<RouteConfig>, ConfigEr
                 path: file.path,
             });
         };
+
         apis.push(RouteConfig {
             path: file.path,
             skip_auth: file.skip_auth,
@@ -274,11 +291,13 @@ fn check_keys(names: &[String]) -> Result<(), ConfigError> {
             return Err(ConfigError::DuplicateKey(name.clone()));
         }
     }
+
     // With some keystores, MinIO KES creates keys with invalid names, which no API call can access.
     for name in names {
         if !is_valid_name(name) {
             return Err(ConfigError::KeyName(name.clone()));
         }
     }
+
     Ok(())
 }

@@ -151,6 +151,7 @@ impl Section {
             let explains = advice.is_some_and(|advice| advice != RETRY_ADVICE);
             // A misspelled keystore type may be the cause of the error "no keystore specified".
             let is_hint = explains || known.is_some() || self.path == "keystore";
+
             let text = match (advice, known) {
                 (Some(advice), _) => {
                     format!("'{path}' is deprecated and ignored; {advice}")
@@ -180,6 +181,7 @@ fn placement_advice(name: &str, value: &Node) -> Option<String> {
     if !matches!(value.kind, Kind::Mapping(_)) {
         return None;
     }
+
     let mut places = KEY_STORAGE_SECTIONS.into_iter();
     match places.find(|place| place.eq_ignore_ascii_case(name)) {
         Some(place) => Some(format!("use the top-level section '{place}'")),

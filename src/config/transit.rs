@@ -53,6 +53,7 @@ impl RawTransitConfig {
             file.mounts = reader.comma_separated(&mut transit, "mount");
             file.require_certificate = reader.boolean(&mut transit, "require_certificate");
             file.token_secrets = reader.strings(&mut transit, "token_secrets");
+
             file.login = login::read(reader, &mut transit);
             if let Some(login) = transit.peek("login").filter(|_| !file.login.is_empty()) {
                 if !file.enabled {
@@ -66,6 +67,7 @@ impl RawTransitConfig {
                     reader.record_error(login.at, text.to_owned());
                 }
             }
+
             reader.close(&transit);
         }
         file
@@ -81,6 +83,7 @@ impl RawTransitConfig {
         if mounts.is_empty() {
             mounts.insert(MOUNT_DEFAULT);
         }
+
         let is_nested = |mount: &&&str| {
             mount
                 .match_indices('/')
@@ -89,6 +92,7 @@ impl RawTransitConfig {
         if let Some(nested) = mounts.iter().find(is_nested) {
             return Err(ConfigError::NestedTransitMount((*nested).to_owned()));
         }
+
         Ok(self.enabled.then(|| TransitConfig {
             mounts: mounts.into_iter().map(str::to_owned).collect(),
             address: (!self.address.is_empty()).then_some(self.address),
@@ -105,6 +109,7 @@ fn resolve_mount(text: &str) -> Result<&str, ConfigError> {
         "" => MOUNT_DEFAULT,
         mount => mount,
     };
+
     let is_taken = mount
         .split('/')
         .next()
@@ -115,6 +120,7 @@ fn resolve_mount(text: &str) -> Result<&str, ConfigError> {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
     });
+
     (is_path && !is_taken)
         .then_some(mount)
         .ok_or_else(|| ConfigError::TransitMount(text.to_owned()))

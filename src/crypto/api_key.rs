@@ -62,6 +62,7 @@ impl ApiKey {
         if *kind != TYPE_ED25519 {
             return Err(ApiKeyError::UnsupportedType);
         }
+
         Ok(Self::from_seed(seed))
     }
 
@@ -90,6 +91,7 @@ impl ApiKey {
     pub fn to_text(&self) -> SecretString {
         let mut bytes = Zeroizing::new([TYPE_ED25519; 33]);
         bytes[1..].copy_from_slice(self.seed.as_slice());
+
         let mut text = String::with_capacity(API_KEY_PREFIX.len() + 44);
         text.push_str(API_KEY_PREFIX);
         base64::encode_into(bytes.as_slice(), &mut text);
@@ -130,6 +132,7 @@ impl ApiKey {
         if !matches!(version, [0 | 1]) || algorithm != ED25519_ALGORITHM {
             return None;
         }
+
         Key256::from_slice(der::take_only_element(der::OCTET_STRING, key)?).map(Self::from_seed)
     }
 

@@ -36,6 +36,7 @@ impl ChildToken {
         let claims = [&key.public_key()[..], &expires_at.to_be_bytes()].concat();
         let signature = key.key_pair().sign(&[SIGNATURE_CONTEXT, &claims].concat());
         let bytes = Zeroizing::new([&claims, signature.as_ref()].concat());
+
         let mut text = String::with_capacity(CHILD_TOKEN_PREFIX.len() + ENCODED_BYTES);
         text.push_str(CHILD_TOKEN_PREFIX);
         base64::encode_into(&bytes, &mut text);
@@ -49,9 +50,11 @@ impl ChildToken {
         let bytes = Zeroizing::new(base64::decode(encoded.as_bytes()).ok()?);
         let (public_key, rest) = bytes.split_first_chunk::<32>()?;
         let (expiry, signature) = rest.split_first_chunk::<8>()?;
+
         let message = [SIGNATURE_CONTEXT, public_key, expiry].concat();
         let verifier = UnparsedPublicKey::new(&ED25519, public_key);
         verifier.verify(&message, signature).ok()?;
+
         Some(Self {
             identity: identity_of_public_key(public_key),
             expires_at: i64::from_be_bytes(*expiry),

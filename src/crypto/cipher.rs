@@ -166,11 +166,14 @@ impl SecretKey {
         if self.vault.is_some() {
             return Err(SealError);
         }
+
         let (iv, nonce) = iv_and_nonce(random);
         let key = self.derive(self.cipher, &iv);
+
         let start = out.len();
         out.reserve(plaintext.len() + OVERHEAD);
         out.extend_from_slice(plaintext);
+
         let buffer = &mut out[start..];
         match seal_in_place(self.cipher, &key, &nonce, context, buffer) {
             Ok(tag) => {
@@ -214,10 +217,12 @@ impl SecretKey {
         if self.vault.is_some() {
             return Err(NotAuthentic);
         }
+
         let Some(legacy) = legacy::parse(ciphertext) else {
             let (sealed, random) = ciphertext.split_last_chunk().ok_or(NotAuthentic)?;
             return self.open_sealed(self.cipher, random, sealed, context);
         };
+
         self.open_sealed(legacy.cipher, &legacy.random, &legacy.sealed, context)
             .or_else(|error| {
                 if legacy.cipher == self.cipher {
@@ -237,6 +242,7 @@ impl SecretKey {
         let (sealed, tag) = sealed.split_last_chunk::<TAG_BYTES>().ok_or(NotAuthentic)?;
         let (iv, nonce) = iv_and_nonce(random);
         let key = self.derive(cipher, &iv);
+
         let mut buffer = Zeroizing::new(sealed.to_vec());
         open_in_place(cipher, &key, &nonce, context, &mut buffer, tag)?;
         Ok(SecretBytes::new(std::mem::take(&mut *buffer)))

@@ -14,6 +14,7 @@ pub(crate) fn take(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
     if found != tag {
         return None;
     }
+
     let (&first, rest) = rest.split_first()?;
     let (length, rest) = match first {
         0..=0x7f => (usize::from(first), rest),
@@ -26,6 +27,7 @@ pub(crate) fn take(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
         }
         _ => return None,
     };
+
     rest.split_at_checked(length)
 }
 

@@ -40,6 +40,7 @@ pub fn sum_with(key: &[u8], message: &[u8]) -> Key256 {
     #[expect(clippy::expect_used, reason = "a key of HMAC may have any length")]
     let mut hmac = Hmac::<Sha256>::new_from_slice(key).expect("a key");
     hmac.update(message);
+
     let mut output = hmac.finalize_fixed();
     let sum = Key256::new(output.0);
     output.as_mut_slice().zeroize();
@@ -63,6 +64,7 @@ impl KeyedState {
     pub(crate) fn sum(&self, message: &[u8]) -> Zeroizing<[u8; 32]> {
         let mut hmac = self.0.clone();
         hmac.update(message);
+
         let mut output = hmac.finalize_fixed();
         let sum = Zeroizing::new(output.0);
         output.as_mut_slice().zeroize();

@@ -261,6 +261,7 @@ impl KeyVersion {
         if json::is_json(stored) {
             return Self::decode_legacy(stored);
         }
+
         let message = stored::KeyVersion::from_base64(stored)?;
         let key = message.key.as_ref().ok_or(DecodeError::NoSecretKey)?;
         Ok(Self {
@@ -275,6 +276,7 @@ impl KeyVersion {
         let [bytes, algorithm, created_at, created_by] =
             json::string_members(stored, ["bytes", "algorithm", "created_at", "created_by"])
                 .map_err(|_| DecodeError::Json)?;
+
         let algorithm = algorithm
             .as_ref()
             .map_or("", |algorithm| algorithm.as_str());
@@ -284,6 +286,7 @@ impl KeyVersion {
                 Cipher::parse(name).ok_or_else(|| DecodeError::LegacyAlgorithm(name.to_owned()))?
             }
         };
+
         let bytes = match bytes {
             Some(text) => Zeroizing::new(base64::decode(text.as_bytes())?),
             None => Zeroizing::default(),
@@ -292,10 +295,12 @@ impl KeyVersion {
             length: bytes.len(),
             cipher,
         })?;
+
         let created_at = match created_at {
             Some(text) => Timestamp::parse_rfc3339(text.as_str()).ok_or(DecodeError::LegacyTime)?,
             None => Timestamp::ZERO,
         };
+
         Ok(Self {
             key: SecretKey::new(cipher, key),
             hmac: None,

@@ -30,6 +30,7 @@ impl<'a> LegacyCiphertext<'a> {
         let mut random = [0; RANDOM_BYTES];
         random[..IV_BYTES].copy_from_slice(iv);
         random[IV_BYTES..].copy_from_slice(nonce);
+
         Some(Self {
             cipher,
             random,
@@ -58,6 +59,7 @@ fn parse_message_pack(elements: &[u8]) -> Option<LegacyCiphertext<'_>> {
     if !elements.0.is_empty() {
         return None;
     }
+
     LegacyCiphertext::new(cipher, iv, nonce, sealed.into())
 }
 
@@ -69,6 +71,7 @@ fn parse_json(ciphertext: &[u8]) -> Option<LegacyCiphertext<'_>> {
         "ChaCha20Poly1305" => Cipher::ChaCha20,
         _ => return None,
     };
+
     let iv = base64::decode(iv?.as_bytes()).ok()?;
     let nonce = base64::decode(nonce?.as_bytes()).ok()?;
     let sealed = base64::decode(sealed?.as_bytes()).ok()?;

@@ -31,6 +31,7 @@ pub(crate) fn split(secret: &Key256, threshold: u8, count: u8) -> Result<Vec<Poi
     for _ in 1..threshold {
         coefficients.push(Key256::new(random::array()?));
     }
+
     let points = (1..=count).map(|at| {
         let mut values = Zeroizing::new([0; 32]);
         for coefficient in coefficients.iter().rev() {

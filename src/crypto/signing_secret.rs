@@ -61,6 +61,7 @@ pub fn requested_secret(message: &[u8]) -> Option<(Identity, SecretAge)> {
             SecretAge::Old,
         ),
     };
+
     let client = Identity::from(std::str::from_utf8(rest).ok()?.split(':').next()?);
     client.is_key_hash().then_some((client, age))
 }

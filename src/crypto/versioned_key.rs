@@ -80,6 +80,7 @@ impl VersionedKey {
             key,
             imported_hmac,
         });
+
         if is_used {
             self.used = self.later.len();
         }
@@ -191,6 +192,7 @@ impl VersionedKey {
             }
             None => false,
         };
+
         let mut added = self.added.iter();
         let of_added = || added.find_map(|added| added.disabled_version_of(ciphertext, context));
         is_disabled.then_some(number).or_else(of_added)
@@ -234,12 +236,14 @@ impl VersionedKey {
         {
             return Ok(plaintext);
         }
+
         // Try the first version, whose random nonce may look like a version mark.
         if !self.first_is_disabled
             && let Ok(plaintext) = self.first.key.open(ciphertext, context)
         {
             return Ok(plaintext);
         }
+
         let mut added = self.added.iter();
         let opened = added.find_map(|added| added.open(ciphertext, context).ok());
         opened.ok_or(NotAuthentic)

@@ -26,6 +26,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
                 .push((*node, problem));
         }
     }
+
     let truncated = observed
         .nodes
         .iter()
@@ -40,6 +41,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         )
         .on([*node])
     });
+
     by_client
         .values()
         .filter_map(|at_nodes| merge(at_nodes))
@@ -54,6 +56,7 @@ fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
     let count = problems()
         .map(|problem| problem.count)
         .fold(0, u64::saturating_add);
+
     let times = match count {
         1 => "once,".to_owned(),
         _ => format!("{count} times, last"),
@@ -68,6 +71,7 @@ fn merge(at_nodes: &[(&str, &ClientProblemSummary)]) -> Option<Finding> {
         display_seconds(latest.age),
         latest.ip
     );
+
     let finding = Finding {
         client: Some(latest.client.clone()),
         keys: problems()

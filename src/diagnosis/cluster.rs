@@ -34,6 +34,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         feature_level,
     ]
     .map(|rule| rule(observed));
+
     lists
         .into_iter()
         .flatten()
@@ -56,6 +57,7 @@ fn different_clusters(observed: &Observations<'_>) -> Option<Finding> {
     let ids =
         servers.filter_map(|server| Some((&*server.name, &*server.cluster.as_ref()?.cluster_id)));
     let ids = difference(ids.filter(|(_, id)| !id.is_empty()))?;
+
     let message = format!("the servers belong to different clusters: {ids}");
     let action = "give clients and this command the servers of one cluster; keep the disks of both";
     Some(Finding::new(
@@ -80,6 +82,7 @@ fn two_leaders(observed: &Observations<'_>) -> Option<Finding> {
         });
         Some([*one, other?.0])
     })?;
+
     let message =
         "lead two clusters with the same ID, which can create different keys with one name";
     let action = "stop one cluster now, and keep its disks; see 'Two clusters after a recovery' in repair/recovery.md";
@@ -98,6 +101,7 @@ fn clocks(observed: &Observations<'_>) -> Vec<Finding> {
         ..3 => (observed.now, "the machine that runs this command"),
         count => clocks[count / 2],
     };
+
     let wrong = clocks
         .iter()
         .filter(|(time, _)| time.abs_diff(reference) > CLOCK_DIFFERENCE_MAX.as_secs());
@@ -134,6 +138,7 @@ fn settings(observed: &Observations<'_>) -> Vec<Finding> {
         .nodes
         .iter()
         .map(|(name, report)| (*name, &report.settings));
+
     let action = "give all members the same setting, and reload or restart them; see reference/configuration.md";
     let messages = differing_settings(&nodes.collect()).into_iter();
     messages
@@ -146,6 +151,7 @@ fn lagging_members(observed: &Observations<'_>) -> Vec<Finding> {
     let lagging = lags.filter(|(name, lag)| {
         **lag > LAG_ENTRIES_MAX && observed.nodes.contains_key(name.as_str())
     });
+
     let findings = lagging.map(|(name, lag)| {
         let message = format!("is {lag} log entries behind the leader");
         let action = "if it does not catch up, see 'KesFollowerLagging' in repair/alerts.md";
@@ -161,6 +167,7 @@ fn no_essential_key(observed: &Observations<'_>) -> Option<Finding> {
         && observed
             .members()
             .all(|(_, facts)| facts.essential_keys.is_empty());
+
     let message = "`cluster.without_quorum` is set, but no key is essential, so MinIO could not start without a quorum";
     let action = "if you use MinIO, run 'kes access grant NAME --protect', or \
                   'kes cluster essential-key add' with its default key";
@@ -182,6 +189,7 @@ fn slow_links(observed: &Observations<'_>) -> Vec<Finding> {
             .filter(|(_, ms)| **ms >= SLOW_ROUND_TRIP_MS);
         slow.map(move |(to, ms)| (BTreeSet::from([from, to.as_str()]), ms))
     });
+
     let findings = BTreeMap::from_iter(links).into_iter().map(|(nodes, ms)| {
         let message = format!("a round trip between these members takes at least {ms} ms");
         let action =
@@ -199,6 +207,7 @@ fn leader_changes(observed: &Observations<'_>) -> Option<Finding> {
         1..FREQUENT_LEADER_CHANGES => Note,
         _ => Warning,
     };
+
     let message = format!(
         "lost leadership; leader changes in the last 15 minutes: {}",
         former.len()
@@ -226,6 +235,7 @@ fn releases(observed: &Observations<'_>) -> Option<Finding> {
             "" => (*name, "unknown"),
             version => (*name, version),
         });
+
     let message = format!("the releases differ: {}", difference(versions)?);
     let action = "see operate/upgrades.md";
     Some(Finding::new(Note, "releases_differ", message, action))
@@ -241,10 +251,12 @@ fn feature_level(observed: &Observations<'_>) -> Option<Finding> {
         .map(|(_, facts)| facts.supported_level)
         .max()
         .filter(|newest| *newest > level)?;
+
     let older = observed
         .members()
         .filter(|(_, facts)| facts.supported_level < newest);
     let older = Vec::from_iter(older.map(|(name, _)| name));
+
     let (severity, action) = match older.is_empty() {
         true => (
             Note,

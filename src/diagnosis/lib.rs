@@ -37,6 +37,7 @@ pub fn diagnose(observed: &Observations<'_>) -> Vec<Finding> {
         clients::findings,
     ];
     let mut findings = Vec::from_iter(rules.iter().flat_map(|rule| rule(observed)));
+
     reachability::report_each_failed_voter_once(&mut findings);
     findings.sort_by_key(|finding| finding.severity);
     findings

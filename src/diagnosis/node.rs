@@ -62,6 +62,7 @@ fn lost_directory(report: &NodeReport) -> Option<Finding> {
         .cluster
         .as_ref()
         .filter(|facts| facts.directory_lost)?;
+
     let message = format!(
         "rejects changes, and has its keys only in memory: {} was deleted or moved",
         facts.directory
@@ -91,6 +92,7 @@ fn cannot_restart(report: &NodeReport) -> Option<Finding> {
             "do not restart the node; see 'KesConfigurationInvalid' in repair/alerts.md",
         ),
     };
+
     let message = format!("would not start again: {problem}");
     Some(Finding::new(Critical, "cannot_restart", message, action))
 }
@@ -107,6 +109,7 @@ fn failed_reload(report: &NodeReport) -> Option<Finding> {
 fn other_cluster_id(report: &NodeReport) -> Option<Finding> {
     let actual = &report.cluster.as_ref()?.cluster_id;
     let configured = report.config.cluster_id.as_ref()?;
+
     let message = format!("belongs to the cluster {actual}, but `cluster.id` is {configured}");
     let action = "check that the right volume is mounted; then restore the snapshot of that cluster, or correct the setting";
     (!actual.is_empty() && actual != configured)
@@ -118,6 +121,7 @@ fn unseal_services(report: &NodeReport) -> Option<Finding> {
         .cluster
         .as_ref()
         .filter(|facts| facts.restart_problem.is_none())?;
+
     let message = format!(
         "an unseal service fails: {}",
         facts.unseal_errors.join("; ")
@@ -144,6 +148,7 @@ fn unconfigured_unseal_services(report: &NodeReport) -> Option<Finding> {
         .as_ref()?
         .unconfigured_services
         .as_ref()?;
+
     let action =
         "add the service if this node should be able to start with it; see deploy/auto-unseal.md";
     Some(Finding::new(
@@ -171,6 +176,7 @@ fn keystore(report: &NodeReport) -> Option<Finding> {
         .keystore
         .as_ref()
         .filter(|keystore| keystore.state != "ok")?;
+
     let mut message = format!(
         "keystore ({}): {} since {}: {}",
         keystore.kind, keystore.state, keystore.since, keystore.error
@@ -181,6 +187,7 @@ fn keystore(report: &NodeReport) -> Option<Finding> {
             report.cache.offline_until
         );
     }
+
     let action = "see 'Keystore outages' in deploy/keystores.md";
     Some(Finding::new(Critical, "keystore", message, action))
 }
@@ -226,6 +233,7 @@ fn restarts(report: &NodeReport) -> Option<Finding> {
     let history = &report.restarts;
     let crashes = history.recent_crashes(now);
     let uptime = display_seconds(report.uptime);
+
     let (severity, code, mut message) = if crashes >= CRASH_LOOP_RESTARTS {
         (
             Critical,
@@ -242,6 +250,7 @@ fn restarts(report: &NodeReport) -> Option<Finding> {
     if history.crashed {
         message += "; its previous run ended without a shutdown";
     }
+
     let action = "if that was not intended, read the end of its previous log; see 'Exit codes' in operate/server.md";
     Some(Finding::new(severity, code, message, action))
 }
@@ -249,6 +258,7 @@ fn restarts(report: &NodeReport) -> Option<Finding> {
 fn server_certificate(report: &NodeReport) -> Option<Finding> {
     let end = report.certificate_expires?;
     let left = end.saturating_sub(report.time?);
+
     let verb = if left < 0 { "expired" } else { "expires" };
     let message = format!(
         "the certificate in 'tls.cert' {verb} at {}",

@@ -42,6 +42,7 @@ impl<'a> Observations<'a> {
             trusted_certificate: None,
             unprotected_object_stores: Vec::new(),
         };
+
         for (address, response) in responses {
             match response {
                 Ok(survey) => merged.add(address, survey),
@@ -58,6 +59,7 @@ impl<'a> Observations<'a> {
             name => name,
         };
         self.nodes.insert(name, &survey.server);
+
         for member in &survey.members {
             let known = self.nodes.get(member.name.as_str());
             if let Some(report) = &member.report

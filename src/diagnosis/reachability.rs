@@ -45,10 +45,12 @@ pub(crate) fn report_each_failed_voter_once(findings: &mut [Finding]) {
         "excluded",
         "removed",
     ];
+
     let causes = findings
         .iter()
         .filter(|finding| CAUSES.contains(&finding.code));
     let explained = BTreeSet::from_iter(causes.flat_map(|finding| finding.nodes.clone()));
+
     let tolerance = findings
         .iter_mut()
         .find(|finding| finding.code == "failure_tolerance");
@@ -73,6 +75,7 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
             .all(|name| names.contains(name.as_str()))
     };
     let silent = Vec::from_iter(members.iter_mut().filter(is_silent));
+
     let unreachable = observed
         .failures
         .iter()
@@ -81,6 +84,7 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
             _ => None,
         });
     let unreachable = Vec::from_iter(unreachable);
+
     let is_explained = (1..=silent.len()).contains(&unreachable.len());
     if is_explained {
         for finding in silent {
@@ -90,6 +94,7 @@ fn failed_servers(observed: &Observations<'_>, members: &mut [Finding]) -> Vec<F
             );
         }
     }
+
     let failures = observed.failures.iter();
     failures
         .filter(|(_, failure)| !(is_explained && matches!(failure, SurveyFailure::Unreachable(_))))
@@ -143,6 +148,7 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
             callers.insert(&survey.server.name);
         }
     }
+
     let findings = failed.into_iter().filter_map(|(name, (member, callers))| {
         let action = match (observed.nodes.get(name), AbsenceCause::of(&member.error)) {
             // The node's startup is blocked, and its own finding has the reason.
@@ -156,6 +162,7 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
             (None, Some(AbsenceCause::Stopped)) => return Some(stopped_member(member)),
             (None, None) => "check the machine and the network; if the node runs, include its address in --server",
         };
+
         let callers = Vec::from_iter(callers).join(", ");
         let address = &member.address;
         let message = format!("cannot be reached at {address} from {callers}: {}", member.error);
@@ -173,6 +180,7 @@ fn one_way_links(observed: &Observations<'_>) -> Vec<Finding> {
             .filter(|member| !member.call_back_error.is_empty());
         let error = &failed.clone().next()?.call_back_error;
         let callers = Vec::from_iter(failed.map(|member| &*member.name)).join(", ");
+
         let message =
             format!("connects to {callers}, but accepts no connection from there: {error}");
         let action =
@@ -186,6 +194,7 @@ fn copied_members(observed: &Observations<'_>) -> Option<Finding> {
     let copied = observed
         .members()
         .flat_map(|(_, facts)| &facts.copied_members);
+
     let message = "a copy of this member runs at another address, and tries to become leader";
     let action = "stop the copy, such as a cloned machine or the test of a backup; see 'Members' in repair/messages.md";
     let finding =
@@ -211,6 +220,7 @@ fn paused_members(observed: &Observations<'_>) -> Vec<Finding> {
         !observed.nodes.contains_key(&*member.name)
             && AbsenceCause::of(&member.error) != Some(AbsenceCause::Stopped)
     });
+
     let findings = silent.filter_map(|member| {
         let finding = super::node::pauses(member.paused_seconds)?;
         Some((&member.name, finding.on([&*member.name])))
@@ -225,6 +235,7 @@ fn quorum(observed: &Observations<'_>) -> Option<Finding> {
         views.max_by_key(|(available, missing)| (*available, missing.len()))?;
     let total = Some(available + missing.len()).filter(|total| *total > 0)?;
     let count = format!("{available} of {total} voters can accept changes");
+
     let Some(spare) = available.checked_sub(total / 2 + 1) else {
         let action = match observed
             .members()
@@ -241,6 +252,7 @@ fn quorum(observed: &Observations<'_>) -> Option<Finding> {
         let message = format!("no quorum: only {count}");
         return Some(Finding::new(Critical, "no_quorum", message, action).on(missing));
     };
+
     let (severity, action) = match missing.is_empty() {
         true => (Note, "see 'Size and ports' in deploy/cluster.md"),
         false => (
@@ -268,6 +280,7 @@ fn voters(survey: &Survey) -> (usize, Vec<&str>) {
         .iter()
         .filter(|member| member.voter)
         .map(|member| (&member.name, member.report.as_ref()));
+
     let (available, missing): (Vec<_>, Vec<_>) = own
         .chain(others)
         .partition(|(_, report)| report.is_some_and(accepts_changes));

@@ -21,6 +21,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> {
     let phase = Phase::parse(name);
     let facts = report.cluster.as_ref();
+
     let (code, message, action) = match phase {
         Some(Phase::Unrecorded) if report.audit.is_some() => return None,
         Some(Phase::StoreUnreachable | Phase::StoreUnavailable) if report.keystore.is_some() => {
@@ -45,12 +46,14 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
         )),
     };
     let action = if must_rejoin(report) { REJOIN } else { action };
+
     let mut parts = vec![if details.is_empty() { message } else { details }.to_owned()];
     if let Some(facts) =
         facts.filter(|facts| phase == Some(Phase::DiskFull) && facts.needed_bytes > 0)
     {
         parts.push(super::node::free_space(facts));
     }
+
     if let Some(left) = facts.and_then(|facts| facts.reads_left)
         && left > 0
         && matches!(phase, Some(Phase::NoQuorum | Phase::DiskFull))
@@ -61,10 +64,12 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
         };
         parts.push(format!("{effect} in {}", display_seconds(left)));
     }
+
     if let Some(time) = facts.and_then(|facts| facts.complete_as_of) {
         let time = Timestamp::from_seconds(time).to_rfc3339();
         parts.push(format!("its data is complete as of {time}"));
     }
+
     let severity = Severity::critical_if(phase != Some(Phase::Draining));
     Some(Finding::new(severity, code, parts.join("; "), action))
 }

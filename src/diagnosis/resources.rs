@@ -20,6 +20,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
                 .filter_map(|facts| Some(folder(facts)?.on([*name]))),
         );
     }
+
     findings.extend(versions_of_keys(observed));
     findings.extend(versions_of_cluster(observed));
     findings
@@ -37,6 +38,7 @@ fn certificates(observed: &Observations<'_>) -> Vec<Finding> {
             .iter()
             .map(|facts| (Some(*name), report.time.unwrap_or(observed.now), facts))
     });
+
     let mut findings = BTreeMap::new();
     for (node, now, facts) in reported.chain(local).filter(|(_, _, facts)| facts.is_due) {
         let finding = findings
@@ -62,6 +64,7 @@ fn certificate(facts: &CertificateFacts, now: i64) -> Finding {
             "renew it with the same private key, which keeps its identity; see 'KesCertificateDue' in repair/alerts.md",
         ),
     };
+
     Finding {
         client: (facts.kind == CertificateFacts::CLIENT).then(|| facts.source.clone()),
         ..Finding::new(Warning, code, facts.describe(now), action)
@@ -92,6 +95,7 @@ fn versions_of_keys(observed: &Observations<'_>) -> Option<Finding> {
             .members()
             .flat_map(|(_, facts)| facts.keys_near_version_limit.clone()),
     );
+
     let message = format!(
         "scheduled rotations end within 30 days, at the limit of {KEY_VERSIONS_MAX} versions, or {SIGNING_KEY_VERSIONS_MAX} for a signing key"
     );
@@ -105,6 +109,7 @@ fn versions_of_cluster(observed: &Observations<'_>) -> Option<Finding> {
     let (used, limit) = observed
         .members()
         .find_map(|(_, facts)| high_usage(&facts.versions))?;
+
     let message = format!("the cluster has {used} of at most {limit} key versions");
     Some(Finding::new(
         Warning,

@@ -63,6 +63,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         })
     }));
     let is_complete = members.len() == observed.nodes.len() && observed.silent_members().is_empty();
+
     let root_key = not_loaded(&members, ROOT_KEY, "root_key", |files, facts| {
         files.root_keys != facts.root_keys.loaded
     })
@@ -72,6 +73,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         files.join_secrets != facts.join_secrets.loaded
     })
     .or_else(|| join_secret_files(&members, is_complete));
+
     let mut findings = Vec::from_iter(root_key.into_iter().chain(join_secret));
     for finding in findings.iter_mut().filter(|_| !is_complete) {
         finding.message +=
@@ -92,6 +94,7 @@ fn not_loaded(
             .files
             .is_some_and(|files| differs(files, member.facts))
     });
+
     let message = format!("`cluster.{setting}` differs from what the node has loaded");
     let action = "run 'kes reload', which names any obstacle; see operate/root-key.md";
     Some(Finding::new(Warning, code, message, action).on(behind.map(|member| member.name)))
@@ -110,11 +113,13 @@ fn unfinished_encryption(members: &[Member<'_>]) -> Option<Finding> {
             .on([member.name]),
         );
     }
+
     let new = &members
         .iter()
         .find(|member| member.facts.rotation_is_unfinished)?
         .facts
         .active_root_key;
+
     let message = format!(
         "the rotation to root key {new} was interrupted, so the data and new snapshots need the former key too"
     );
@@ -133,6 +138,7 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
     {
         return None;
     }
+
     let lists = Lists(
         members
             .iter()
@@ -142,6 +148,7 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
     if let Some(first) = lists.firsts().find(|first| *first != active) {
         return Some(inactive_first_key(&lists, first, active));
     }
+
     let other = lists.other_than(active)?;
     let authenticates = members.iter().any(|member| {
         member
@@ -151,6 +158,7 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
             .iter()
             .any(|id| id == ROOT_KEY_AS_JOIN_SECRET)
     });
+
     let (severity, kind, action) = match lists.is_former(other) {
         false if lists.is_everywhere(other) => (
             Note,
@@ -178,6 +186,7 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
              see step 6 of 'Rotate the root key' in operate/root-key.md",
         ),
     };
+
     let message =
         format!("has loaded the {kind} root key {other} besides the active one, {active}");
     Some(
@@ -196,6 +205,7 @@ fn inactive_first_key(lists: &Lists<'_>, first: &String, active: &str) -> Findin
         "if the first key is the newer one, put it first on the other nodes too, reload, and run 'kes cluster root-key rotate \
          --save FILE'; otherwise put the active key first, and reload"
     };
+
     let message = format!(
         "the first root key is {first}, but the data and new snapshots are encrypted with root key {active}"
     );
@@ -214,6 +224,7 @@ fn join_secret_files(members: &[Member<'_>], is_complete: bool) -> Option<Findin
         .firsts()
         .find(|first| !lists.is_former(first))
         .or_else(|| lists.firsts().next())?;
+
     let differing = lists.members(|loaded| loaded.first() != Some(first));
     if !differing.is_empty() {
         let message = format!(
@@ -226,6 +237,7 @@ fn join_secret_files(members: &[Member<'_>], is_complete: bool) -> Option<Findin
              see step 3 of 'Join secrets' in operate/root-key.md";
         return Some(Finding::new(Warning, JOIN_SECRET, message, action).on(differing));
     }
+
     let other = lists.other_than(first)?;
     let action = if !is_complete {
         "keep both lines until all members run and have them; see 'Join secrets' in operate/root-key.md"
@@ -239,6 +251,7 @@ fn join_secret_files(members: &[Member<'_>], is_complete: bool) -> Option<Findin
         "if the second line is the newer one, add it on the other nodes too, otherwise remove it; then reload; \
              see step 2 of 'Join secrets' in operate/root-key.md"
     };
+
     Some(
         Finding::new(Warning, JOIN_SECRET, "accepts a second join secret", action)
             .on(lists.members(|loaded| loaded.contains(other))),

@@ -39,6 +39,7 @@ fn lagging_sites(observed: &Observations<'_>) -> Vec<Finding> {
     let lagging = BTreeMap::from_iter(lags)
         .into_iter()
         .filter(|(_, lag)| lag.seconds > 0);
+
     let findings = lagging.map(|(site, lag)| {
         let severity = match lag.seconds > SITE_LAG_SECONDS_MAX {
             true => Warning,
@@ -84,6 +85,7 @@ fn voters_at_two_sites(observed: &Observations<'_>) -> Option<Finding> {
             .members()
             .filter_map(|(_, facts)| facts.leader.as_ref()),
     );
+
     let message = risk_of_voter_sites(voters.map(|(_, facts)| facts.site.as_str()))?;
     let action = "run 'kes cluster site switch SITE' with the site that should have all voters";
     (leaders.len() == 1).then(|| Finding::new(Warning, "voters_at_two_sites", message, action))
@@ -115,6 +117,7 @@ fn former_data(observed: &Observations<'_>) -> Vec<Finding> {
                 ),
                 None => continue,
             };
+
             findings.push(
                 Finding::new(
                     severity,
@@ -126,5 +129,6 @@ fn former_data(observed: &Observations<'_>) -> Vec<Finding> {
             );
         }
     }
+
     findings
 }

@@ -32,6 +32,7 @@ impl KeyBackup {
         let members = || observed.members().map(|(_, facts)| facts);
         let keys = members().map(|facts| facts.keys).max().unwrap_or(0);
         let verified = members().filter_map(verified_keys).max().unwrap_or(0);
+
         let is_any_unknown = !observed.silent_members().is_empty()
             || observed
                 .nodes
@@ -40,6 +41,7 @@ impl KeyBackup {
         let uncertainty = members()
             .find_map(|facts| uncertainty(facts, verified))
             .or(is_any_unknown.then_some("a member does not report its snapshots"));
+
         Self {
             keys,
             without_verified_backup: keys.saturating_sub(verified),
@@ -68,6 +70,7 @@ fn uncertainty(facts: &MemberFacts, verified: u64) -> Option<&'static str> {
         let has_snapshots = facts.snapshots.is_some() || facts.snapshot_downloaded.is_some();
         return has_snapshots.then_some("a member runs an older release");
     };
+
     if saved.saturating_add(facts.keys_only_downloaded.unwrap_or(0)) > verified {
         return Some("the cluster cannot tell whether a downloaded snapshot was stored");
     }
@@ -99,27 +102,32 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
         let Some(scheduled) = &facts.snapshots else {
             continue;
         };
+
         if let Some(error) = &scheduled.error {
             let message = format!("cannot write scheduled snapshots: {error}");
             let action =
                 "repair the directory or bucket; see 'KesSnapshotFailing' in repair/alerts.md";
             findings.push(Finding::new(Warning, "snapshot_failing", message, action).on([name]));
         }
+
         if let Some(error) = &scheduled.cleanup_error {
             let message = format!("cannot check or remove old snapshots: {error}");
             let action = "correct the permissions. If snapshots must not be deleted, raise `cluster.snapshots.keep`, and let the \
                           object store expire them";
             findings.push(Finding::new(Warning, "snapshot_cleanup", message, action).on([name]));
         }
+
         if let Some(encryption) = &scheduled.bucket_encryption {
             let severity = encryption.key.as_ref().map_or(Note, |_| Warning);
             let action = "use an object store that does not depend on this cluster; see 'Snapshots in a bucket' in operate/backup.md";
             let finding = Finding::new(severity, "snapshot_bucket", encryption.to_string(), action);
             findings.push(finding.on([name]));
         }
+
         findings.extend(
             many_files(scheduled, &observed.nodes[name].folders).map(|finding| finding.on([name])),
         );
+
         if scheduled.files_with_lost_keys > 0 {
             let message = format!(
                 "the snapshots marked as lost-keys in '{}' have keys, or settings of keys, that the cluster has lost",
@@ -130,6 +138,7 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
                 .push(Finding::new(Critical, "snapshot_has_lost_keys", message, action).on([name]));
         }
     }
+
     findings
 }
 
@@ -139,12 +148,14 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
     let count = scheduled.files.len() + scheduled.more_files;
     let action = "check with 'kes cluster snapshot merge --dry-run FILE' which files you need, and move or remove them; see \
                   'Scheduled snapshots' in operate/backup.md";
+
     if directory.starts_with("s3://") && count >= MANY_SNAPSHOTS_IN_BUCKET {
         let message = format!(
             "'{directory}' has {count} snapshots, and will soon have too many objects to list"
         );
         return Some(Finding::new(Warning, "snapshots_kept", message, action));
     }
+
     let is_short = folders
         .iter()
         .any(|folder| folder.kind == FolderFacts::SNAPSHOTS && folder.warning().is_some());
@@ -173,12 +184,14 @@ fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
     members
         .clone()
         .find(|(_, facts)| !facts.cluster_id.is_empty())?;
+
     let youngest = |time_of: fn(&MemberFacts) -> Option<i64>| {
         let ages = members
             .clone()
             .filter_map(|(now, facts)| Some(now.abs_diff(time_of(facts)?)));
         ages.min().map(display_seconds)
     };
+
     let backup = KeyBackup::of(observed);
     let age = match youngest(|facts| facts.snapshots.as_ref()?.latest) {
         Some(age) => format!("the latest scheduled snapshot was saved {age} ago"),
@@ -186,6 +199,7 @@ fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
     };
     let download = youngest(|facts| facts.snapshot_downloaded)
         .map(|age| format!("; a snapshot was downloaded {age} ago, and its storage is unknown"));
+
     let is_overdue = members.filter_map(|(now, facts)| {
         let scheduled = facts.snapshots.as_ref()?;
         Some(scheduled.age(now).saturating_sub(GRACE_SECONDS) / 2 > scheduled.interval)
@@ -208,6 +222,7 @@ fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
             "set `cluster.snapshots`, unless a job saves snapshots; see operate/backup.md",
         ),
     };
+
     let message = format!("{backup}; {age}{}", download.unwrap_or_default());
     Some(Finding::new(severity, "snapshot_age", message, action))
 }

@@ -57,9 +57,11 @@ async fn forward_requests(
     let mut preface = [0; PREFACE_BYTES];
     client.read_exact(&mut preface).await?;
     server.write_all(&preface).await?;
+
     let mut decoder = Decoder::new();
     let mut encoder = Encoder::new();
     decoder.set_max_allowed_table_size(TABLE_BYTES_MAX);
+
     loop {
         let mut frame = Frame::read(&mut client).await?;
         if frame.kind == TYPE_HEADERS {
@@ -82,6 +84,7 @@ async fn read_header_block(
         .header_fragment()
         .ok_or(ErrorKind::InvalidData)?
         .to_vec();
+
     let mut flags = first.flags;
     while flags & FLAG_END_HEADERS == 0 {
         let next = Frame::read(client).await?;
@@ -94,6 +97,7 @@ async fn read_header_block(
         }
         flags = next.flags;
     }
+
     Ok(block)
 }
 
@@ -115,6 +119,7 @@ fn fields_with_valid_authority(
             fields.push((name.to_vec(), value.to_vec()));
         }
     });
+
     match decoded.is_ok() && bytes <= HEADERS_BYTES_MAX {
         true => Ok(fields),
         false => Err(ErrorKind::InvalidData.into()),
@@ -135,11 +140,13 @@ impl Frame {
     async fn read(source: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let mut header = [0; FRAME_HEADER_BYTES];
         source.read_exact(&mut header).await?;
+
         let [high, middle, low, kind, flags, stream @ ..] = header;
         let length = usize::from(u16::from_be_bytes([middle, low]));
         if high != 0 || length > PAYLOAD_BYTES_MAX {
             return Err(ErrorKind::InvalidData.into());
         }
+
         let mut payload = Zeroizing::new(vec![0; length]);
         source.read_exact(&mut payload).await?;
         Ok(Self {
@@ -165,6 +172,7 @@ impl Frame {
             let (padding, rest) = fragment.split_first()?;
             fragment = rest.get(..rest.len().checked_sub(usize::from(*padding))?)?;
         }
+
         match self.flags & FLAG_PRIORITY {
             0 => Some(fragment),
             _ => fragment.get(PRIORITY_BYTES..),

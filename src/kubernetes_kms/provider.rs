@@ -81,6 +81,7 @@ impl Provider {
                 false => Err(ProviderError::Wrong),
             }
         });
+
         let version = checked.await?;
         Ok(self.report_key_id(version))
     }
@@ -118,6 +119,7 @@ impl Provider {
         let count = self.servers.len();
         let each = TIMEOUT / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
         let first = self.preferred.load(Ordering::Relaxed);
+
         let mut problem = ProviderError::TimedOut;
         for at in (first..first + count).map(|at| at % count) {
             match timeout(each, call(&self.servers[at])).await {
@@ -129,6 +131,7 @@ impl Provider {
                 Err(_elapsed) => {}
             }
         }
+
         Err(problem)
     }
 
@@ -140,6 +143,7 @@ impl Provider {
         let began = Instant::now();
         loop {
             let ciphertext = server.encrypt(&self.key, plaintext, CONTEXT).await?;
+
             // Fetch the key metadata after encrypting, so that it includes the version that was used.
             let known = server.describe_key_with_versions(&self.key).await?;
             let number = version_of(&ciphertext);
@@ -150,6 +154,7 @@ impl Provider {
                 number,
                 key: known.created_at,
             };
+
             let is_behind = |told: &Version| told.key == version.key && told.number > number;
             // Limit the wait: a server may never catch up if it was restored from a snapshot file or is partitioned.
             if !self.last_reported_version().as_ref().is_some_and(is_behind)
@@ -157,6 +162,7 @@ impl Provider {
             {
                 return Ok((ciphertext, version));
             }
+
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -175,6 +181,7 @@ impl Provider {
                 _ => true,
             }
         });
+
         match futures_util::future::join_all(asked).await.contains(&false) {
             true => Err(ProviderError::Unsettled),
             false => Ok(()),

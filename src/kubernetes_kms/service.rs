@@ -68,6 +68,7 @@ pub async fn serve(
     let connections = unfold(socket.listener(), |listener| async move {
         Some((accept(listener).await, listener))
     });
+
     Server::builder()
         .concurrency_limit_per_connection(CALLS_MAX)
         .serve_with_incoming_shutdown(KeyManagementServiceServer::new(service), connections, stop)
@@ -101,6 +102,7 @@ impl Service {
             }
             Ok(_) => {}
         }
+
         result.map(Response::new).map_err(|error| status(&error))
     }
 
@@ -173,6 +175,7 @@ impl KeyManagementService for Service {
             self.report_once(&self.refused, problem);
             status(&error)
         })?;
+
         Ok(Response::new(DecryptResponse {
             plaintext: decrypted.expose().to_vec().into(),
         }))

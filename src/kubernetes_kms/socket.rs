@@ -59,6 +59,7 @@ impl Socket {
             if !found.file_type().is_socket() {
                 return Err(SocketError::Occupied(path.to_owned()));
             }
+
             match UnixStream::connect(path) {
                 Ok(_) => return Err(SocketError::InUse(path.to_owned())),
                 // Only these errors prove that no process listens.
@@ -76,10 +77,12 @@ impl Socket {
                 }
             }
         }
+
         // Bind under a temporary name, and listen and rename the socket only after its permissions are restricted.
         let mut hidden = path.as_os_str().to_owned();
         hidden.push(format!(".{}", std::process::id()));
         let hidden = PathBuf::from(hidden);
+
         let failed = |action, path: &Path| {
             let path = path.to_owned();
             move |source| SocketError::Io {
@@ -91,6 +94,7 @@ impl Socket {
         let socket = UnixSocket::new_stream()
             .and_then(|socket| socket.bind(&hidden).map(|()| socket))
             .map_err(failed("listen on", path))?;
+
         let mode = access.mode.unwrap_or(access.group.map_or(0o600, |_| 0o660));
         let listener = chown(&hidden, None, access.group)
             .map_err(failed("change the group of", path))
@@ -101,6 +105,7 @@ impl Socket {
                     .map_err(failed("create", path))
             });
         let listener = listener.inspect_err(|_| drop(std::fs::remove_file(&hidden)))?;
+
         Ok(Self {
             listener,
             path: path.to_owned(),

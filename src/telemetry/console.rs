@@ -45,10 +45,12 @@ impl Console {
     pub fn start(name: &str, out: impl Write + Send + 'static) -> std::io::Result<Self> {
         let (queue, lines) = sync_channel(CONSOLE_QUEUE);
         let shared = Arc::new(Shared::default());
+
         let thread_shared = Arc::clone(&shared);
         std::thread::Builder::new()
             .name(format!("console-{name}"))
             .spawn(move || supervise(|| write_lines(&lines, out, &thread_shared)))?;
+
         Ok(Self { queue, shared })
     }
 
@@ -127,6 +129,7 @@ fn write_lines(lines: &Receiver<Message>, mut out: impl Write, shared: &Shared) 
                 let _ = done.try_send(());
             }
         }
+
         match shared.lost.swap(0, Ordering::Relaxed) {
             0 => {}
             count => {

@@ -130,10 +130,12 @@ impl ErrorLog {
         self.0.events.fetch_add(1, Ordering::Relaxed);
         let text = record.to_text();
         self.keep_for_bundle(&text);
+
         if self.0.subscribers.receiver_count() > 0 {
             // Ignore the error: the last subscriber has just disconnected.
             let _ = self.0.subscribers.send(Arc::from(text.as_str()));
         }
+
         let line = match self.0.console.format() {
             Format::Json => record.to_json(),
             Format::Text => text,
@@ -209,10 +211,12 @@ impl<S: Subscriber> Layer<S> for EventLayer {
         if severity < levels.threshold(Module::of_target(target)) {
             return;
         }
+
         let mut fields = Fields::default();
         event.record(&mut fields);
         fields.add_request();
         fields.add(MODULE, source_of(target).to_owned());
+
         self.log.write(&Record {
             time: Timestamp::now(),
             severity,

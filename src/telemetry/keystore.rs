@@ -68,6 +68,7 @@ impl KeystoreStats {
             .calls
             .iter()
             .fold(0.0, |sum, call| sum + call.times.sum());
+
         families.gauge(
             "kes_keystore_up",
             "1 if the keystore answered the last status check, otherwise 0.",
@@ -88,6 +89,7 @@ impl KeystoreStats {
             "Seconds since the last successful keystore call, -1 if there was none.",
             self.last_success.map_or(-1.0, |time| time.as_secs_f64()),
         );
+
         families.counter(
             "kes_keystore_requests",
             "Number of keystore calls.",
@@ -108,6 +110,7 @@ impl KeystoreStats {
             "Total duration of all keystore calls.",
             |family| family.add(&[], seconds),
         );
+
         families.gauge(
             "kes_cache_keys",
             "Number of keys in the cache.",
@@ -134,6 +137,7 @@ impl KeystoreStats {
                      otherwise 0.",
             self.offline_left.unwrap_or_default().as_secs_f64(),
         );
+
         families.histograms(
             "kes_keystore_call_seconds",
             "Duration of keystore calls, by operation and outcome.",
@@ -144,12 +148,14 @@ impl KeystoreStats {
                 }
             },
         );
+
         families.gauge(
             "kes_cache_age_seconds",
             "Seconds since the first key was cached after the cache was last emptied; no cached \
              key is older.",
             self.cache_age.as_secs_f64(),
         );
+
         let Some(remote) = self.remote else { return };
         families.counter(
             "kes_keystore_retries_total",

@@ -126,11 +126,13 @@ impl EffectiveLevels {
         let Some(module) = module else {
             return self.configured.default;
         };
+
         let is_on =
             |change: &&TemporaryLevel| change.module == module && !change.time_left().is_zero();
         if let Some(change) = self.temporary.iter().find(is_on) {
             return change.severity;
         }
+
         let mut configured = self.configured.modules.iter();
         let own = configured.find(|(configured, _)| *configured == module);
         own.map_or(self.configured.default, |(_, severity)| *severity)

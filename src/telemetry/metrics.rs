@@ -226,6 +226,7 @@ impl Metrics {
         let process = system::process_stats();
         let mut families = MetricFamilyBuilder::default();
         self.add_minio_kes_metrics(&mut families, figures, process.as_ref());
+
         if let Some(audit) = self.audit.get() {
             audit.add_to(&mut families);
         }
@@ -241,9 +242,11 @@ impl Metrics {
                 family.add(&[("outcome", "ok")], ok.get() as f64);
             },
         );
+
         self.requests.add_to(&mut families);
         self.key_uses.add_to(&mut families);
         self.logins.add_to(&mut families, &figures.login_mounts);
+
         let cluster = figures.cluster.as_ref();
         let certificates = cluster.map_or(&[][..], |cluster| &cluster.certificates);
         let certificates = Vec::from_iter(
@@ -253,6 +256,7 @@ impl Metrics {
                 .chain(figures.resources.expiries()),
         );
         self.tls.add_to(&mut families, &certificates);
+
         figures.resources.add_to(&mut families);
         figures.keystore.add_to(&mut families);
         if let Some(cluster) = cluster {
@@ -263,6 +267,7 @@ impl Metrics {
                 figures.recent_crashes as f64,
             );
         }
+
         families.gauge(
             "kes_config_reload_failed",
             "1 if the last reload of the configuration failed.",
@@ -273,6 +278,7 @@ impl Metrics {
             "1 if the server would not start again, because a file of its configuration is missing or invalid.",
             f64::from(u8::from(figures.would_not_start)),
         );
+
         families.gauge(
             "kes_audit_queue_records",
             "Number of audit records that wait to be written.",
@@ -285,6 +291,7 @@ impl Metrics {
                 bytes as f64,
             );
         }
+
         families.gauges(
             "kes_phase",
             "Phase of this node: 1 for the current phase, 0 for the others.",
@@ -295,6 +302,7 @@ impl Metrics {
                 }
             },
         );
+
         if let Some(process) = &process {
             add_process_metrics(process, &mut families);
         }
@@ -304,6 +312,7 @@ impl Metrics {
             "Time on the clock of the server, in seconds since 1970.",
             Timestamp::now().seconds as f64,
         );
+
         families.counters(
             "kes_client_problems_total",
             "Number of requests and connections with a problem of the client, by cause.",
@@ -313,11 +322,13 @@ impl Metrics {
                 }
             },
         );
+
         families.gauges(
             "kes_build_info",
             "The version of the server, as a label.",
             |family| family.add(&[("version", VERSION)], 1.0),
         );
+
         MetricsSnapshot::new(families.into_inner())
     }
 
@@ -348,6 +359,7 @@ impl Metrics {
             "Number of request that failed due to some internal failure. (HTTP 5xx status code)",
             |family| self.add_responses(family, 500..CODES),
         );
+
         families.counter(
             "kes_log_audit_events",
             "Number of audit log events written to the audit log targets.",
@@ -358,11 +370,13 @@ impl Metrics {
             "Number of error log events written to the error log targets.",
             figures.error_events,
         );
+
         families.gauge(
             "kes_system_up_time",
             "The time the server has been up and running in seconds.",
             (self.uptime.seconds() * 100.0).round() / 100.0,
         );
+
         if let Some(process) = process {
             // The allocator doesn't count objects.
             families.gauge(
@@ -381,6 +395,7 @@ impl Metrics {
                 process.stack_bytes as f64,
             );
         }
+
         families.gauge(
             "kes_system_num_cpu",
             "The number of logical CPUs available on the system. It may be larger than the number of usable CPUs.",

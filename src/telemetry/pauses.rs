@@ -36,11 +36,13 @@ impl Pauses {
             if delay < PAUSE_MIN {
                 continue;
             }
+
             self.recent.record(delay);
             self.total_ms.fetch_add(
                 u64::try_from(delay.as_millis()).unwrap_or(0),
                 Ordering::Relaxed,
             );
+
             let total = self.recent_total();
             if total >= PAUSES_REPORTED_FROM && warnings.allow(LOG_INTERVAL) {
                 tracing::warn!(

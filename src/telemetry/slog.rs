@@ -34,6 +34,7 @@ impl Severity {
             ("WARN", Self::WARN),
             ("ERROR", Self::ERROR),
         ];
+
         let text = text.to_ascii_uppercase();
         let (name, offset) = match text.find(['+', '-']) {
             Some(sign) => {
@@ -42,6 +43,7 @@ impl Severity {
             }
             None => (text.as_str(), 0),
         };
+
         let (_, Self(base)) = names.into_iter().find(|(known, _)| *known == name)?;
         base.checked_add(offset).map(Self)
     }
@@ -55,6 +57,7 @@ impl fmt::Display for Severity {
             4..8 => ("WARN", 4),
             8.. => ("ERROR", 8),
         };
+
         match self.0 - base {
             0 => f.write_str(name),
             offset => write!(f, "{name}{offset:+}"),
@@ -94,12 +97,14 @@ impl Record {
         // Writing to a String cannot fail.
         let _ = write!(line, " level={} msg=", self.severity);
         push_value(&mut line, &self.message);
+
         for (name, value) in &self.fields {
             line.push(' ');
             line.push_str(name);
             line.push('=');
             push_value(&mut line, value);
         }
+
         redact_secrets(line)
     }
 
@@ -109,10 +114,12 @@ impl Record {
         for (name, value) in &self.fields {
             insert_nested(&mut object, name, value);
         }
+
         // Insert these last, so that no field of the event can overwrite them.
         object.insert("time".into(), self.time.to_rfc3339_local().into());
         object.insert("level".into(), self.severity.to_string().into());
         object.insert("msg".into(), self.message.clone().into());
+
         redact_secrets(escape_json_for_display(&Value::Object(object).to_string()).into_owned())
     }
 
@@ -140,6 +147,7 @@ fn insert_nested(object: &mut Map<String, Value>, name: &str, value: &str) {
         object.insert(name.to_owned(), value.into());
         return;
     };
+
     let entry = object
         .entry(group.to_owned())
         .or_insert_with(|| Value::Object(Map::new()));
@@ -164,6 +172,7 @@ fn push_value(line: &mut String, value: &str) {
         line.push_str(value);
         return;
     }
+
     line.push('"');
     for c in value.chars() {
         match c {

@@ -25,6 +25,7 @@ fn is_host(host: &str) -> bool {
         let ip = bracketed.strip_suffix(']');
         return ip.is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
     }
+
     let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     !host.is_empty() && host.bytes().all(is_host_byte)
 }

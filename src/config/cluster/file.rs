@@ -46,6 +46,7 @@ impl RawClusterConfig {
         let mut section = reader.subsection(root, "cluster")?;
         let (root_key_file, root_key_value, unseal) = read_root_key(reader, &mut section);
         let (heartbeat, election) = read_timing(reader, &mut section);
+
         let file = Self {
             name: reader.string(&mut section, "name"),
             address: reader.string(&mut section, "address"),
@@ -70,6 +71,7 @@ impl RawClusterConfig {
             rotate_keys: reader.optional_duration(&mut section, "rotate_keys"),
             snapshots: RawSnapshotsConfig::read(reader, &mut section),
         };
+
         reader.close(&section);
         Some(file)
     }
@@ -81,6 +83,7 @@ fn read_root_key(reader: &mut Reader<'_>, cluster: &mut Section) -> RawRootKeyCo
     let Some(mut section) = reader.subsection(cluster, "root_key") else {
         return RawRootKeyConfig::default();
     };
+
     let keys = (
         reader.string(&mut section, "file"),
         reader.secret(&mut section, "value"),
@@ -111,6 +114,7 @@ fn read_unseal(
     let Some(section) = reader.subsection(root_key, "unseal") else {
         return Vec::new();
     };
+
     let path = section.path.clone();
     let mut services = Vec::new();
     for (name, node) in section.into_entries() {
@@ -121,6 +125,7 @@ fn read_unseal(
             services.push((name, service));
         }
     }
+
     services
 }
 
@@ -131,6 +136,7 @@ fn read_timing(
     let Some(mut section) = reader.subsection(cluster, "timing") else {
         return (None, None);
     };
+
     let timing = (
         reader.optional_duration(&mut section, "heartbeat"),
         reader.optional_duration(&mut section, "election"),

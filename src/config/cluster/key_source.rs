@@ -49,6 +49,7 @@ impl KeySource {
                 user_input::split_list(list.expose()).map(secret).collect()
             }
         };
+
         match keys.is_empty() {
             true => Err(self.invalid(format!("no {} found", self.kind.name()))),
             false => Ok(keys),
@@ -96,11 +97,13 @@ pub fn read_key_file(path: &Path) -> Result<Vec<SecretString>, String> {
 fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
     let words = |error: io::Error| os_error::reason(&error);
     let file = File::open(path).map_err(words)?;
+
     // Allocate the full capacity now, because reallocation would leave copies of the keys in memory.
     let mut content = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX + 1));
     file.take(FILE_BYTES_MAX as u64 + 1)
         .read_to_end(&mut content)
         .map_err(words)?;
+
     match content.len() > FILE_BYTES_MAX {
         true => Err(format!("more than {FILE_BYTES_MAX} bytes")),
         false => Ok(content),

@@ -46,6 +46,7 @@ impl RawClusterConfig {
     /// [`ConfigError::Cluster`] for the first invalid setting, in the order of the documentation.
     pub(crate) fn resolve(self) -> Result<ClusterConfig, ConfigError> {
         check_name(&self.name)?;
+
         let address = or_default(self.address, ADDRESS_DEFAULT);
         if !is_listen_address(&address) {
             return Err(invalid_value(
@@ -54,13 +55,16 @@ impl RawClusterConfig {
                 "is not of the form IP:PORT",
             ));
         }
+
         check_members(&self.members)?;
         check_routes(&self.routes)?;
         let advertise = resolve_advertise(self.advertise, &self.name, &self.members)?;
         let api = resolve_api(&self.api)?;
+
         if self.path.is_empty() {
             return Err(invalid("cluster.path", NOT_SPECIFIED));
         }
+
         let root_keys = resolve_keys(
             SharedSecretKind::RootKey,
             self.root_key_file,
@@ -71,6 +75,7 @@ impl RawClusterConfig {
             .map(|(file, value)| resolve_keys(SharedSecretKind::JoinSecret, file, value))
             .transpose()?;
         let unseal = resolve_unseal(self.unseal)?;
+
         let (heartbeat, election) = resolve_timing(self.heartbeat, self.election)?;
         Ok(ClusterConfig {
             name: self.name,
@@ -188,6 +193,7 @@ fn check_members(members: &[(String, String)]) -> Result<(), ConfigError> {
             let problem = format!("'{name}' is empty, too long or contains invalid characters");
             return Err(invalid("cluster.members", &problem));
         }
+
         let key = format!("cluster.members.{name}");
         if address.is_empty() {
             return Err(invalid(&key, NOT_SPECIFIED));
@@ -195,11 +201,13 @@ fn check_members(members: &[(String, String)]) -> Result<(), ConfigError> {
         if !is_host_port(address) {
             return Err(invalid_value(&key, address, NO_HOST_PORT));
         }
+
         if let Some(other) = by_address.insert(address.to_ascii_lowercase(), name) {
             let problem = format!("is already used by member '{other}'");
             return Err(invalid_value(&key, address, &problem));
         }
     }
+
     Ok(())
 }
 
@@ -211,6 +219,7 @@ fn check_routes(routes: &[(String, String)]) -> Result<(), ConfigError> {
         if !is_host_port(address) {
             return Err(invalid_value("cluster.routes", address, NO_HOST_PORT));
         }
+
         let key = format!("cluster.routes.{address}");
         if dialed.is_empty() {
             return Err(invalid(&key, NOT_SPECIFIED));
@@ -218,10 +227,12 @@ fn check_routes(routes: &[(String, String)]) -> Result<(), ConfigError> {
         if !is_host_port(dialed) {
             return Err(invalid_value(&key, dialed, NO_HOST_PORT));
         }
+
         if !known.insert(address.to_ascii_lowercase()) {
             return Err(invalid(&key, "specified twice"));
         }
     }
+
     Ok(())
 }
 
@@ -241,9 +252,11 @@ fn resolve_advertise(
             }
         };
     }
+
     if !is_host_port(&given) {
         return Err(invalid_value(KEY, &given, NO_HOST_PORT));
     }
+
     let other = members
         .iter()
         .find(|(member, address)| member != name && address.eq_ignore_ascii_case(&given));
@@ -260,6 +273,7 @@ fn resolve_api(text: &str) -> Result<Option<String>, ConfigError> {
     if text.is_empty() {
         return Ok(None);
     }
+
     match https_origin(text) {
         Some(origin) => Ok(Some(origin.to_owned())),
         None => Err(invalid_value(
@@ -279,6 +293,7 @@ fn resolve_keys(
         SharedSecretKind::RootKey => "cluster.root_key",
         SharedSecretKind::JoinSecret => "cluster.join_secret",
     };
+
     let place = match (file.is_empty(), value.expose().is_empty()) {
         (false, true) => SharedSecretLocation::File(file.into()),
         (true, false) => SharedSecretLocation::Value(value),
@@ -309,10 +324,12 @@ fn resolve_timing(
 ) -> Result<(Duration, Duration), ConfigError> {
     const HEARTBEAT: &str = "cluster.timing.heartbeat";
     const ELECTION: &str = "cluster.timing.election";
+
     let heartbeat = heartbeat.unwrap_or(HEARTBEAT_DEFAULT);
     let election = election.unwrap_or(ELECTION_DEFAULT);
     let beat = duration(HEARTBEAT, heartbeat)?;
     let wait = duration(ELECTION, election)?;
+
     if beat < HEARTBEAT_MIN {
         let problem = format!("is less than {}ms", HEARTBEAT_MIN.as_millis());
         return Err(invalid_value(HEARTBEAT, &heartbeat.to_string(), &problem));
@@ -321,6 +338,7 @@ fn resolve_timing(
         let problem = format!("is less than three times the heartbeat of '{heartbeat}'");
         return Err(invalid_value(ELECTION, &election.to_string(), &problem));
     }
+
     Ok((beat, wait))
 }
 

@@ -65,12 +65,14 @@ impl S3Url {
         const FORM: &str = "is not of the form s3://BUCKET/PATH";
         let rest = text.strip_prefix(Self::SCHEME).ok_or(FORM)?;
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+
         let is_allowed = |char: char| char.is_ascii_alphanumeric() || "-._".contains(char);
         if !bucket.starts_with(|char: char| char.is_ascii_alphanumeric())
             || !bucket.chars().all(is_allowed)
         {
             return Err(FORM);
         }
+
         // HTTP clients and proxies would remove such segments from the path.
         if path
             .split_terminator('/')
@@ -78,6 +80,7 @@ impl S3Url {
         {
             return Err("has an empty segment, '.' or '..' in its path");
         }
+
         let (folder, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
         Ok(Self {
             bucket: bucket.to_owned(),
@@ -129,6 +132,7 @@ impl RawSnapshotsConfig {
                 return Err(invalid("cluster.snapshots", problem));
             }
         };
+
         let given = self.interval.unwrap_or(INTERVAL_DEFAULT);
         let interval = duration(INTERVAL, given)?;
         if interval < Duration::from_secs(1) {
@@ -138,6 +142,7 @@ impl RawSnapshotsConfig {
                 "is shorter than 1s",
             ));
         }
+
         let keep = match self.keep.parse() {
             _ if self.keep.is_empty() => KEEP_DEFAULT,
             Ok(keep @ 1..) => keep,
@@ -149,6 +154,7 @@ impl RawSnapshotsConfig {
                 ));
             }
         };
+
         Ok(SnapshotsConfig {
             place,
             interval,
@@ -177,6 +183,7 @@ fn resolve_directory(directory: String, data: &str) -> Result<SnapshotPlace, Con
         let problem = "is inside `cluster.path`, and would be lost with it";
         return Err(invalid_value(DIRECTORY, &directory, problem));
     }
+
     Ok(SnapshotPlace::Directory(directory.into()))
 }
 
@@ -185,12 +192,14 @@ fn resolve_bucket(url: &str, store: S3Config) -> Result<SnapshotPlace, ConfigErr
     if url.is_empty() {
         return Err(invalid(URL, NOT_SPECIFIED));
     }
+
     // Don't quote the URL, which may contain credentials.
     let url = S3Url::parse(url).map_err(|problem| invalid(URL, &format!("the URL {problem}")))?;
     if store.access.endpoint.is_empty() && store.access.region.is_empty() {
         let problem = "not specified; for a bucket of AWS, set `region` instead";
         return Err(invalid("cluster.snapshots.s3.endpoint", problem));
     }
+
     Ok(SnapshotPlace::Bucket(url.into_folder(), Box::new(store)))
 }
 

@@ -86,6 +86,7 @@ impl RawKeystoreConfig {
         let Some(mut stores) = reader.subsection(parent, key) else {
             return Self::default();
         };
+
         let kes = read_kes(reader, &mut stores);
         let file = Self {
             // `allow_missing_keys` only applies to the keystore in use, not to the source of a migration.
@@ -104,6 +105,7 @@ impl RawKeystoreConfig {
             azure: read_nested(reader, &mut stores, "azure", "keyvault", read_azure),
             entrust: read_nested(reader, &mut stores, "entrust", "keycontrol", read_entrust),
         };
+
         reader.close(&stores);
         file
     }
@@ -174,6 +176,7 @@ fn read_vault(reader: &mut Reader<'_>, section: &mut Section) -> RawVaultConfig 
     let ping = read(reader, section, "status", |reader, status| {
         reader.duration(status, "ping")
     });
+
     RawVaultConfig {
         engine: reader.string(section, "engine"),
         version: reader.string(section, "version"),
@@ -223,6 +226,7 @@ fn read_fortanix(reader: &mut Reader<'_>, section: &mut Section) -> FortanixConf
     let api_key = read(reader, section, "credentials", |reader, credentials| {
         reader.secret(credentials, "key")
     });
+
     FortanixConfig {
         endpoint: reader.string(section, "endpoint"),
         group_id: reader.string(section, "group_id"),
@@ -239,6 +243,7 @@ fn read_keysecure(reader: &mut Reader<'_>, section: &mut Section) -> KeySecureCo
         )
     });
     let (token, domain) = credentials.unwrap_or_default();
+
     KeySecureConfig {
         endpoint: reader.string(section, "endpoint"),
         token,
@@ -265,6 +270,7 @@ fn read_gcp_access(reader: &mut Reader<'_>, section: &mut Section) -> GcpConfig 
         )
     });
     let (client_email, client_id, private_key_id, private_key) = credentials.unwrap_or_default();
+
     GcpConfig {
         project_id: String::new(),
         locations: Vec::new(),
@@ -293,6 +299,7 @@ pub(crate) fn read_aws_access(reader: &mut Reader<'_>, section: &mut Section) ->
         )
     });
     let (access_key, secret_key, session_token) = credentials.unwrap_or_default();
+
     AwsConfig {
         endpoint: reader.string(section, "endpoint"),
         region: reader.string(section, "region"),
@@ -327,6 +334,7 @@ fn read_entrust(reader: &mut Reader<'_>, section: &mut Section) -> EntrustConfig
         )
     });
     let (username, password) = credentials.unwrap_or_default();
+
     EntrustConfig {
         endpoint: reader.string(section, "endpoint"),
         vault_id: reader.string(section, "vault_id"),
@@ -351,11 +359,13 @@ fn read_kes(reader: &mut Reader<'_>, stores: &mut Section) -> Option<RawKesConfi
             ..read_kes_access(reader, section)
         }
     })?;
+
     if let Some(at) = at.filter(|_| file.endpoints.is_empty()) {
         let problem = "'keystore.kes' ignored: no endpoint specified";
         reader.warn(at, problem.to_owned());
         return None;
     }
+
     Some(file)
 }
 
@@ -364,6 +374,7 @@ fn read_kes_access(reader: &mut Reader<'_>, section: &mut Section) -> RawKesConf
     let api_key = read(reader, section, "credentials", |reader, credentials| {
         reader.secret(credentials, "key")
     });
+
     RawKesConfig {
         endpoints: reader.comma_separated(section, "endpoint"),
         enclave: String::new(),

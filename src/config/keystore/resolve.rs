@@ -62,6 +62,7 @@ fn select_keystore<T>(
     if chosen.is_some() {
         return Err(ConfigError::SeveralKeystores);
     }
+
     *chosen = Some(resolve(section)?);
     Ok(())
 }
@@ -97,6 +98,7 @@ fn resolve_encrypted_fs(file: RawEncryptedFsConfig) -> Result<KeystoreConfig, Co
             (&file.path, "no path specified"),
         ],
     )?;
+
     Ok(KeystoreConfig::EncryptedFs(EncryptedFsConfig {
         master_key_path: file.master_key_path.into(),
         master_key_cipher: file.master_key_cipher,
@@ -111,8 +113,10 @@ fn resolve_vault(file: RawVaultConfig) -> Result<KeystoreConfig, ConfigError> {
 fn vault_config(file: RawVaultConfig) -> Result<VaultConfig, ConfigError> {
     let first = file.endpoints.first().map_or("", String::as_str);
     require_non_empty(VAULT, &[(first, "no endpoint specified")])?;
+
     let login = resolve_vault_login(file.app_role, file.kubernetes)?;
     let transit = file.transit.map(resolve_transit).transpose()?;
+
     let client_certificate = match (file.tls_key.as_str(), file.tls_cert.as_str()) {
         ("", "") => None,
         (_, "") => {
@@ -129,6 +133,7 @@ fn vault_config(file: RawVaultConfig) -> Result<VaultConfig, ConfigError> {
         }
         (key, cert) => Some((PathBuf::from(key), PathBuf::from(cert))),
     };
+
     check_ping(file.ping)?;
     Ok(VaultConfig {
         endpoints: file.endpoints,
@@ -166,6 +171,7 @@ fn resolve_vault_login(
                     ),
                 ],
             )?;
+
             Ok(VaultAuthMethod::AppRole {
                 engine: or_default(role.engine, "approle"),
                 namespace: role.namespace,
@@ -192,6 +198,7 @@ fn resolve_token(account: &RawKubernetesLoginConfig) -> Result<KubernetesTokenSo
     if !jwt.contains('/') {
         return Ok(KubernetesTokenSource::Literal(account.jwt.clone()));
     }
+
     let path = PathBuf::from(jwt);
     match std::fs::read(&path).map(Zeroizing::new) {
         Ok(_) => Ok(KubernetesTokenSource::File(path)),
@@ -272,6 +279,7 @@ fn resolve_azure(file: RawAzureConfig) -> Result<KeystoreConfig, ConfigError> {
 
 fn azure_config(file: RawAzureConfig) -> Result<AzureConfig, ConfigError> {
     require_non_empty(AZURE, &[(&file.endpoint, "no endpoint specified")])?;
+
     let login = match (file.credentials, file.managed_identity) {
         (None, None) => AzureAuthMethod::Ambient,
         (Some(_), Some(_)) => {
@@ -300,6 +308,7 @@ fn azure_config(file: RawAzureConfig) -> Result<AzureConfig, ConfigError> {
             AzureAuthMethod::ManagedIdentity { client_id }
         }
     };
+
     Ok(AzureConfig {
         endpoint: file.endpoint,
         login,
@@ -331,6 +340,7 @@ fn kes_config(file: RawKesConfig) -> Result<KesConfig, ConfigError> {
             "enclaves are no longer supported; remove 'enclave' if the server has the keys without one",
         ));
     }
+
     let login = match (
         file.api_key.expose(),
         file.tls_key.as_str(),
@@ -354,6 +364,7 @@ fn kes_config(file: RawKesConfig) -> Result<KesConfig, ConfigError> {
             ));
         }
     };
+
     Ok(KesConfig {
         endpoints: file.endpoints,
         login,
@@ -376,6 +387,7 @@ impl RawWrappingKeyConfig {
             },
             error => error,
         };
+
         let vault = self.vault.map(|file| {
             let config = vault_config(file).map_err(|error| below("vault", error))?;
             Ok(WrappingKeyConfig::Vault(Box::new(config)))
@@ -392,6 +404,7 @@ impl RawWrappingKeyConfig {
         let gcp = self
             .gcp
             .map(|(config, key)| Ok(WrappingKeyConfig::Gcp(config, key)));
+
         let pkcs11 = self.pkcs11.map(|settings| {
             let given = [
                 ("module", settings.module.as_os_str().is_empty()),
@@ -407,6 +420,7 @@ impl RawWrappingKeyConfig {
                 }),
             }
         });
+
         let mut services = [vault, aws, gcp, azure, kes, pkcs11].into_iter().flatten();
         match (services.next(), services.next()) {
             (Some(service), None) => service,

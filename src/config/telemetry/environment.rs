@@ -116,8 +116,10 @@ impl ExportEnvironment {
         // The variable lists exporters, but only OTLP is supported.
         let has_other =
             exporter.is_some_and(|list| !list.split(',').any(|one| one.trim() == "otlp"));
+
         let is_off = get(env, "OTEL_SDK_DISABLED");
         let is_off = is_off.is_some_and(|value| value.eq_ignore_ascii_case("true"));
+
         let certificate = get(env, names.certificate);
         Self {
             is_disabled: is_off || has_other,

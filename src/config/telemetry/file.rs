@@ -70,12 +70,15 @@ impl RawTelemetryConfig {
         let Some(mut section) = reader.subsection(root, "telemetry") else {
             return file;
         };
+
         file.service = reader.string(&mut section, "service");
         file.attributes = read_string_map(reader, &mut section, "attributes");
+
         if let Some(mut traces) = reader.subsection(&mut section, "traces") {
             file.traces = RawTracesConfig::read(reader, &mut traces);
             reader.close(&traces);
         }
+
         if let Some(mut metrics) = reader.subsection(&mut section, "metrics") {
             let keys = read_with(reader, &mut metrics, METRICS, "keys", |text| {
                 let number = text.parse().ok().filter(|keys| *keys <= METRIC_KEYS_MAX);
@@ -85,6 +88,7 @@ impl RawTelemetryConfig {
             file.metrics = RawMetricsConfig::read(reader, &mut metrics);
             reader.close(&metrics);
         }
+
         reader.close(&section);
         file
     }
@@ -124,6 +128,7 @@ impl RawExportConfig {
         let endpoint = read_with(reader, section, path, "endpoint", |text| {
             parse_endpoint(text, protocol).map(|_| text.to_owned())
         });
+
         let headers = read_string_map(reader, section, "headers").into_iter();
         let headers = headers.map(|(name, mut value)| {
             // Strip a trailing line break, as for other secrets.
@@ -131,6 +136,7 @@ impl RawExportConfig {
             (name, SecretString::new(value))
         });
         let headers = headers.collect();
+
         let timeout = read_duration(reader, section, path, "timeout", Duration::from_nanos(1));
         let mut file = Self {
             endpoint: endpoint.unwrap_or_default(),
@@ -139,10 +145,12 @@ impl RawExportConfig {
             timeout,
             ..Self::default()
         };
+
         if let Some(mut tls) = reader.subsection(section, "tls") {
             file.ca = reader.certificate_file(&mut tls, "ca");
             reader.close(&tls);
         }
+
         file
     }
 }
@@ -165,6 +173,7 @@ fn read_duration(
         };
         reader.record_error(at, format!("'{path}.{key}' {problem}"));
     }
+
     duration
 }
 
@@ -182,6 +191,7 @@ fn read_with<T>(
     if text.is_empty() {
         return None;
     }
+
     reader.given.add(&format!("{path}.{key}"), node.at, &text);
     let parsed = parse(&text);
     parsed
@@ -198,6 +208,7 @@ fn read_string_map(
     let Some(section) = reader.subsection(section, key) else {
         return Vec::new();
     };
+
     let entries = section.into_entries();
     entries
         .map(|(name, node)| (name, reader.text(&node)))

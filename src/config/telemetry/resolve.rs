@@ -67,14 +67,17 @@ impl RawTelemetryConfig {
     pub(crate) fn resolve(self) -> Result<TelemetryConfig, ConfigError> {
         let environment = self.environment;
         let mut ignored = IgnoredVariables::default();
+
         let traces = self.traces.export;
         let traces = traces.resolve(&environment.traces, &TRACES, &mut ignored)?;
         let metrics = self.metrics.export;
         let metrics = metrics.resolve(&environment.metrics, &METRICS, &mut ignored)?;
+
         let resource = match traces.is_some() || metrics.is_some() {
             true => resource(self.service, self.attributes, &environment, &mut ignored),
             false => Vec::new(),
         };
+
         Ok(TelemetryConfig {
             traces: match traces {
                 Some(export) => Some(TracesConfig {
@@ -113,12 +116,14 @@ impl RawExportConfig {
         if environment.is_disabled || (self.endpoint.is_empty() && !has_variable) {
             return Ok(None);
         }
+
         let protocol = self.protocol.or_else(|| {
             ignored.first_valid(&environment.protocol, |text| {
                 let unknown = || "is neither 'grpc' nor 'http/protobuf'".to_owned();
                 parse_protocol(text).ok_or_else(unknown)
             })
         });
+
         let full = |text: &str, origin| full_endpoint(text, protocol, origin, signal);
         let found = match self.endpoint.as_str() {
             "" => {
@@ -139,6 +144,7 @@ impl RawExportConfig {
         let Some((endpoint, protocol)) = found else {
             return Ok(None);
         };
+
         Ok(Some(ExportConfig {
             endpoint,
             protocol,
@@ -180,18 +186,21 @@ pub(super) fn parse_endpoint(text: &str, protocol: Option<Protocol>) -> Result<U
     if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.host().is_none_or(str::is_empty) {
         return Err(FORM.to_owned());
     }
+
     if authority.contains('@') {
         return Err("must not contain credentials; use 'headers'".to_owned());
     }
     if uri.query().is_some() {
         return Err("must not contain a query".to_owned());
     }
+
     let has_path = !matches!(uri.path(), "" | "/");
     if has_path && protocol_of(&uri, protocol) == Protocol::Grpc {
         return Err(
             "must not contain a path for gRPC; did you mean the protocol 'http'?".to_owned(),
         );
     }
+
     Ok(uri)
 }
 
@@ -213,6 +222,7 @@ fn full_endpoint(
 ) -> Result<(String, Protocol), String> {
     let uri = parse_endpoint(text, protocol)?;
     let protocol = protocol_of(&uri, protocol);
+
     let base = text.trim_end_matches('/');
     let has_path = !matches!(uri.path(), "" | "/");
     let endpoint = match (protocol, origin) {
@@ -289,6 +299,7 @@ fn sampling(
             .first_valid(&environment.sampler, parse_sampler)
             .unwrap_or((Some(RATIO_DEFAULT), true)),
     };
+
     let (ratio, follows_caller) = match sampler {
         (Some(ratio), follows_caller) => (ratio, follows_caller),
         (None, follows_caller) => {
@@ -296,6 +307,7 @@ fn sampling(
             (ratio.unwrap_or(1.0), follows_caller)
         }
     };
+
     let invalid = || {
         invalid(
             "telemetry.traces.sampling",
@@ -313,6 +325,7 @@ fn resource(
 ) -> Vec<(String, String)> {
     let resource = ignored.first_valid(&environment.resource, parse_key_value_pairs);
     let mut resource = resource.unwrap_or_default();
+
     let mut set = |key: String, value: String| {
         resource.retain(|(known, _)| *known != key);
         resource.push((key, value));
@@ -320,6 +333,7 @@ fn resource(
     for (key, value) in attributes {
         set(key, value);
     }
+
     let service = Some(service).filter(|service| !service.is_empty());
     if let Some(service) = service.or_else(|| environment.service.clone()) {
         set("service.name".to_owned(), service);
@@ -327,6 +341,7 @@ fn resource(
     if !resource.iter().any(|(key, _)| key == "service.name") {
         resource.push(("service.name".to_owned(), SERVICE_DEFAULT.to_owned()));
     }
+
     resource
 }
 
@@ -342,6 +357,7 @@ fn parse_key_value_pairs(text: &str) -> Result<Vec<(String, String)>, String> {
         let key = key.trim();
         (!key.is_empty()).then(|| (key.to_owned(), value.into_owned()))
     });
+
     let pairs: Option<Vec<_>> = pairs.collect();
     pairs.ok_or_else(|| "is not of the form k=v,k=v".to_owned())
 }

@@ -51,6 +51,7 @@ impl KeyShare {
         let bytes = TEXT.read::<BYTES>(text)?;
         let mut id = [0; ID_BYTES];
         id.copy_from_slice(&bytes[..ID_BYTES]);
+
         let values = Key256::from_slice(&bytes[ID_BYTES + 1..]);
         match (bytes[ID_BYTES], values) {
             // Reject share number 0, because evaluating the polynomial at 0 yields the root key itself.
@@ -91,6 +92,7 @@ impl KeyShare {
         hash.update(b"kes key share tag");
         hash.update(self.to_bytes().as_slice());
         let digest: [u8; 32] = hash.finalize().into();
+
         let mut tag = [0; TAG_BYTES];
         tag.copy_from_slice(&digest[..TAG_BYTES]);
         tag
@@ -137,6 +139,7 @@ impl ShareSetMetadata {
         let (threshold, count) = numbers.split_once('/')?;
         let threshold: u8 = threshold.parse().ok()?;
         let count: u8 = count.parse().ok()?;
+
         let tags = URL_SAFE_NO_PAD.decode(tags).ok()?;
         let (tags, rest) = tags.as_chunks();
         let fits = rest.is_empty() && tags.len() == usize::from(count);
@@ -170,6 +173,7 @@ pub fn split(
         .into_iter()
         .map(|point| KeyShare { root_key, point })
         .collect();
+
     let tags = shares.iter().map(KeyShare::tag).collect();
     Ok((ShareSetMetadata { threshold, tags }, shares))
 }

@@ -52,6 +52,7 @@ impl KeyTextFormat {
             .decode(encoded)
             .map(Zeroizing::new)
             .map_err(|_| KeyTextError::NotBase64)?;
+
         let (key, sum) = decoded.split_last_chunk().ok_or(KeyTextError::Length)?;
         let sum: &[u8; CHECKSUM_BYTES] = sum;
         let key: &[u8; N] = key.try_into().map_err(|_| KeyTextError::Length)?;
@@ -66,6 +67,7 @@ impl KeyTextFormat {
         let mut bytes = Zeroizing::new(Vec::with_capacity(N + CHECKSUM_BYTES));
         bytes.extend_from_slice(key);
         bytes.extend_from_slice(&self.checksum(key));
+
         // Allocate only once, because a growing string would leave unwiped copies in memory.
         let mut text = String::with_capacity(self.prefix.len() + bytes.len() * 4 / 3 + 4);
         text.push_str(self.prefix);

@@ -97,6 +97,7 @@ impl NodeKey {
             &private,
         );
         let opened = Zeroizing::new(opened.ok()?);
+
         let key = RootKey::from_bytes(Key256::from_slice(&opened)?);
         (key.id() == id).then_some(key)
     }
@@ -124,6 +125,7 @@ pub fn encrypt_for(
     if !bool::from(possession_proof(key, node, public).ct_eq(shown)) {
         return Ok(None);
     }
+
     let public = HpkePublicKey(public.to_vec());
     let (encapsulated, sealed) =
         HPKE.seal(PURPOSE, &context(node, key.id()), key.expose(), &public)?;

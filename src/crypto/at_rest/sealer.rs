@@ -110,6 +110,7 @@ impl Sealer {
         sealed.extend_from_slice(random);
         let start = sealed.len();
         sealed.extend_from_slice(plaintext);
+
         let aad = self.associated_data(kind, name);
         let buffer = &mut sealed[start..];
         match seal_in_place(&self.record_key(kind, salt), nonce, &aad, buffer) {
@@ -136,9 +137,11 @@ impl Sealer {
             Some(epoch) if epoch != self.epoch => return Err(OpenError::WrongEpoch),
             Some(_) => {}
         }
+
         let (salt, rest) = sealed[HEAD_BYTES..].split_at(SALT_BYTES);
         let (nonce, rest) = rest.split_at(NONCE_BYTES);
         let (ciphertext, tag) = rest.split_at(rest.len() - TAG_BYTES);
+
         let aad = self.associated_data(kind, name);
         let mut buffer = ciphertext.to_vec();
         match open_in_place(&self.record_key(kind, salt), nonce, &aad, &mut buffer, tag) {
@@ -197,6 +200,7 @@ pub(super) fn open_in_place(
         let buffer = (&mut *buffer).into();
         cipher.decrypt_inout_detached(nonce, aad, buffer, tag).ok()
     })();
+
     if opened.is_none() {
         buffer.zeroize();
     }

@@ -43,6 +43,7 @@ impl ShareTransportKey {
             all.push_str(text.expose());
             all.push('\n');
         }
+
         let random = random::array().ok()?;
         let sealed = self.key().seal(&random, all.as_bytes(), PURPOSE).ok()?;
         (!shares.is_empty()).then_some(sealed)
@@ -54,6 +55,7 @@ impl ShareTransportKey {
             return Vec::new();
         };
         let texts = str::from_utf8(texts.expose()).unwrap_or_default();
+
         // Allocate only once, because a growing vector would leave unwiped copies in memory.
         let mut shares = Vec::with_capacity(texts.lines().count());
         shares.extend(texts.lines().filter_map(|text| KeyShare::parse(text).ok()));

@@ -83,6 +83,7 @@ impl SnapshotHeader {
             [VERSION] => {}
             [version] => return Err(SnapshotFormatError::UnknownVersion(version)),
         }
+
         Ok(Self {
             root_key_id: RootKeyId(read_array(reader)?),
             epoch: Epoch::from_be_bytes(read_array(reader)?),
@@ -133,6 +134,7 @@ impl Sealer {
             random: *random,
         });
         output.write_all(&chunks.header)?;
+
         Ok(SnapshotWriter {
             output,
             chunks,
@@ -157,6 +159,7 @@ impl Sealer {
         if (header.root_key_id, header.epoch, header.cluster_id) != ours {
             return Err(SnapshotFormatError::OtherRootKey);
         }
+
         Ok(SnapshotReader {
             input,
             chunks: self.chunk_cipher(header),
@@ -194,6 +197,7 @@ impl ChunkCipher {
         if !is_last {
             self.next = number.checked_add(1);
         }
+
         Some(
             [
                 &self.prefix[..],
@@ -249,6 +253,7 @@ impl<W: Write> SnapshotWriter<W> {
         self.chunks
             .seal(&mut self.buffer, is_last)
             .ok_or_else(failed)?;
+
         let written = self.output.write_all(&self.buffer);
         self.buffer.clear();
         if written.is_err() {
@@ -264,6 +269,7 @@ impl<W: Write> Write for SnapshotWriter<W> {
         if self.buffer.len() == CHUNK_BYTES && !bytes.is_empty() {
             self.write_chunk(false)?;
         }
+
         let taken = bytes.len().min(CHUNK_BYTES - self.buffer.len());
         self.buffer.extend_from_slice(&bytes[..taken]);
         Ok(taken)
@@ -298,6 +304,7 @@ impl<R: Read> SnapshotReader<R> {
     fn open_chunk(&mut self) -> io::Result<()> {
         self.opened.clear();
         self.given = 0;
+
         self.opened.extend(self.ahead.take());
         let wanted = CHUNK_BYTES + TAG_BYTES + 1 - self.opened.len();
         let mut input = (&mut self.input).take(wanted as u64);
@@ -306,6 +313,7 @@ impl<R: Read> SnapshotReader<R> {
         if !is_last {
             self.ahead = self.opened.pop();
         }
+
         match self.chunks.open(&mut self.opened, is_last) {
             Some(()) if is_last => self.state = ReaderState::Ended,
             Some(()) => self.state = ReaderState::Reading,
@@ -323,6 +331,7 @@ impl<R: Read> Read for SnapshotReader<R> {
                 ReaderState::Failed => return Err(not_authentic()),
                 ReaderState::Reading => {}
             }
+
             // Assume failure until the chunk is decrypted, so that reading can't continue after an error.
             self.state = ReaderState::Failed;
             if let Err(error) = self.open_chunk() {
@@ -330,6 +339,7 @@ impl<R: Read> Read for SnapshotReader<R> {
                 return Err(error);
             }
         }
+
         let rest = &self.opened[self.given..];
         let length = rest.len().min(bytes.len());
         bytes[..length].copy_from_slice(&rest[..length]);

@@ -57,23 +57,27 @@ impl WrappedRootKey {
     pub fn parse(text: &str) -> Result<Self, InvalidWrappedKey> {
         let text = text.trim().strip_prefix(WRAPPED_KEY_PREFIX);
         let mut parts = text.ok_or(InvalidWrappedKey)?.split(':');
+
         let id = parts
             .next()
             .filter(|id| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
         let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
         let id = RootKeyId(id.ok_or(InvalidWrappedKey)?.to_be_bytes());
+
         let mut copies = Vec::new();
         let mut shares = None;
         for part in parts {
             if shares.is_some() {
                 return Err(InvalidWrappedKey);
             }
+
             // A share set can't be confused with a service, because service names have no slash.
             shares = ShareSetMetadata::parse(part);
             if shares.is_none() {
                 copies.push(parse_service_ciphertext(part).ok_or(InvalidWrappedKey)?);
             }
         }
+
         match copies.is_empty() && shares.is_none() {
             true => Err(InvalidWrappedKey),
             false => Ok(Self { id, copies, shares }),

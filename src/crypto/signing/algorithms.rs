@@ -99,6 +99,7 @@ impl Curve {
         if ![28, 32, 48, 64].contains(&digest.len()) {
             return Err(WRONG_DIGEST_LENGTH);
         }
+
         let length = self.hash.output_len();
         let mut padded = [0; digest::MAX_OUTPUT_LEN];
         let kept = digest.len().min(length);
@@ -165,6 +166,7 @@ pub(super) fn rsa_parameters(
             ));
         }
     };
+
     let allowed = match options.salt_length {
         _ if options.padding == RsaPadding::Pkcs1 => 0..1,
         _ if options.padding == RsaPadding::Unknown => {
@@ -181,6 +183,7 @@ pub(super) fn rsa_parameters(
         }
         SaltLength::Hash | SaltLength::Bytes(_) => 2..3,
     };
+
     let digest = Digest::import_less_safe(&digest_of(input, options), hash);
     Ok((digest.map_err(|_| WRONG_DIGEST_LENGTH)?, &schemes[allowed]))
 }

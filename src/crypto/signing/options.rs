@@ -141,6 +141,7 @@ impl SignatureOptions {
                 ..self
             });
         };
+
         self.hash = algorithm.hash.or(key_type.default_hash());
         match self.hash {
             _ if !algorithm.key_types.contains(&key_type) => Err(SignatureError::UnfitAlgorithm),

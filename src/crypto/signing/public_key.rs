@@ -51,6 +51,7 @@ impl PublicKey {
         let parse = |algorithm: &'static dyn VerificationAlgorithm| {
             ParsedPublicKey::new(algorithm, &self.der).map_err(|_| SignatureError::Failed)
         };
+
         let verified = match Algorithm::of(self.key_type) {
             Algorithm::Ecdsa(curve) => {
                 let key = parse(curve.verifying[usize::from(options.is_jws)])?;

@@ -98,6 +98,7 @@ impl SigningKeyVersion {
     pub fn decode(stored: &[u8]) -> Result<Self, DecodeError> {
         let message = stored::KeyVersion::from_base64(stored)?;
         let mut key = message.key.ok_or(DecodeError::NoSecretKey)?;
+
         let public = key.signing.take().filter(|_| key.r#type == SIGNING_KEY);
         let public = public.and_then(|public| {
             Some(PublicKey {
@@ -105,6 +106,7 @@ impl SigningKeyVersion {
                 der: public.der,
             })
         });
+
         Ok(Self {
             public_key: public.ok_or(DecodeError::SecretKeyType(key.r#type))?,
             private_key: SecretBytes::new(std::mem::take(&mut key.key)),

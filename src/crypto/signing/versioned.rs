@@ -112,6 +112,7 @@ impl VersionedSigningKey {
         options: SignatureOptions,
     ) -> Result<(u32, Vec<u8>), SignatureError> {
         let options = options.resolve(self.key_type(), input)?;
+
         let found = match number {
             Some(number) => self.versions.get_key_value(&number),
             None => self
@@ -125,6 +126,7 @@ impl VersionedSigningKey {
             (_, VersionUse::Verify) => return Err(SignatureError::UnknownVersion),
             _ => return Err(SignatureError::DisabledVersion),
         };
+
         let key = version
             .parsed
             .get_or_init(|| PrivateKey::parse(self.key_type(), stored.private_key.expose()).ok());
@@ -149,6 +151,7 @@ impl VersionedSigningKey {
         options: SignatureOptions,
     ) -> Result<(), SignatureError> {
         let options = options.resolve(self.key_type(), input)?;
+
         let is_disabled = |version: &Version| version.allowed == VersionUse::Nothing;
         // Disabling a version also stops added versions of that number, which cannot be disabled on their own.
         if self
@@ -158,6 +161,7 @@ impl VersionedSigningKey {
         {
             return Err(SignatureError::DisabledVersion);
         }
+
         let usable = self
             .versions_numbered(number)
             .filter(|version| !is_disabled(version));
@@ -166,6 +170,7 @@ impl VersionedSigningKey {
                 return Ok(());
             }
         }
+
         Err(match self.has_version(number) {
             true => SignatureError::Mismatch,
             false => SignatureError::UnknownVersion,

@@ -71,9 +71,11 @@ impl Authority {
         let end = Duration::from_secs(certificate::not_after(&self.certificate)?.unsigned_abs());
         let mut params = parameters(key, request)?;
         params.not_after = params.not_after.min((SystemTime::UNIX_EPOCH + end).into());
+
         // Strict clients, such as Python 3.13, require the key identifiers that these two settings add.
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
+
         let issuer = Issuer::new(
             own_parameters(&self.key, Duration::ZERO)?,
             Signer::new(&self.key),
@@ -94,6 +96,7 @@ fn own_parameters(key: &ApiKey, lifetime: Duration) -> Result<CertificateParams,
         not_after: lifetime,
         server_auth: false,
     };
+
     let mut params = parameters(key, &request)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -134,6 +137,7 @@ impl ServerNames {
         let extension = parsed
             .subject_alternative_name()
             .map_err(|_| CertificateError::InvalidExtension("SubjectAltName"))?;
+
         for name in extension
             .iter()
             .flat_map(|extension| &extension.value.general_names)
@@ -151,6 +155,7 @@ impl ServerNames {
                 _ => {}
             }
         }
+
         Ok(names)
     }
 

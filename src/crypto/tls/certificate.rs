@@ -112,6 +112,7 @@ pub(super) fn parameters(
     params.not_before = (now - CLOCK_SKEW_ALLOWANCE).into();
     params.not_after = end_of_lifetime(now, request.not_after)?.into();
     params.subject_alt_names = alternative_names(request)?;
+
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if request.server_auth {
@@ -119,6 +120,7 @@ pub(super) fn parameters(
             .extended_key_usages
             .push(ExtendedKeyUsagePurpose::ServerAuth);
     }
+
     Ok(params)
 }
 
@@ -150,6 +152,7 @@ fn subject(common_name: Option<&str>, key: &ApiKey) -> DistinguishedName {
         Ok(printable) => DnValue::PrintableString(printable),
         Err(_) => DnValue::Utf8String(name),
     };
+
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, value);
     subject

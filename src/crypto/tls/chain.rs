@@ -65,6 +65,7 @@ impl FallbackVerifier {
         if !is_ca_or_v1_rejection(&refusal) {
             return Err(refusal);
         }
+
         let certificate = Certificate::parse(certificate)?;
         // Check that webpki rejected this certificate, and not one of the intermediates in `sent`.
         let is_meant = match certificate.parsed.version() {
@@ -76,11 +77,13 @@ impl FallbackVerifier {
             return Err(refusal);
         }
         certificate.check(purpose, now)?;
+
         let sent = sent.iter().take(PEER_CERTIFICATES_MAX);
         let sent: Vec<_> = sent
             .filter(|der| is_ca_to_webpki(der, now))
             .filter_map(|der| Certificate::parse(der).ok())
             .collect();
+
         let mut last = &certificate;
         for intermediates in 0..=INTERMEDIATES_MAX {
             if self
@@ -90,6 +93,7 @@ impl FallbackVerifier {
             {
                 return Ok(());
             }
+
             let issuer = sent.iter().find(|issuer| {
                 issuer.may_issue(intermediates)
                     && issuer.check(purpose, now).is_ok()
@@ -98,6 +102,7 @@ impl FallbackVerifier {
             });
             last = issuer.ok_or(CertificateError::UnknownIssuer)?;
         }
+
         Err(CertificateError::UnknownIssuer.into())
     }
 
@@ -117,6 +122,7 @@ impl FallbackVerifier {
         let Ok(key) = webpki::RawPublicKeyEntity::try_from(key) else {
             return false;
         };
+
         let named = signature_algorithm(&certificate.parsed);
         let signed = certificate.parsed.tbs_certificate.as_ref();
         let signature = &certificate.parsed.signature_value;
@@ -146,6 +152,7 @@ fn is_ca_to_webpki(der: &CertificateDer<'_>, now: UnixTime) -> bool {
     let Ok(certificate) = webpki::EndEntityCert::try_from(der) else {
         return false;
     };
+
     // webpki reports a CA certificate with the error `CaUsedAsEndEntity`. Without roots, it verifies no signature.
     let usage = webpki::KeyUsage::client_auth();
     let verified = certificate.verify_for_usage(&[], &[], &[], now, usage, None, None);
@@ -167,6 +174,7 @@ pub(crate) fn check_trusted(
     let parsed = X509Certificate::from_der(der);
     let (_, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
     check_validity(&parsed, now)?;
+
     let usage = parsed.extended_key_usage();
     let usage = usage.map_err(|_| CertificateError::BadEncoding)?;
     let is_fit = usage.is_none_or(|usage| {
@@ -213,6 +221,7 @@ impl<'a> Certificate<'a> {
             is_for_servers: true,
             is_for_clients: true,
         };
+
         // Reject duplicate extensions, and an outer signature algorithm that differs from the signed one.
         let parsed = &certificate.parsed;
         if !rest.is_empty()
@@ -221,6 +230,7 @@ impl<'a> Certificate<'a> {
         {
             return Err(CertificateError::BadEncoding);
         }
+
         for extension in certificate.parsed.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::BasicConstraints(constraints) => {
@@ -246,6 +256,7 @@ impl<'a> Certificate<'a> {
                 _ => {}
             }
         }
+
         Ok(certificate)
     }
 
@@ -290,6 +301,7 @@ fn check_validity(
     };
     let not_before = certificate.validity().not_before.timestamp();
     let not_after = certificate.validity().not_after.timestamp();
+
     if seconds < not_before {
         return Err(CertificateError::NotValidYetContext {
             time: now,
@@ -302,6 +314,7 @@ fn check_validity(
             not_after: at(not_after),
         });
     }
+
     Ok(())
 }
 

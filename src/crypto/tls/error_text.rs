@@ -14,6 +14,7 @@ pub fn cause_text(error: &(dyn Error + 'static)) -> String {
         let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         Timestamp { seconds, nanos: 0 }.to_rfc3339()
     };
+
     let (problem, time) = match tls_error(error) {
         Some(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
             time,
@@ -31,6 +32,7 @@ pub fn cause_text(error: &(dyn Error + 'static)) -> String {
         }
         _ => return error.to_string(),
     };
+
     let now = date(time);
     format!("invalid peer certificate: {problem} (local clock: {now})")
 }

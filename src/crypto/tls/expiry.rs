@@ -42,6 +42,7 @@ impl Expiry {
         } else {
             30 * DAY
         };
+
         Self {
             subject: truncate(&certificate.subject().to_string(), SUBJECT_BYTES_MAX).to_owned(),
             at,
@@ -71,6 +72,7 @@ impl Expiry {
         let chain = parse_all(chain);
         let mut issuers = parse_all(authorities);
         let (own, others) = chain.split_first()?;
+
         issuers.retain(|issuer| {
             issuer.subject() != own.subject()
                 && chain
@@ -78,6 +80,7 @@ impl Expiry {
                     .any(|issued| issued.issuer() == issuer.subject())
         });
         issuers.extend_from_slice(others);
+
         first_due(latest_of_each_key(issuers).into_iter().map(|issuer| Self {
             due_from: issuer.due_from.min(issuer.at - 14 * DAY),
             ..issuer

@@ -39,6 +39,7 @@ impl TrustedServerVerifier {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(roots.iter().cloned());
         let issuers = FallbackVerifier::new(&store, provider);
+
         let by_roots = match store.is_empty() {
             true => None,
             false => {
@@ -49,6 +50,7 @@ impl TrustedServerVerifier {
                 Some(builder.build()?)
             }
         };
+
         Ok(Self {
             by_roots,
             issuers,
@@ -73,6 +75,7 @@ impl ServerCertVerifier for TrustedServerVerifier {
         if self.roots.iter().any(|root| root == end_entity) {
             return verify_root_as_server(end_entity, server_name, now);
         }
+
         let Some(by_roots) = &self.by_roots else {
             return Err(CertificateError::UnknownIssuer.into());
         };
@@ -94,6 +97,7 @@ impl ServerCertVerifier for TrustedServerVerifier {
                 verify_name(end_entity, server_name)
             }
         });
+
         verified.map_err(|error| unsupported::explain(error, end_entity))?;
         Ok(ServerCertVerified::assertion())
     }
@@ -130,6 +134,7 @@ fn verify_name(
         let wildcard = format!("*.{parent}");
         Some(names.iter().any(|name| matches!(name, GeneralName::DNSName(name) if name.eq_ignore_ascii_case(&wildcard))))
     };
+
     match verify_server_name(&ParsedCertificate::try_from(certificate)?, server_name) {
         Err(_) if has_wildcard() == Some(true) => Ok(()),
         verified => verified,

@@ -20,6 +20,7 @@ const BUNDLES: [&str; 2] = [
 /// Returns the system's trusted root certificates. As in Go, unreadable certificates are skipped without an error.
 pub fn system_roots() -> Vec<CertificateDer<'static>> {
     let mut roots = rustls_native_certs::load_native_certs().certs;
+
     // Read `SSL_CERT_FILE` again, because `rustls_native_certs` takes the variable literally and doesn't handle
     // byte-order marks.
     if let Some(Ok(certificates)) = load_ssl_cert_file() {
@@ -27,6 +28,7 @@ pub fn system_roots() -> Vec<CertificateDer<'static>> {
         roots.sort_unstable_by(|one, other| one[..].cmp(&other[..]));
         roots.dedup();
     }
+
     roots
 }
 

@@ -27,6 +27,7 @@ pub fn explain(error: Error, certificate: &CertificateDer<'_>) -> Error {
     let Error::InvalidCertificate(cause) = &error else {
         return error;
     };
+
     let text = match cause {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. }
             if has_any_usage(certificate) =>

@@ -91,6 +91,7 @@ pub fn check_signing_key(
         Algorithm::of(key_type),
         Algorithm::Rsa(_) | Algorithm::MlDsa(..)
     );
+
     if is_derived {
         Err(BackupError::Unsupported(
             "that derives signing keys from a context",
@@ -195,11 +196,13 @@ impl VaultBackup {
     pub fn parse(text: &str) -> Result<Self, BackupError> {
         let json = base64::decode(text.trim().as_bytes()).map_err(|_| BackupError::Malformed)?;
         let json = Zeroizing::new(json);
+
         // Count first, because a parsed entry takes many times the size of its text. Every entry opens a bracket.
         let brackets = json.iter().filter(|byte| matches!(byte, b'{' | b'['));
         if brackets.count() > BRACKETS_MAX {
             return Err(BackupError::TooManyVersions);
         }
+
         let mut backup: Self = serde_json::from_slice(&json).map_err(|_| BackupError::Malformed)?;
         // Prefer the entries that Vault uses, because the archived entry of an old key may lack its HMAC key.
         for (number, entry) in std::mem::take(&mut backup.policy.keys) {
@@ -209,6 +212,7 @@ impl VaultBackup {
             let archived = archived.filter(|archived| archived.key == entry.key);
             *archived.ok_or(BackupError::Version(number))? = entry;
         }
+
         Ok(backup)
     }
 
@@ -224,6 +228,7 @@ impl VaultBackup {
             0;
             1024 + version_bytes * self.archived_keys.keys.len()
         ]);
+
         let mut unused = json.as_mut_slice();
         serde_json::to_writer(&mut unused, self).map_err(|_| BackupError::Malformed)?;
         let unused = unused.len();
@@ -257,10 +262,12 @@ impl VaultBackup {
                 self.decode_all(kept.clone(), |entry| entry.decode(format))?,
             )
         };
+
         let first_usable = settings.min_decryption_version.max(*kept.start());
         if first_usable > settings.latest_version {
             return Err(BackupError::Version(first_usable));
         }
+
         let hours = u32::try_from(settings.auto_rotate_period / NANOS_PER_HOUR).unwrap_or(u32::MAX);
         Ok(VaultKey {
             versions,
@@ -330,12 +337,14 @@ impl Settings {
             11 if self.soft_deleted.is_some() => VaultCipher::XChaCha20,
             number => return unsupported(&number.to_string()),
         };
+
         let derivation = match (self.derived, self.kdf) {
             (false, _) => Derivation::None,
             (true, 0) => Derivation::Counter,
             (true, 1) => Derivation::Hkdf,
             (true, _) => return Err(BackupError::Unsupported("with an unknown key derivation")),
         };
+
         Ok(VaultFormat {
             cipher,
             derivation,
@@ -386,6 +395,7 @@ impl Entry {
                 Key256::new(*padded)
             })
         };
+
         Some(KeyVersion {
             key: SecretKey::from_vault(
                 format,
@@ -419,6 +429,7 @@ impl VaultKey {
     pub fn first_version(&self, creator: &str) -> Option<AnyVersion> {
         let mut first = self.version(*self.kept.start())?;
         let is_trimmed = !self.kept.contains(&FIRST_VERSION);
+
         match &mut first {
             AnyVersion::Encryption(version) => {
                 if is_trimmed {
@@ -438,6 +449,7 @@ impl VaultKey {
                 version.created_by = creator.to_owned();
             }
         }
+
         Some(first)
     }
 }

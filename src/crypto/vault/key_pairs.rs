@@ -28,6 +28,7 @@ impl Decimal {
     fn to_padded_bytes(&self, length: usize) -> Option<Zeroizing<Vec<u8>>> {
         let mut bytes = Zeroizing::new(vec![0_u8; length]);
         let digits = Some(&self.0).filter(|digits| digits.len() <= 3 * length)?;
+
         for digit in digits.chars() {
             let mut carry = u8::try_from(digit.to_digit(10)?).ok()?;
             for byte in bytes.iter_mut().rev() {
@@ -37,6 +38,7 @@ impl Decimal {
                 return None;
             }
         }
+
         Some(bytes)
     }
 
@@ -112,6 +114,7 @@ pub(super) fn private_key(
                 dQ: bytes(&rsa.precomputed.dq)?,
                 qInv: bytes(&rsa.precomputed.qinv)?,
             });
+
             key.ok()
                 .filter(|key| key.public_modulus_len() == size.len())
                 .map(PrivateKey::Rsa)

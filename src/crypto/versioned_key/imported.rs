@@ -73,6 +73,7 @@ impl VersionedKey {
                     .iter()
                     .find_map(|context| key.open(ciphertext, context).ok()),
             });
+
         // Skip an earlier copy of a disabled version, which would still decrypt. If the version is usable, the copy may have
         // another secret, because clones of a Vault are rotated separately.
         let is_usable = self.usable_key(number).is_some();

@@ -152,6 +152,7 @@ impl ClusterStats {
                 }
             },
         );
+
         families.gauge(
             "kes_raft_term",
             "The term of the last election that this node knows of.",
@@ -167,6 +168,7 @@ impl ClusterStats {
             "Number of leader changes seen by this node since its start.",
             self.leader_changes,
         );
+
         families.gauges(
             "kes_raft_members",
             "Number of cluster members, by kind: voter or learner.",
@@ -175,6 +177,7 @@ impl ClusterStats {
                 family.add(&[("kind", "learner")], self.learners as f64);
             },
         );
+
         families.gauge(
             "kes_cluster_keys",
             "Number of keys that the cluster stores.",
@@ -185,6 +188,7 @@ impl ClusterStats {
             "1 if this node could read its root keys at a restart, otherwise 0.",
             f64::from(u8::from(self.has_root_keys)),
         );
+
         families.gauge(
             "kes_raft_contact_age_seconds",
             "Seconds since the last contact with a quorum, -1 if there was none.",
@@ -285,6 +289,7 @@ impl StorageStats {
             "1 if disk space is too low to accept writes, otherwise 0.",
             f64::from(u8::from(self.is_nearly_full)),
         );
+
         families.histogram(
             "kes_snapshot_write_seconds",
             "Time taken to write snapshots.",

@@ -51,6 +51,7 @@ impl MetricExport {
             let _entered = runtime.enter();
             MetricsClient::new(&settings.export)?
         };
+
         let (stopping, stop) = watch::channel(false);
         let mut export = Export {
             client,
@@ -61,6 +62,7 @@ impl MetricExport {
             metrics,
             failures: ExportFailureLog::new("metrics"),
         };
+
         let period = settings.interval;
         let task = task::spawn_on(runtime, async move { export.run(period, stop).await });
         Ok(Self {
@@ -101,6 +103,7 @@ impl<T: Fn() -> MetricsSnapshot> Export<T> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Skip the first tick, which fires immediately, when there is nothing to report.
         ticks.tick().await;
+
         loop {
             let is_stopping = tokio::select! {
                 _ = ticks.tick() => false,
@@ -121,10 +124,12 @@ impl<T: Fn() -> MetricsSnapshot> Export<T> {
             };
             otlp::export_request(&(self.take)(), &self.resource, span)
         };
+
         let sent = match timeout(self.limit, self.client.send(message)).await {
             Ok(sent) => sent,
             Err(_elapsed) => Err(format!("no answer within {:?}", self.limit)),
         };
+
         self.metrics.count_export(sent.is_ok());
         match sent {
             Ok(()) => self.failures.record_success(),

@@ -32,6 +32,7 @@ impl Format {
         let Some(accept) = accept.filter(|accept| !accept.is_empty()) else {
             return Self::Basic;
         };
+
         let mut best = (Self::Text, 0.0);
         for range in accept.split(',') {
             if let Some((format, quality)) = parse_range(range)
@@ -90,6 +91,7 @@ impl MetricsSnapshot {
 fn parse_range(range: &str) -> Option<(Format, f64)> {
     let mut parts = range.split(';').map(str::trim);
     let media = parts.next()?;
+
     let mut version = None;
     let mut quality = 1.0;
     for part in parts {
@@ -103,6 +105,7 @@ fn parse_range(range: &str) -> Option<(Format, f64)> {
             _ => {}
         }
     }
+
     let format = match version {
         None | Some("1.0.0") if media.eq_ignore_ascii_case("application/openmetrics-text") => {
             Format::OpenMetrics

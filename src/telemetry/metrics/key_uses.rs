@@ -43,11 +43,13 @@ impl KeyUseCounters {
         if max == 0 {
             return;
         }
+
         let uses = self.uses.pin();
         if let Some(count) = uses.get(name) {
             count.fetch_add(1, Ordering::Relaxed);
             return;
         }
+
         let taken = self
             .taken
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| {
@@ -57,6 +59,7 @@ impl KeyUseCounters {
             self.others.fetch_add(1, Ordering::Relaxed);
             return;
         }
+
         if let Err(occupied) = uses.try_insert(name.into(), AtomicU64::new(1)) {
             // Another thread inserted the name first.
             occupied.current.fetch_add(1, Ordering::Relaxed);
@@ -68,6 +71,7 @@ impl KeyUseCounters {
         if self.max.load(Ordering::Relaxed) == 0 {
             return;
         }
+
         let uses = self.uses.pin();
         let mut counts: Vec<(&str, u64)> = uses
             .iter()
@@ -75,6 +79,7 @@ impl KeyUseCounters {
             .collect();
         counts.sort_unstable();
         let others = self.others.load(Ordering::Relaxed);
+
         families.counters(
             "kes_key_uses_total",
             "Number of times a key was used to encrypt, decrypt, generate or compute.",

@@ -30,6 +30,7 @@ impl LoginCounters {
                 }
             },
         );
+
         families.gauges(
             "kes_login_issuer_up",
             "0 if the last request to the issuer of a login mount failed.",

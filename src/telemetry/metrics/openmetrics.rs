@@ -33,6 +33,7 @@ fn write_family(text: &mut String, family: &MetricFamily) -> std::fmt::Result {
         MetricType::HISTOGRAM => (name, "histogram"),
         MetricType::SUMMARY | MetricType::UNTYPED => return Ok(()),
     };
+
     writeln!(text, "# TYPE {family_name} {kind}")?;
     let unit = family_name.rsplit('_').next().unwrap_or_default();
     if UNITS.contains(&unit) {
@@ -41,6 +42,7 @@ fn write_family(text: &mut String, family: &MetricFamily) -> std::fmt::Result {
     write!(text, "# HELP {family_name} ")?;
     write_escaped(text, family.help());
     text.push('\n');
+
     for metric in family.get_metric() {
         match family.get_field_type() {
             MetricType::COUNTER => {
@@ -50,6 +52,7 @@ fn write_family(text: &mut String, family: &MetricFamily) -> std::fmt::Result {
             _ => write_sample(text, name, metric, None, metric.get_gauge().get_value())?,
         }
     }
+
     Ok(())
 }
 
@@ -61,6 +64,7 @@ fn write_histogram(text: &mut String, name: &str, metric: &Metric) -> std::fmt::
         let count = bucket.cumulative_count() as f64;
         write_sample(text, &bucket_name, metric, Some(&bound), count)?;
     }
+
     let count = histogram.get_sample_count() as f64;
     write_sample(text, &bucket_name, metric, Some("+Inf"), count)?;
     write_sample(text, &format!("{name}_count"), metric, None, count)?;
@@ -76,6 +80,7 @@ fn write_sample(
     value: f64,
 ) -> std::fmt::Result {
     text.push_str(name);
+
     let labels = metric.get_label().iter();
     let labels = labels.map(|label: &LabelPair| (label.name(), label.value()));
     let mut separator = '{';
@@ -89,6 +94,7 @@ fn write_sample(
     if separator == ',' {
         text.push('}');
     }
+
     writeln!(text, " {value}")
 }
 

@@ -31,6 +31,7 @@ pub(super) fn export_request(
 ) -> ExportMetricsServiceRequest {
     let attributes = resource.iter().map(|(key, value)| attribute(key, value));
     let metrics = snapshot.families().iter();
+
     ExportMetricsServiceRequest {
         resource_metrics: vec![ResourceMetrics {
             resource: Some(Resource {
@@ -80,6 +81,7 @@ fn metric(family: &MetricFamily, span: TimeRange) -> Option<Metric> {
         }),
         MetricType::SUMMARY | MetricType::UNTYPED => return None,
     };
+
     Some(Metric {
         name: family.name().to_owned(),
         description: family.help().to_owned(),
@@ -104,6 +106,7 @@ fn histogram(metric: &proto::Metric, span: TimeRange) -> HistogramDataPoint {
     let count = histogram.get_sample_count();
     let finite = histogram.get_bucket().iter();
     let finite = finite.filter(|bucket| bucket.upper_bound().is_finite());
+
     let mut bounds = Vec::new();
     let mut counts = Vec::new();
     let mut below = 0;
@@ -113,6 +116,7 @@ fn histogram(metric: &proto::Metric, span: TimeRange) -> HistogramDataPoint {
         below = bucket.cumulative_count();
     }
     counts.push(count.saturating_sub(below));
+
     HistogramDataPoint {
         attributes: labels(metric),
         start_time_unix_nano: span.start,

@@ -58,6 +58,7 @@ impl MetricFamilyBuilder {
         if family.metrics.is_empty() {
             return;
         }
+
         let mut made = MetricFamily::default();
         made.set_name(name.to_owned());
         made.set_help(help.to_owned());
@@ -107,10 +108,12 @@ impl Family {
             bucket.set_cumulative_count(count);
             bucket
         });
+
         let mut histogram = Histogram::default();
         histogram.set_bucket(buckets.collect());
         histogram.set_sample_sum(view.sum());
         histogram.set_sample_count(view.count());
+
         let mut metric = labelled(labels);
         metric.set_histogram(histogram);
         self.metrics.push(metric);

@@ -103,6 +103,7 @@ impl RequestMetrics {
                 all.add(&view);
             }
         }
+
         families.histograms(
             "kes_http_response_time",
             "Histogram of request response times spawning from 10ms to 10s.",
@@ -120,11 +121,13 @@ impl RequestMetrics {
                 }
             },
         );
+
         families.histograms(
             "kes_request_seconds",
             "Request processing time, excluding network I/O.",
             |family| self.add_times(family),
         );
+
         families.counters(
             "kes_request_rejections_total",
             "Number of rejected requests, by cause.",

@@ -39,6 +39,7 @@ impl ResourceStats {
                 family.add(&[("certificate", kind)], f64::from(*due));
             }
         });
+
         families.gauges(
             "kes_folder_free_bytes",
             "Free space on the file system of a folder that this server writes to.",

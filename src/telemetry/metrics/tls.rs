@@ -91,6 +91,7 @@ impl TlsMetrics {
             "Number of open client connections, including handshakes.",
             self.open.load(Ordering::Relaxed) as f64,
         );
+
         families.counters(
             "kes_tls_handshakes_total",
             "Number of TLS handshakes with clients, by result.",
@@ -106,6 +107,7 @@ impl TlsMetrics {
             "Duration of successful TLS handshakes.",
             &self.times.view(),
         );
+
         families.gauges(
             "kes_tls_certificate_expiry_timestamp_seconds",
             "When a certificate that this node depends on expires, in seconds since 1970.",

@@ -32,6 +32,7 @@ impl ExportFailureLog {
     pub(crate) fn record_failure(&mut self, items: usize, reason: &str, endpoint: &str) {
         self.items += items;
         self.last = Some(Instant::now());
+
         if self.warnings.allow(EXPORT_FAILURE_LOG_INTERVAL) {
             let what = self.what;
             let items = self.items;

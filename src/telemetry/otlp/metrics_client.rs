@@ -55,6 +55,7 @@ impl MetricsClient {
             Transport::Grpc(client) => self.send_grpc(client, message).await?,
             Transport::Http(client) => self.send_http(&client, &message).await?,
         };
+
         match answer.partial_success {
             Some(partial) if partial.rejected_data_points > 0 => Err(format!(
                 "{} values were rejected: {}",
@@ -95,6 +96,7 @@ impl MetricsClient {
         if !answer.status().is_success() {
             return Err(format!("HTTP status {}", answer.status()));
         }
+
         let mut body = Vec::new();
         while let Some(piece) = answer.chunk().await.map_err(|error| reason_of(&error))? {
             if body.len() + piece.len() > EXPORT_RESPONSE_BYTES_MAX {
@@ -102,6 +104,7 @@ impl MetricsClient {
             }
             body.extend_from_slice(&piece);
         }
+
         // Tolerate a body that can't be decoded: some receivers accept the metrics but don't respond with protobuf.
         Ok(ExportMetricsServiceResponse::decode(&*body).unwrap_or_default())
     }
@@ -126,6 +129,7 @@ fn channel(settings: &ExportSettings) -> Result<Channel, String> {
             .tls_config(tls)
             .map_err(|error| error.to_string())?;
     }
+
     Ok(endpoint.connect_lazy())
 }
 

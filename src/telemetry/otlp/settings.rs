@@ -38,6 +38,7 @@ impl PartialEq for ExportSettings {
         let mut pairs = pairs.map(|((name, value), (other, other_value))| {
             name == other && value.expose() == other_value.expose()
         });
+
         self.headers.len() == other.headers.len()
             && pairs.all(|is_same| is_same)
             && (

@@ -46,6 +46,7 @@ pub(crate) fn tls(settings: &ExportSettings) -> Result<Option<ClientTlsConfig>, 
     if !settings.endpoint.starts_with("https:") {
         return Ok(None);
     }
+
     Ok(Some(match ca_certificates(settings)? {
         Some(ca) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)),
         None => ClientTlsConfig::new().with_native_roots(),

@@ -27,6 +27,7 @@ pub fn context_of(span: &Span) -> Option<TraceContext> {
     if span.is_disabled() {
         return None;
     }
+
     let context = span.context();
     let span = context.span();
     let place = span.span_context();

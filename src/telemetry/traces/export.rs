@@ -116,6 +116,7 @@ impl Worker {
         let (sender, spans) = mpsc::channel(TRACE_QUEUE_SPANS);
         let (stopping, stop) = watch::channel(false);
         let (done, stopped) = watch::channel(false);
+
         // Don't start a second task: no spans would reach it.
         if queue.sender.set(sender).is_ok() {
             let export = Export {
@@ -132,6 +133,7 @@ impl Worker {
                 done.send_replace(true);
             });
         }
+
         Self { stopping, stopped }
     }
 
@@ -168,6 +170,7 @@ impl Export {
             }
             self.export().await;
         }
+
         // Spans that end from now on are dropped.
         self.spans.close();
         loop {
@@ -192,6 +195,7 @@ impl Export {
             let received = self.spans.recv_many(&mut self.batch, TRACE_BATCH_SPANS);
             received.await;
         }
+
         let deadline = Instant::now() + TRACE_BATCH_DELAY;
         let mut is_due = false;
         while self.batch.len() < TRACE_BATCH_SPANS && !is_due {
@@ -212,12 +216,14 @@ impl Export {
         if spans == 0 {
             return;
         }
+
         let exporter = self.exporter.0.current();
         let exported = match timeout(self.limit, exporter.export(batch)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_elapsed) => Err(format!("no answer within {:?}", self.limit)),
         };
+
         match exported {
             Ok(()) => {
                 let spans = u64::try_from(spans).unwrap_or(u64::MAX);

@@ -32,6 +32,7 @@ fn span_exporter(settings: &ExportSettings) -> Result<Arc<SpanExporter>, String>
         Protocol::Grpc => grpc(settings),
         Protocol::Http => http(settings),
     }?;
+
     let attributes = settings.resource.iter();
     let attributes = attributes.map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
     exporter.set_resource(
@@ -39,6 +40,7 @@ fn span_exporter(settings: &ExportSettings) -> Result<Arc<SpanExporter>, String>
             .with_attributes(attributes)
             .build(),
     );
+
     Ok(Arc::new(exporter))
 }
 

@@ -101,6 +101,7 @@ impl Default for TracingState {
             .with_id_generator(TraceIdGenerator)
             .with_span_processor(queue.clone())
             .build();
+
         Self(Arc::new(Shared {
             tracer: provider.tracer("keswick"),
             _provider: provider,
@@ -125,16 +126,19 @@ impl TracingState {
         if self.0.running.get().is_some() {
             return Ok(());
         }
+
         let exporter = {
             let _entered = runtime.enter();
             exporter::build(&settings.export)?
         };
         let timeout = settings.export.timeout;
         let worker = Worker::start(&self.0.queue, exporter, timeout, runtime);
+
         let started = self.0.running.set(ActiveTracing { settings, worker });
         if started.is_ok() {
             tracing::callsite::rebuild_interest_cache();
         }
+
         Ok(())
     }
 

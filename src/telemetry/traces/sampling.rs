@@ -28,6 +28,7 @@ impl Sampling {
         if !(0.0..=1.0).contains(&ratio) {
             return None;
         }
+
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,

@@ -54,6 +54,7 @@ pub(super) fn read(file: &[u8]) -> (Vec<PemBlock>, bool) {
         blocks.push(block);
         rest = behind;
     }
+
     let mut lines = rest.split(|byte| *byte == b'\n');
     let is_cut_off = lines.any(|line| line.trim_ascii_start().starts_with(BEGIN));
     (blocks, is_cut_off)
@@ -66,6 +67,7 @@ fn next(pem: &[u8]) -> Option<(PemBlock, &[u8])> {
     for line_with_end in pem.split_inclusive(|byte| *byte == b'\n') {
         let start = at;
         at += line_with_end.len();
+
         // Trim the line, because blocks copied from YAML are indented.
         let line = line_with_end.trim_ascii();
         if let Some(label) = label_of(line, BEGIN) {
@@ -88,6 +90,7 @@ fn next(pem: &[u8]) -> Option<(PemBlock, &[u8])> {
             open.read_header(line, at);
         }
     }
+
     None
 }
 
@@ -111,6 +114,7 @@ impl OpenBlock<'_> {
         if !self.in_headers {
             return;
         }
+
         let header = std::str::from_utf8(line)
             .ok()
             .and_then(|line| line.split_once(':'));
@@ -144,10 +148,12 @@ pub(super) fn encode(label: &str, headers: &str, der: &[u8]) -> String {
     let lines = body.len().div_ceil(COLUMNS);
     let frame = BEGIN.len() + END.len() + 2 * (label.len() + DASHES.len() + 1);
     let mut text = String::with_capacity(frame + headers.len() + body.len() + lines);
+
     text.push_str("-----BEGIN ");
     text.push_str(label);
     text.push_str("-----\n");
     text.push_str(headers);
+
     let mut rest = body.as_str();
     while !rest.is_empty() {
         let (line, behind) = rest.split_at(rest.len().min(COLUMNS));
@@ -155,6 +161,7 @@ pub(super) fn encode(label: &str, headers: &str, der: &[u8]) -> String {
         text.push('\n');
         rest = behind;
     }
+
     text.push_str("-----END ");
     text.push_str(label);
     text.push_str("-----\n");

@@ -70,6 +70,7 @@ pub(super) fn decrypt(
         .ok()
         .filter(|iv| iv.len() == algorithm.block_bytes())
         .ok_or(PemError::MalformedDekInfo)?;
+
     let key = derive_key(password, &iv[..SALT_BYTES], algorithm.key_bytes());
     decrypt_with(algorithm, &key, &iv, encrypted)
 }
@@ -84,6 +85,7 @@ pub(super) fn decrypt_with(
     if encrypted.is_empty() || !encrypted.len().is_multiple_of(algorithm.block_bytes()) {
         return Err(PemError::PartialBlock);
     }
+
     let mut data = Zeroizing::new(encrypted.to_vec());
     match algorithm {
         Algorithm::Des => decrypt_blocks::<Des>(key, iv, &mut data),
@@ -92,6 +94,7 @@ pub(super) fn decrypt_with(
         Algorithm::Aes192 => decrypt_blocks::<Aes192>(key, iv, &mut data),
         Algorithm::Aes256 => decrypt_blocks::<Aes256>(key, iv, &mut data),
     }?;
+
     let length = unpadded_length(&data, algorithm.block_bytes());
     data.truncate(length.ok_or(PemError::IncorrectPassword)?);
     Ok(data)
@@ -101,10 +104,12 @@ pub(super) fn decrypt_with(
 pub(super) fn encrypt(content: &[u8], password: &[u8]) -> Result<(String, Vec<u8>), PemError> {
     let iv = random::array::<AES_BLOCK_BYTES>()?;
     let key = derive_key(password, &iv[..SALT_BYTES], Algorithm::Aes256.key_bytes());
+
     let padding = AES_BLOCK_BYTES - content.len() % AES_BLOCK_BYTES;
     let mut data = Zeroizing::new(Vec::with_capacity(content.len() + padding));
     data.extend_from_slice(content);
     data.resize(content.len() + padding, u8::try_from(padding).unwrap_or(0));
+
     encrypt_blocks::<Aes256>(&key, &iv, &mut data)?;
     let iv = hex::encode(&iv[..]);
     let encrypted = std::mem::take(&mut *data);
@@ -127,6 +132,7 @@ fn derive_key(password: &[u8], salt: &[u8], length: usize) -> Zeroizing<Vec<u8>>
         output.as_mut_slice().zeroize();
         key.extend_from_slice(&hash);
     }
+
     key.truncate(length);
     key
 }
@@ -166,6 +172,7 @@ fn unpadded_length(data: &[u8], block_bytes: usize) -> Option<usize> {
     if padding == 0 || padding > block_bytes {
         return None;
     }
+
     let (content, padding) = data.split_at_checked(data.len().checked_sub(padding)?)?;
     padding
         .iter()

@@ -79,6 +79,7 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
     if certificate::identity_of(pem).is_ok() {
         return Ok(vec![CertificateDer::from(pem.to_vec())]);
     }
+
     let (blocks, is_cut_off) = block::read(pem);
     let mut certificates = Vec::new();
     let mut others = Vec::new();
@@ -88,6 +89,7 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
             false => others.push(block.label),
         }
     }
+
     match (certificates.is_empty(), others.is_empty()) {
         _ if is_cut_off => Err(PemError::NoPem),
         (false, _) => Ok(certificates),
@@ -103,6 +105,7 @@ pub fn files_at(path: &Path) -> impl Iterator<Item = (PathBuf, Zeroizing<Vec<u8>
         Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
         Err(_) => vec![path.to_owned()],
     };
+
     files
         .into_iter()
         .filter(|file| file.is_file())
@@ -123,6 +126,7 @@ pub fn skipped_parts(pem: &[u8]) -> Option<String> {
             .count()
     };
     let written = count(b"-BEGIN ").max(count(b"-END "));
+
     let is_usable = |block: &&PemBlock| {
         !block.label.ends_with(CERTIFICATE)
             || block.label == CERTIFICATE && certificate::spki_of(&block.der).is_ok()
@@ -150,6 +154,7 @@ pub fn private_key(pem: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<'
     if !is_encrypted_block(&block) {
         return typed_private_key(&block.der).ok_or(PemError::UnknownPrivateKey);
     }
+
     let password = password
         .filter(|password| !password.is_empty())
         .ok_or(PemError::PasswordRequired)?;
@@ -166,6 +171,7 @@ fn decrypted_key(block: &PemBlock, password: &str) -> Result<PrivateKeyDer<'stat
         Some(dek_info) => encryption::decrypt(dek_info, &block.der, password.as_bytes())?,
         None => pkcs8::decrypt(&block.der, password.as_bytes())?,
     };
+
     typed_private_key(&decrypted).ok_or_else(|| {
         // One in 256 wrong passwords yields valid padding, but almost never valid DER.
         match der::take_only_element(der::SEQUENCE, &decrypted) {

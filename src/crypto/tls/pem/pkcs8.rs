@@ -39,6 +39,7 @@ struct EncryptedKeyInfo<'a> {
 /// Decrypts the content of an `ENCRYPTED PRIVATE KEY` block.
 pub(super) fn decrypt(der: &[u8], password: &[u8]) -> Result<Decrypted, PemError> {
     let encrypted = parse(der).ok_or(PemError::EncryptedPkcs8)?;
+
     let mut key = Zeroizing::new(vec![0_u8; encrypted.algorithm.key_bytes()]);
     pbkdf2::derive(
         encrypted.hmac,
@@ -47,6 +48,7 @@ pub(super) fn decrypt(der: &[u8], password: &[u8]) -> Result<Decrypted, PemError
         password,
         &mut key,
     );
+
     decrypt_with(encrypted.algorithm, &key, encrypted.iv, encrypted.content)
 }
 
@@ -82,6 +84,7 @@ fn parse(der: &[u8]) -> Option<EncryptedKeyInfo<'_>> {
         _ => return None,
     };
     let iv = der::take_only_element(der::OCTET_STRING, iv)?;
+
     Some(EncryptedKeyInfo {
         hmac: match hmac {
             HMAC_SHA1 => pbkdf2::PBKDF2_HMAC_SHA1,
