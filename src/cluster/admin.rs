@@ -279,23 +279,28 @@ impl ClusterAdmin {
             self.raft.levels().level_view(),
         )
         .await;
+
         let view = self.raft.local().view();
         let is_disk_full = self.raft.local().is_disk_full();
         let is_any_disk_full = is_disk_full || reachable.iter().any(|member| member.is_disk_full);
         let is_anybody_gone = reachable.len() + 1 < view.members.len();
+
         let phase = self.raft.phase();
         let own_phase = phase.map_or("", Phase::as_str);
         let mut phases = reachable.iter().map(|member| member.phase.as_str());
         let can_anybody_not = !can_serve(own_phase) || !phases.all(can_serve);
+
         let state = self.raft.local().state();
         let root = state.current_root().map(|root| {
             let is_rotating = state.roots().len() > 1;
             (root.epoch, RootKeyId(root.key_id), is_rotating)
         });
         let is_restoring = state.restore_in_progress().is_some();
+
         let root_problem = self.kept.problem();
         let problem = self.problem();
         let problem = problem.or_else(|| self.kept.join_secret_problem());
+
         let old_records = match state.current_root() {
             Some(root) => {
                 let own = self.raft.old_records().clean_epoch();
@@ -303,6 +308,7 @@ impl ClusterAdmin {
             }
             None => Vec::new(),
         };
+
         let health = match quorum {
             Err(ClusterError::NotMember) => Health::NotAMember,
             _ if !view.is_member() => Health::NotAMember,
@@ -317,6 +323,7 @@ impl ClusterAdmin {
             Ok(()) if is_any_member_lagging(&view) => Health::Degraded,
             Ok(()) => Health::Healthy,
         };
+
         let essential = state.essential_keys();
         ClusterStatusView {
             cluster_id: state.cluster_id(),
@@ -436,6 +443,7 @@ impl ClusterAdmin {
         let Ok(permit) = Arc::clone(&self.rotation).try_acquire_owned() else {
             return Err(RotationError::Busy);
         };
+
         let raft = self.raft.clone();
         let seals = Arc::clone(&self.seals);
         let rotation = task::spawn_unsupervised_on(
@@ -445,6 +453,7 @@ impl ClusterAdmin {
                 rotate(&raft, &seals, allow_former).await
             }),
         );
+
         match rotation.await {
             Ok(rotated) => rotated,
             Err(aborted) => {
@@ -475,6 +484,7 @@ pub(crate) fn members_with_old_records(
     if epoch == FIRST_EPOCH && purges == 0 {
         return Vec::new();
     }
+
     let is_clean = |id: NodeId| {
         let others = reachable.iter().find(|member| member.id == id);
         match id == view.node_id {

@@ -25,6 +25,7 @@ impl ClusterAdmin {
             .filter(|(_, mark)| mark.ended_by.is_none());
         let covered = self.backups().coverage.covered_keys();
         let site = self.raft().local().settings().site.clone();
+
         MemberFacts {
             restart_problem: secrets.problem().or_else(|| secrets.join_secret_problem()),
             unseal_errors: secrets.service_errors(),
@@ -60,6 +61,7 @@ impl ClusterAdmin {
             .used_root_keys()
             .into_iter()
             .filter(|id| *id != active);
+
         Some(SecretFacts {
             active_root_key: active.to_string(),
             rotation_is_unfinished: state.roots().len() > 1,
@@ -163,6 +165,7 @@ pub(crate) fn keys_near_version_limit(state: &State) -> Vec<String> {
             .schedule
             .filter(|schedule| schedule.every < 7 * 24)?
             .every;
+
         let (newest, _) = state.versions_of(name).next_back()?;
         (state.key(name)?.versions_max().saturating_sub(newest) * every < 30 * 24)
             .then(|| name.to_owned())

@@ -66,6 +66,7 @@ impl InMemoryKeyStore {
         for op in [seals.bootstrap_op(false)?, Op::RaiseLevel { level }] {
             replica.apply(request_id()?, op)?;
         }
+
         let store = RaftKeyStore::new(replica, Arc::new(seals));
         Ok(Self(store.with_rules(rules)))
     }

@@ -19,10 +19,12 @@ impl ClusterAdmin {
         if self.uses_external_keystore() {
             return None;
         }
+
         // A node that has fallen behind with a full disk can't catch up, so a barrier would only time out.
         if self.local_phase() == Some(Phase::DiskFull) {
             return Some(Phase::DiskFull);
         }
+
         match raft.reads().read_barrier().await {
             Ok(()) => Some(Phase::Ready),
             Err(_) => Some(no_quorum_phase(raft)),
@@ -39,6 +41,7 @@ impl ClusterAdmin {
         if self.uses_external_keystore() {
             return None;
         }
+
         let silence_max = raft.local().settings().election_timeout_max();
         match raft.local().contact_age() {
             Some(age) if age <= silence_max => Some(Phase::Ready),
@@ -74,6 +77,7 @@ impl ClusterAdmin {
                 self.seals().check(state).is_ok(),
             )
         });
+
         match () {
             () if raft.recovery().is_excluded() => Some(Phase::Excluded),
             () if raft.recovery().is_removed() => Some(Phase::Removed),

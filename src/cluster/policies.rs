@@ -106,6 +106,7 @@ impl AssignedIdentities {
         let is_role =
             |identity: &String| Identity::from_user_input(identity).login_role().is_some();
         let (roles, identities): (Vec<_>, Vec<_>) = self.0.iter().cloned().partition(is_role);
+
         let unassigned =
             (!identities.is_empty()).then(|| format!(", and unassigned from {}", Self(identities)));
         let named = (!roles.is_empty())
@@ -127,6 +128,7 @@ impl fmt::Display for AssignedIdentities {
             _ => "identities",
         };
         write!(f, "{} {noun}: {}", self.0.len(), shown.join(", "))?;
+
         match self.0.len() - shown.len() {
             0 => Ok(()),
             more => write!(f, " and {more} more"),
@@ -157,6 +159,7 @@ impl EnforcedRevisionTracker {
     async fn until_applied(&self) -> Result<(), ClusterError> {
         let (_, changes) = self.raft.local().state_of_policies();
         let applied = changes.revision();
+
         let mut revision = self.revision.clone();
         let reached = revision.wait_for(|in_force| *in_force >= applied);
         match tokio::time::timeout(POLICIES_IN_FORCE_TIMEOUT, reached).await {
@@ -225,6 +228,7 @@ impl PolicyAdmin {
         by: &Identity,
     ) -> Result<(), PolicyChangeError> {
         self.check_policy(name)?;
+
         let policy = PolicyRecord {
             allow,
             deny,
@@ -249,12 +253,14 @@ impl PolicyAdmin {
         only_unused: bool,
     ) -> Result<AssignedIdentities, PolicyChangeError> {
         self.check_policy(name)?;
+
         // Catch up first, because another node may just have assigned the policy.
         self.catch_up().await?;
         let mut assignees = self
             .raft
             .local()
             .with_state(|state| AssignedIdentities::of(name, state));
+
         let policies = self.authorizer.policies();
         let roles = policies
             .login_roles()
@@ -262,10 +268,12 @@ impl PolicyAdmin {
         assignees
             .0
             .extend(roles.map(|(mount, role, _)| Identity::of_login(mount, role, "*").to_string()));
+
         let policy = name.to_owned();
         if only_unused && !assignees.is_empty() {
             return Err(PolicyChangeError::InUse { policy, assignees });
         }
+
         match self.change(Op::DeletePolicy { name: policy }).await {
             Ok(()) => Ok(assignees),
             Err(error) => Err(replace_not_found(error, PolicyChangeError::PolicyNotFound)),
@@ -295,11 +303,13 @@ impl PolicyAdmin {
         }
         self.check_policy(policy)?;
         self.check_identity(identity)?;
+
         let assignment = AssignmentRecord {
             policy: policy.to_owned(),
             created_at: Timestamp::now(),
             created_by: by.to_string(),
         };
+
         let identity = identity.to_string();
         let op = Op::AssignIdentity {
             identity,
@@ -330,6 +340,7 @@ impl PolicyAdmin {
             return Err(PolicyChangeError::DeleteAdmin);
         }
         self.check_identity(identity)?;
+
         let identity = identity.to_string();
         let deleted = self.change(Op::DeleteIdentity { identity }).await;
         deleted.map_err(|error| replace_not_found(error, PolicyChangeError::IdentityNotFound))
@@ -412,6 +423,7 @@ pub fn replicated_policies(state: &State) -> ReplicatedPolicies {
     if state.restore_in_progress().is_some() {
         return ReplicatedPolicies::default();
     }
+
     let policies = state.policies();
     let policies = policies.map(|(name, record)| policy_change(name, Some(record)));
     let identities = state.identities();

@@ -159,6 +159,7 @@ pub(crate) async fn check_name_level(
         replica.until_first_level().await?;
         replica.read_barrier().await?;
     }
+
     match is_allowed() {
         true => Ok(()),
         false => Err(ProposeError::Rejected(Rejection::LevelTooLow)),
@@ -251,11 +252,13 @@ impl Replica for RaftHandle {
     async fn until_wiped(&self) -> Vec<String> {
         let purged_at = self.local().applied_index();
         self.members().until_applied_by_all().await;
+
         let deadline = Instant::now() + WIPE_TIMEOUT;
         loop {
             let mut reachable = self.members().reachable_members().await;
             // Ignore members that haven't applied the purge yet. They don't know that they have keys to wipe.
             reachable.retain(|member| member.applied.is_some_and(|index| index >= purged_at));
+
             let (epoch, purges) = self.local().with_state(|state| {
                 let root = state.current_root().map_or(0, |root| root.epoch);
                 (root, state.purge_count())
@@ -263,6 +266,7 @@ impl Replica for RaftHandle {
             let view = self.local().view();
             let own = self.old_records().clean_epoch();
             let left = members_with_old_records(&view, &reachable, own, epoch, purges);
+
             if left.is_empty() || Instant::now() >= deadline {
                 return left;
             }

@@ -38,6 +38,7 @@ impl ClusterAdmin {
         if !raft.local().with_state(State::awaits_merge) {
             return Ok(());
         }
+
         raft.recovery().check_objections().await?;
         let change = SiteChange::EndTakeover;
         match raft.writes().propose(Op::ChangeSites { change }).await {
@@ -59,6 +60,7 @@ impl ClusterAdmin {
         let local = self.raft().local();
         let age = local.contact_age()?;
         let settings = local.settings();
+
         // Round the age up, so that the time is never too late.
         let seconds = i64::try_from(age.as_secs()).ok()? + 1;
         (!settings.site.is_empty() && age > settings.election_timeout_max())

@@ -45,6 +45,7 @@ impl State {
             .iter()
             .map(|proposal| batch.apply(proposal).unwrap_or_else(Outcome::Rejected))
             .collect();
+
         let changes = batch.changes.into_iter();
         let changes = changes.map(|(id, value)| Change { id, value }).collect();
         (outcomes, changes)
@@ -63,6 +64,7 @@ impl Batch<'_> {
         if let Some(answer) = self.state.answers.get(&StoredRequestOutcome::name(id)) {
             return Ok(answer.outcome.clone());
         }
+
         self.admit(id, &proposal.op)?;
         let performed = self.perform(id, &proposal.op);
         self.remember_if_needed(proposal, &performed);
@@ -265,6 +267,7 @@ impl Batch<'_> {
                 Ok(Outcome::Done)
             }
         }?;
+
         self.restart_use_recording(op);
         Ok(outcome)
     }
@@ -280,6 +283,7 @@ impl Batch<'_> {
             changes: BTreeMap::new(),
         };
         change(&mut trial)?;
+
         self.changes.extend(trial.changes);
         *self.state = state;
         Ok(())
@@ -332,6 +336,7 @@ impl Batch<'_> {
             true => KeyLocation::Elsewhere,
             false => KeyLocation::InCluster,
         };
+
         if let Some(known) = header.cluster_id {
             let same =
                 known == cluster_id && header.roots.first() == Some(root) && header.place == place;
@@ -343,6 +348,7 @@ impl Batch<'_> {
         if root.epoch != FIRST_EPOCH {
             return Err(Rejection::WrongEpoch);
         }
+
         self.set_header(Header {
             cluster_id: Some(cluster_id),
             roots: vec![root.clone()],
@@ -365,6 +371,7 @@ impl Batch<'_> {
             };
         }
         self.check_versions(&record.versions)?;
+
         let record = KeyRecord {
             request_id,
             ..record.clone()
@@ -384,11 +391,13 @@ impl Batch<'_> {
     /// are not affected.
     pub(crate) fn drop_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
         let created_by = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
+
         self.remove_uses(name)?;
         self.put_settings(name, KeySettings::default())?;
         self.remove::<KeyRecord>(name)?;
         self.remove_versions(name)?;
         self.drop_orphaned_attributes(name, created_by);
+
         self.remember_outcome(created_by, Outcome::Created);
         self.count_deletion();
         Ok(Outcome::Deleted)
@@ -401,6 +410,7 @@ impl Batch<'_> {
 
     fn delete_policy(&mut self, name: &str) -> Result<Outcome, Rejection> {
         self.remove::<PolicyRecord>(name)?;
+
         let assignees = self.state.assignees(name).map(str::to_owned);
         for identity in assignees.collect::<Vec<_>>() {
             self.remove::<AssignmentRecord>(&identity)?;
@@ -437,6 +447,7 @@ impl Batch<'_> {
         if header.roots.len() >= CLUSTER_ROOTS_MAX {
             return Err(Rejection::TooMany);
         }
+
         header.roots.push(root.clone());
         self.set_header(header);
         Ok(Outcome::Done)
@@ -454,6 +465,7 @@ impl Batch<'_> {
         let Some(resealed) = versions.find(|known| known.version == version) else {
             return self.reseal_version(name, version, expected, sealed);
         };
+
         if self.check_resealed(&resealed.sealed, expected, sealed)? {
             resealed.sealed = sealed.clone();
             self.put(name, record)?;
@@ -475,6 +487,7 @@ impl Batch<'_> {
         if old.digest() != *expected {
             return Err(Rejection::Changed);
         }
+
         match sealed.epoch() == self.current_epoch() {
             true => Ok(true),
             false => Err(Rejection::WrongEpoch),
@@ -494,6 +507,7 @@ impl Batch<'_> {
         {
             return Err(Rejection::RecordsOfOlderEpoch);
         }
+
         header.roots.retain(|root| root.epoch == epoch);
         self.set_header(header);
         Ok(Outcome::Done)
@@ -509,17 +523,20 @@ impl Batch<'_> {
         if header.restoring == Some(restore_id) || header.restored == Some(restore_id) {
             return Ok(Outcome::Done);
         }
+
         let is_migrating = matches!(header.place, KeyLocation::Migrating(_));
         let is_empty = self.state.counts() == Default::default() && !is_migrating;
         if header.restoring.is_none() && !is_empty {
             return Err(Rejection::NotEmpty);
         }
         check_roots(roots)?;
+
         header.cluster_id = Some(cluster_id);
         header.roots = roots.to_vec();
         header.delete_epoch = header.delete_epoch.saturating_add(1);
         header.restoring = Some(restore_id);
         self.set_header(header);
+
         self.clear::<PolicyRecord>();
         self.clear::<AssignmentRecord>();
         self.clear::<KeyRecord>();
@@ -552,6 +569,7 @@ impl Batch<'_> {
         if self.state.content_digest() != *digest {
             return Err(Rejection::DigestMismatch);
         }
+
         header.delete_epoch = header.delete_epoch.saturating_add(1);
         header.restoring = None;
         header.restored = Some(restore_id);
@@ -575,6 +593,7 @@ impl Batch<'_> {
         if header.excluded.len() > CLUSTER_EXCLUDED_MAX {
             return Err(Rejection::TooMany);
         }
+
         self.set_header(header);
         Ok(Outcome::Done)
     }
@@ -599,6 +618,7 @@ impl Batch<'_> {
         if !first_is_one || !pairs.all(|pair| pair[0].version < pair[1].version) {
             return Err(Rejection::InvalidRecord);
         }
+
         for version in versions {
             self.check_sealed(&version.sealed)?;
         }
@@ -613,10 +633,12 @@ impl Batch<'_> {
         if map.size() >= T::COUNT_MAX && !map.contains_key(name) {
             return Err(Rejection::TooMany);
         }
+
         let value = codec::encode(&record).map_err(|_| Rejection::TooLarge)?;
         if value.len() > RECORD_BYTES_MAX {
             return Err(Rejection::TooLarge);
         }
+
         let id = RecordId::new(T::KIND, name);
         self.changes.insert(id, Some(value));
         T::index(self.state, name, Some(&record));
@@ -629,6 +651,7 @@ impl Batch<'_> {
         if !T::map(self.state).remove_mut(name) {
             return Err(Rejection::NotFound);
         }
+
         self.changes.insert(RecordId::new(T::KIND, name), None);
         Ok(())
     }
@@ -667,6 +690,7 @@ fn check_roots(roots: &[RootKeyInfo]) -> Result<(), Rejection> {
     if roots.len() > CLUSTER_ROOTS_MAX {
         return Err(Rejection::TooMany);
     }
+
     let first_is_valid = roots.first().is_some_and(|root| root.epoch >= FIRST_EPOCH);
     let mut pairs = roots.windows(2);
     match first_is_valid && pairs.all(|pair| pair[0].epoch.checked_add(1) == Some(pair[1].epoch)) {

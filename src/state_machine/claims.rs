@@ -18,12 +18,14 @@ impl Batch<'_> {
                 own: known.holder == request_id,
             });
         }
+
         if self.is_paused() {
             return Err(Rejection::Paused);
         }
         if let Some(sealed) = claim_record.sealed() {
             self.check_sealed(sealed)?;
         }
+
         let claim_record = ClaimRecord {
             request_id,
             holder: request_id,
@@ -38,6 +40,7 @@ impl Batch<'_> {
         if known.holder != holder {
             return Err(Rejection::Changed);
         }
+
         self.remove::<ClaimRecord>(name)?;
         // Reject any retry of the request that acquired the lock. Only the external keystore knows whether the
         // requested change took effect.
@@ -45,6 +48,7 @@ impl Batch<'_> {
         if known.change == PendingKeyChange::Delete {
             self.count_deletion();
         }
+
         self.advance_migration_if_no_claims(known.created_at);
         Ok(Outcome::Done)
     }
@@ -73,6 +77,7 @@ impl Batch<'_> {
     ) -> Result<Outcome, Rejection> {
         let known = self.claim_record(name)?;
         let old = known.sealed().ok_or(Rejection::NotFound)?;
+
         if old == sealed {
             return Ok(Outcome::Done);
         }
@@ -82,6 +87,7 @@ impl Batch<'_> {
         if sealed.epoch() != self.current_epoch() {
             return Err(Rejection::WrongEpoch);
         }
+
         let change = PendingKeyChange::Create(sealed.clone());
         self.put(name, ClaimRecord { change, ..known })?;
         Ok(Outcome::Done)

@@ -64,6 +64,7 @@ fn lowest_version(state: &State) -> u8 {
         IMPORTED_KEYS_LEVEL => IMPORTED_KEYS_VERSION,
         _ => 1,
     };
+
     let found = VERSIONS.into_iter().find(|(version, supported)| {
         let mut unsupported = RecordKind::ALL.iter().skip(*supported);
         unsupported.all(|kind| count(state, *kind) == 0) && *version >= for_key_types
@@ -128,16 +129,19 @@ pub fn write<W: Write>(state: &State, writer: &mut W) -> Result<Digest32, ImageE
         hash.update(bytes);
         writer.write_all(bytes)
     };
+
     let version = lowest_version(state);
     put(&MAGIC)?;
     put(&[version])?;
     for kind in kinds(version).unwrap_or_default() {
         put(&count(state, *kind).to_be_bytes())?;
     }
+
     for (id, value) in state.records() {
         put(&prefix(&id, &value))?;
         put(&value)?;
     }
+
     let digest: Digest32 = hash.finalize().into();
     writer.write_all(&digest)?;
     Ok(digest)
@@ -155,10 +159,12 @@ pub fn read<R: Read>(reader: &mut R) -> Result<State, ImageError> {
     };
     let counts = read_head(&mut input)?;
     let state = read_records(&mut input, &counts)?;
+
     let digest: Digest32 = input.hash.clone().finalize().into();
     if input.array()? != digest {
         return Err(ImageError::Damaged);
     }
+
     match io::copy(&mut input.reader.take(1), &mut io::sink())? {
         0 => Ok(state),
         _ => Err(ImageError::TrailingBytes),
@@ -173,6 +179,7 @@ pub fn read<R: Read>(reader: &mut R) -> Result<State, ImageError> {
 pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> {
     let hash = Sha256::new();
     let numbers = read_head(&mut HashingReader { reader, hash })?;
+
     let mut counts = RecordCounts::default();
     for (kind, number) in numbers {
         let number = usize::try_from(number).unwrap_or(usize::MAX);
@@ -194,6 +201,7 @@ pub fn read_counts<R: Read>(reader: &mut R) -> Result<RecordCounts, ImageError> 
             | RecordKind::RemovedVersion => {}
         }
     }
+
     Ok(counts)
 }
 
@@ -204,6 +212,7 @@ pub(crate) fn prefix(id: &RecordId, value: &[u8]) -> Vec<u8> {
     // Neither length can overflow, because a state only accepts valid names and records of at most `RECORD_BYTES_MAX`.
     let id_bytes = u8::try_from(id.len()).unwrap_or(u8::MAX);
     let value_bytes = u32::try_from(value.len()).unwrap_or(u32::MAX);
+
     let mut prefix = Vec::with_capacity(PREFIX_BYTES + id.len());
     prefix.push(id_bytes);
     prefix.extend_from_slice(&value_bytes.to_be_bytes());
@@ -282,6 +291,7 @@ fn read_head<R: Read>(
     }
     let [version] = input.array()?;
     let kinds = kinds(version).ok_or(ImageError::UnknownVersion(version))?;
+
     let mut counts = Vec::with_capacity(kinds.len());
     for kind in kinds {
         let count = u64::from_be_bytes(input.array()?);
@@ -309,6 +319,7 @@ fn read_records<R: Read>(
             last = Some(id);
         }
     }
+
     Ok(state)
 }
 
@@ -322,6 +333,7 @@ fn read_record<R: Read>(
     if value_bytes > RECORD_BYTES_MAX {
         return Err(ImageError::TooLarge);
     }
+
     let id = input.bytes(usize::from(id_bytes))?;
     let value = input.bytes(value_bytes)?;
     state.load(&id, &value).map_err(ImageError::Record)

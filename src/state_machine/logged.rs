@@ -109,11 +109,13 @@ impl LoggedCommand {
         if codec::version(bytes)? != VERSION {
             return codec::decode(bytes).map(Self::Known);
         }
+
         let (head, ops): (Head, _) = codec::decode_start(VERSION, bytes)?;
         if head.requirement.level > supported() {
             let encoded = bytes.to_owned();
             return Ok(Self::Newer(NewerCommand { head, encoded }));
         }
+
         decode_ops(&head, ops).map(Self::Known)
     }
 }
@@ -123,6 +125,7 @@ fn decode_ops(head: &Head, ops: &[u8]) -> Result<Command, CodecError> {
     if ops.len() != head.requests.len() {
         return Err(CodecError::Unequal);
     }
+
     let proposals = head.requests.iter().zip(ops);
     let proposals = proposals.map(|(id, op)| Proposal {
         request_id: *id,
@@ -149,6 +152,7 @@ impl Command {
         let Some(requirement) = MinimumRelease::of(self.level()) else {
             return codec::encode(self);
         };
+
         let proposals = self.proposals.iter();
         let requests = proposals.clone().map(|proposal| proposal.request_id);
         let head = Head {

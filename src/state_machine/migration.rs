@@ -43,6 +43,7 @@ impl Batch<'_> {
         {
             return Ok(());
         }
+
         let is_admitted = match op.key_effect() {
             KeyEffect::Create | KeyEffect::Change => place == KeyLocation::InCluster,
             KeyEffect::Claim { name, .. } => {
@@ -58,6 +59,7 @@ impl Batch<'_> {
             }
             KeyEffect::Independent => true,
         };
+
         is_admitted.then_some(()).ok_or(Rejection::OtherPlace)
     }
 
@@ -80,6 +82,7 @@ impl Batch<'_> {
             into_cluster,
             step,
         });
+
         match (self.state.key_location(), into_cluster) {
             (KeyLocation::InCluster, false) if !self.state.essential.is_empty() => {
                 return Err(Rejection::Essential);
@@ -92,6 +95,7 @@ impl Batch<'_> {
             (KeyLocation::Migrating(known), _) if known.id == id => return Ok(Outcome::Done),
             _ => return Err(Rejection::OtherPlace),
         }
+
         self.set_key_location(begun);
         self.advance_migration_if_no_claims(Timestamp::ZERO);
         Ok(Outcome::Done)
@@ -128,6 +132,7 @@ impl Batch<'_> {
             (_, true) => return Err(Rejection::Changed),
             (_, false) => MigrationStep::RollingBack,
         };
+
         self.set_step(known, next);
         self.advance_migration_if_no_claims(now);
         Ok(Outcome::Done)
@@ -142,6 +147,7 @@ impl Batch<'_> {
         if self.state.counts().claims > 0 {
             return;
         }
+
         let into_cluster = match migration.step {
             MigrationStep::Starting => {
                 return self.set_step(migration, MigrationStep::Copying);
@@ -150,6 +156,7 @@ impl Batch<'_> {
             MigrationStep::CuttingOver => migration.into_cluster,
             MigrationStep::RollingBack => !migration.into_cluster,
         };
+
         if into_cluster {
             self.set_key_location(KeyLocation::InCluster);
         } else {
@@ -157,6 +164,7 @@ impl Batch<'_> {
             if !migration.into_cluster && self.state.level() >= KEPT_AFTER_MIGRATION_LEVEL {
                 self.keep_all_keys_as_removed(now, KEPT_AFTER_MIGRATION_HOURS);
             }
+
             self.clear::<KeyRecord>();
             self.clear::<KeySettings>();
             self.clear::<LastUse>();

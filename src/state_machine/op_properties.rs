@@ -43,6 +43,7 @@ impl Op {
             let key = key.key();
             (key.is_imported() || key.signing_type().is_some()) && key.request_id == id
         };
+
         match self {
             Self::CreateKey { name, .. } => Some(name),
             Self::MergeKeys { name, keys } if keys.iter().any(is_import) => Some(name),
@@ -280,6 +281,7 @@ impl Op {
             #[cfg(debug_assertions)]
             Self::Note { .. } => (&[], None),
         };
+
         let versions = versions
             .iter()
             .chain(moved.iter().flat_map(|(_, versions)| versions));

@@ -89,9 +89,11 @@ impl<K: TrackedKinds + Default> RecentChanges<K> {
         if ids.is_empty() {
             return;
         }
+
         self.revision = revision;
         self.count += ids.len();
         self.changes.insert_mut(revision, ids);
+
         while self.count > RECENT_CHANGES_MAX
             && let Some((&oldest, ids)) = self.changes.first()
         {

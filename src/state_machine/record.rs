@@ -409,6 +409,7 @@ impl Header {
         if !self.note.is_empty() {
             return codec::encode_as(NOTE_VERSION, &(self, later(), &self.note));
         }
+
         match (self.level, self.hours, self.purges) {
             (0, 0, 0) => codec::encode(self),
             (level, 0, 0) => codec::encode_as(LEVEL_VERSION, &(self, level, &self.excluded)),

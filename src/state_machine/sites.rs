@@ -114,6 +114,7 @@ impl Batch<'_> {
             }
             SiteChange::EndTakeover => sites.takeover = None,
         }
+
         if sites != *self.state.sites() {
             self.put(RECORD_NAME, sites)?;
         }
@@ -125,6 +126,7 @@ impl Batch<'_> {
         if !self.state.awaits_merge() {
             return Ok(());
         }
+
         let is_unknown = |name: &str| self.state.key(name).is_none();
         let must_wait = match op {
             Op::RestoreKey { name, .. } | Op::RestoreKeyDisabled { name, .. }
@@ -149,6 +151,7 @@ impl Batch<'_> {
             }
             op => op.key_created_by(id).is_some_and(is_unknown),
         };
+
         match must_wait {
             true => Err(Rejection::AwaitsMerge),
             false => Ok(()),

@@ -203,6 +203,7 @@ impl State {
         let deleted = self.deleted.values().map(|deleted| deleted.deleted_at);
         let keys = self.keys.values().map(|key| key.created_at);
         let keys = keys.chain(versions).chain(deleted);
+
         let policies = self.policies.values().map(|policy| policy.created_at);
         let identities = self.identities.values();
         let identities = identities.map(|assignment| assignment.created_at);
@@ -281,6 +282,7 @@ impl State {
         let stages = self.deleted.values().map(|deleted| deleted.stage.level());
         let versions = self.needs_versions().then_some(KEY_VERSIONS_LEVEL);
         let attributes = (!self.attributes.is_empty()).then_some(KEY_ATTRIBUTES_LEVEL);
+
         names
             .chain(stages)
             .chain(versions)
@@ -348,6 +350,7 @@ impl State {
             KeyLocation::Migrating(migration) if migration.into_cluster => Map::default(),
             _ => self.keys.clone(),
         };
+
         // Reset the header fields that older releases don't know, so that they can read the snapshot file.
         let header = Header {
             level: 0,
@@ -362,6 +365,7 @@ impl State {
             note: String::new(),
             ..Header::clone(&self.header)
         };
+
         // Leave out remembered rejections, because the first release can't decode all of them.
         let mut answers = self.answers.clone();
         for (name, _) in self
@@ -371,6 +375,7 @@ impl State {
         {
             answers.remove_mut(name);
         }
+
         Self {
             keys,
             claims: self.claims.clone(),
@@ -385,6 +390,7 @@ impl State {
             let id = RecordId::new(RecordKind::Header, "");
             (id, expect_encoded(self.header.encode()))
         });
+
         header
             .into_iter()
             .chain(records_of(&self.policies))
@@ -414,11 +420,13 @@ impl State {
         let keys = self.keys.values().chain(deleted);
         let versions = keys.flat_map(|key| &key.versions);
         let claimed = self.claims.values().filter_map(ClaimRecord::sealed);
+
         let deleted = self.removed_versions.values().map(|version| &version.0);
         let later = self.versions.values().chain(deleted);
         // An erased version has no ciphertext.
         let later = later.map(|version| &version.sealed);
         let later = later.filter(|sealed| !sealed.is_empty());
+
         let versions = versions.map(|version| &version.sealed);
         versions.chain(claimed).chain(later)
     }
@@ -448,6 +456,7 @@ impl State {
     pub fn load(&mut self, id: &[u8], value: &[u8]) -> Result<RecordId, CodecError> {
         let id = RecordId::parse(id).ok_or(CodecError::UnknownRecord(id.len()))?;
         codec::check_length(value.len(), RECORD_BYTES_MAX)?;
+
         let name = id.name.clone();
         match id.kind {
             RecordKind::Header => self.header = Arc::new(Header::decode(value)?),
@@ -477,6 +486,7 @@ impl State {
                     .insert_mut(name, codec::decode(value)?);
             }
         }
+
         Ok(id)
     }
 }
@@ -525,6 +535,7 @@ impl Record for AssignmentRecord {
             let assigned = (old.policy.clone(), identity.to_owned());
             state.assignees.remove_mut(&assigned);
         }
+
         if let Some(new) = new {
             let assigned = (new.policy.clone(), identity.to_owned());
             state.assignees.insert_mut(assigned);

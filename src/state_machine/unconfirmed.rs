@@ -37,6 +37,7 @@ impl UnconfirmedState {
     pub fn add_unapplied(&mut self, command: &Command) {
         let (_, changes) = self.later.apply(command);
         self.is_usable &= has_all_keys(&self.later);
+
         let withdrawn = changes
             .iter()
             .filter_map(|change| self.withdrawal(&change.id));
@@ -79,6 +80,7 @@ impl UnconfirmedState {
         let before = &self.applied;
         let after = &self.later;
         let name = id.name.as_str();
+
         let is_kept = match id.kind {
             RecordKind::Policy => {
                 let policies = before.policy(name).zip(after.policy(name));
@@ -103,6 +105,7 @@ impl UnconfirmedState {
                 return Some(RecordId::new(RecordKind::Key, key));
             }
         };
+
         (!is_kept).then(|| id.clone())
     }
 
@@ -113,6 +116,7 @@ impl UnconfirmedState {
         let Some(key) = before.key(name) else {
             return false;
         };
+
         let decrypts = |stage| matches!(stage, VersionStage::Added | VersionStage::Used);
         after.key(name).map(|key| key.request_id) != Some(key.request_id)
             || (after.settings(name).is_disabled && !before.settings(name).is_disabled)

@@ -183,6 +183,7 @@ impl DataDir {
         let found = entries(path)?;
         let level = check_version(path, &found)?;
         let node_id = read_or_create_node_id(path, &found)?;
+
         Ok(Self {
             path: path.to_owned(),
             node_id,
@@ -205,6 +206,7 @@ impl DataDir {
             }
             found => found?,
         };
+
         read_feature_level(path, &found)?;
         read_node_id(path, &found).map(drop)
     }
@@ -261,6 +263,7 @@ impl DataDir {
         let path = self.path.join(SCRATCH);
         // The file exists if a process was killed between creating and unlinking it.
         remove_if_exists(&path)?;
+
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -275,6 +278,7 @@ impl DataDir {
     pub(crate) fn move_to_quarantine(&self, files: &[PathBuf]) -> Result<(), DirError> {
         let quarantine = self.quarantine();
         create_directory(&quarantine)?;
+
         for file in files {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let mut number = 0_u32;
@@ -283,9 +287,11 @@ impl DataDir {
                 number += 1;
                 target = quarantine.join(format!("{name}.{number}"));
             }
+
             std::fs::rename(file, &target).map_err(to_dir_error("move", file))?;
             sync_directory(parent_of(file))?;
         }
+
         sync_directory(&quarantine)
     }
 }
@@ -321,8 +327,10 @@ pub(crate) fn create_directory(path: &Path) -> Result<(), DirError> {
             None => break,
         }
     }
+
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
     created.map_err(to_dir_error("create directory", path))?;
+
     for directory in missing {
         sync_directory(parent_of(directory))?;
     }
@@ -349,6 +357,7 @@ pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), DirError> {
         Ok(())
     });
     written.map_err(to_dir_error(step.0, step.1))?;
+
     sync_directory(parent_of(path))
 }
 
@@ -389,6 +398,7 @@ pub(crate) fn lock(path: &Path) -> Result<DirectoryLock, DirError> {
         .mode(0o600)
         .open(&file);
     let opened = opened.map_err(to_dir_error("open", &file))?;
+
     match opened.try_lock() {
         Ok(()) => Ok(DirectoryLock(opened)),
         Err(TryLockError::WouldBlock) => Err(DirError::InUse {
@@ -408,6 +418,7 @@ fn entries(path: &Path) -> Result<BTreeSet<String>, DirError> {
             names.insert(name);
         }
     }
+
     Ok(names)
 }
 
@@ -429,6 +440,7 @@ fn read_feature_level(path: &Path, found: &BTreeSet<String>) -> Result<Option<Le
         });
         return level.map(Some);
     }
+
     match found.first() {
         None => Ok(None),
         Some(other) => Err(DirError::NotADataDirectory {
@@ -460,10 +472,12 @@ fn read_node_id(path: &Path, found: &BTreeSet<String>) -> Result<Option<NodeId>,
                 found: format!("{IDENTITY}: format {format}"),
             });
         }
+
         return parse_identity(&text)
             .map(Some)
             .map_err(|reason| DirError::IdentityDamaged { path: file, reason });
     }
+
     for data in [DATABASE, WITNESS, SNAPSHOTS] {
         if found.contains(data) {
             return Err(DirError::IdentityMissing {
@@ -496,6 +510,7 @@ fn parse_identity(text: &str) -> Result<NodeId, String> {
     if identity.format != IDENTITY_FORMAT {
         return Err(format!("unknown format {}", identity.format));
     }
+
     let digits = &identity.node_id;
     let is_hex = digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     match NodeId::from_str_radix(digits, 16) {

@@ -117,6 +117,7 @@ impl BlockingJobs {
             // Ignore the error: the caller was cancelled.
             let _ = done.send(catch_panic(action, work));
         });
+
         let started = self.0.start_job(kind, job);
         started.map_err(DbError::io("start a thread"))?;
         result.await.unwrap_or(Err(DbError::Closed))

@@ -145,10 +145,12 @@ impl Storage {
             engine,
             executor,
         } = environment;
+
         // Refuse before anything is written: opening may rebuild the database.
         if let Some(refusal) = keswick_base::os::system::CLUSTER_REFUSAL {
             return Err(OpenError::UnsupportedSystem(refusal));
         }
+
         let dir = DataDir::open(path)?;
         let node_id = dir.node_id();
         let OpenedDb {
@@ -161,13 +163,17 @@ impl Storage {
             damage,
             was_used_by_older_release,
         } = repair::startup::open(engine, dir, hooks.boot_id().as_deref(), on_loss)?;
+
         let applied = loaded.applied.last_applied;
         let images = RaftSnapshotStore::open(db.dir(), Arc::clone(&hooks), applied, heads.purged)?;
         let images = Arc::new(images);
+
         let clean = DiskCleanupTracker::read(db.tables(), path);
         let clean = clean.map_err(|error| OpenError::from_read_error(path, &error))?;
+
         let disk = Disk::start(db, mirror, hooks, BlockingJobs(executor));
         let disk = disk.map_err(|error| OpenError::io(path, &error))?;
+
         let traced = TracedProposals::default();
         let state = StateStore::new(disk.clone(), Arc::clone(&images), loaded, traced.clone());
         let watch = state.watch();
@@ -185,9 +191,11 @@ impl Storage {
             write_delay: WriteDelay::default(),
             was_used_by_older_release,
         };
+
         // Measure the free space before the first write needs the value. Ignore the error: the measurement is repeated
         // later.
         let _ = handle.measure_free_space();
+
         let log = LogStore::new(
             (node_id, handle.write_delay.clone()),
             disk,
@@ -349,6 +357,7 @@ impl StorageHandle {
         if self.is_directory_lost() {
             return Ok(());
         }
+
         let figures = self.read_disk_stats()?;
         self.disk
             .space()
@@ -426,6 +435,7 @@ impl StorageHandle {
             let action = "read the size of the database";
             let free = rustix::fs::statvfs(db.dir().path());
             let free = free.map_err(|error| DbError::io(action)(error.into()))?;
+
             Ok(DiskStats {
                 database_bytes: db.bytes().map_err(DbError::io(action))?,
                 snapshot_bytes: self.images.bytes(),

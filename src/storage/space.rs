@@ -47,6 +47,7 @@ impl DiskSpace {
         let is_lost = db
             .is_data_file_lost()
             .map_err(DbError::io("look up the database"))?;
+
         let path = db.dir().path().display();
         match (
             self.is_directory_lost.swap(is_lost, Ordering::Relaxed),
@@ -69,9 +70,11 @@ impl DiskSpace {
     /// Stores a measurement of the disk with `directory`, and logs when the disk becomes nearly full or recovers.
     pub(crate) fn record_measurement(&self, directory: &Path, figures: DiskStats) {
         self.seen.publish(figures);
+
         let free_bytes = figures.free_bytes;
         let needed = figures.needed_bytes();
         let is_nearly_full = free_bytes < needed;
+
         let was_nearly_full = self.is_nearly_full.swap(is_nearly_full, Ordering::Relaxed);
         match (was_nearly_full, is_nearly_full) {
             (false, true) => tracing::error!(

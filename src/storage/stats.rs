@@ -90,6 +90,7 @@ impl DiskMetrics {
     /// Counts an fsync. Called by one thread only.
     pub(crate) fn record_sync(&self, took: Duration) {
         self.sync_times.observe_time(took);
+
         let earlier = self.recent_slow_syncs() << 1;
         let is_slow = took > SLOW_FSYNC;
         self.slow_syncs
@@ -97,6 +98,7 @@ impl DiskMetrics {
         if is_slow {
             self.last_slow_sync.publish(Some(Instant::now()));
         }
+
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_us_total.fetch_add(took, Ordering::Relaxed);

@@ -51,6 +51,7 @@ impl HeldClaim {
         if Instant::now() >= self.until {
             return Err(timeout_error());
         }
+
         let answer = tokio::time::timeout_at(self.until, call).await;
         // A keystore that asks for pauses between retries can outlast the lease, so a migration waits and tries again.
         answer.unwrap_or_else(|_elapsed| Err(cluster_unavailable(RetryLater(TIMED_OUT.to_owned()))))
@@ -104,6 +105,7 @@ impl<R: Replica> Claims<R> {
         claim_record: ClaimRecord,
     ) -> Result<Option<HeldClaim>, ProposeError> {
         check_name_level(&self.replica, name).await?;
+
         loop {
             // Read the index before proposing, so that any later change ends the wait.
             let index = self.replica.applied_index();
@@ -112,6 +114,7 @@ impl<R: Replica> Claims<R> {
                 name: name.to_owned(),
                 claim_record: claim_record.clone(),
             };
+
             match self.replica.propose(claim.holder, op).await {
                 Ok(Outcome::Claimed { own }) => return Ok(own.then_some(claim)),
                 Ok(other) => return Err(ProposeError::unexpected(&other)),
@@ -130,12 +133,14 @@ impl<R: Replica> Claims<R> {
             KeyLocation::Migrating(migration) => migration.step.is_draining(),
             KeyLocation::InCluster | KeyLocation::Elsewhere => false,
         };
+
         while self.replica.with_state(is_paused) {
             index = self.replica.applied_index().max(index);
             if !self.replica.wait_for_applied(index.saturating_add(1)).await {
                 return Err(ClusterError::NotMember.into());
             }
         }
+
         Ok(())
     }
 
@@ -148,6 +153,7 @@ impl<R: Replica> Claims<R> {
         let claim = HeldClaim::begin(name).map_err(propose_error)?;
         let name = name.to_owned();
         let op = Op::TakeOverClaim { name, holder };
+
         match self.replica.propose(claim.holder, op).await {
             Ok(Outcome::Claimed { .. }) => Ok(Some(claim)),
             Err(ProposeError::Rejected(Rejection::Changed | Rejection::NotFound)) => Ok(None),
@@ -161,6 +167,7 @@ impl<R: Replica> Claims<R> {
         let id = request_id().map_err(propose_error)?;
         let name = claim.name.clone();
         let holder = claim.holder;
+
         match self
             .replica
             .propose(id, Op::ReleaseClaim { name, holder })
@@ -192,6 +199,7 @@ impl<R: Replica> Claims<R> {
                 since
             }
         };
+
         since + CLAIM_TAKEOVER_AFTER
     }
 
@@ -200,6 +208,7 @@ impl<R: Replica> Claims<R> {
         let state = self.replica.with_state(State::clone);
         self.sightings()
             .retain(|name, _| state.claim_record(name).is_some());
+
         let now = Instant::now();
         let overdue = state
             .claims()

@@ -106,6 +106,7 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
         let placed = Arc::new(placed);
         let store = Arc::clone(&placed) as Arc<dyn KeyStore>;
         let fronted = Self::start(records, store, Some(placed), shared, runtime);
+
         drop(task::spawn_on(
             runtime,
             copy_keys(Arc::downgrade(&fronted), progress),
@@ -141,12 +142,14 @@ impl<R: Replica + Clone> CoordinatedKeyStore<R> {
             copies: Semaphore::new(KEY_COPY_CONCURRENCY),
             is_closed: AtomicBool::new(false),
         });
+
         drop(task::spawn_on(
             runtime,
             finish_abandoned_claims(Arc::downgrade(&fronted)),
         ));
         let followed = track_deletions(claims, deletions, Arc::downgrade(&fronted));
         drop(task::spawn_on(runtime, followed));
+
         fronted
     }
 }
@@ -169,6 +172,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             return Err(unavailable(ClusterError::NotMember));
         }
         self.claims.replica().check_leader().map_err(unavailable)?;
+
         let place = |state: &State| state.cluster_id().map(|_| state.key_location());
         match self.claims.replica().with_state(place) {
             Some(KeyLocation::Elsewhere) => Ok(()),
@@ -218,10 +222,12 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         if was_deleted == WasDeleted::Yes {
             return self.store.get_newest(name).await;
         }
+
         let found = self.store.get(name).await?;
         if was_deleted == WasDeleted::No && !is_settling {
             return Ok(found);
         }
+
         match self.store.get_newest(name).await {
             // Use the replica's result, so that keys that were not deleted stay usable while the primary is down.
             Err(StoreError::Unavailable { .. } | StoreError::Unreachable { .. }) => Ok(found),
@@ -241,12 +247,14 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         value: SecretBytes,
     ) -> Result<(), StoreError> {
         self.check_key_location()?;
+
         let deadline = Instant::now() + CLAIM_WAIT_MAX;
         let find = |state: &State| self.deletions.was_deleted(state, name.as_str());
         let deletion_deadline = match self.claims.replica().with_state(find) {
             WasDeleted::Yes => deadline,
             _ => Instant::now() + FOREIGN_DELETION_WAIT_MAX,
         };
+
         loop {
             // Read first, to avoid locking the name if the key exists or the keystore is unreachable.
             match self.read(name, true).await {
@@ -262,6 +270,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 }
                 Err(error) => return Err(error),
             }
+
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
             let claim = with_deadline(deadline, self.claim_creation(name, &value)).await?;
@@ -271,6 +280,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             {
                 return self.create_as_holder(&claim, name, &value).await;
             }
+
             // Another request is creating or deleting the key. Wait for it and try again.
             self.wait_until_unclaimed(name, deadline).await?;
             if Instant::now() >= deadline {
@@ -296,6 +306,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 return Err(error);
             }
         };
+
         self.release_best_effort(claim).await;
         match written {
             KeyCreationOutcome::Value => Ok(()),
@@ -314,6 +325,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                     .seal(state, CLAIM_KIND, name.as_str(), value.expose())
             });
             let change = PendingKeyChange::Create(Sealed::from(sealed.map_err(failed)?));
+
             match self
                 .claims
                 .try_claim(name.as_str(), claim_record(change))
@@ -324,6 +336,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 made => return made.map_err(claim_error),
             }
         }
+
         Err(unavailable(ClusterError::TimedOut))
     }
 
@@ -365,6 +378,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
     ) -> Result<ReconcileOutcome, StoreError> {
         let deadline = Instant::now() + CLAIM_WAIT_MAX;
         let may_remove = change == PendingKeyChange::Delete;
+
         loop {
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
@@ -381,6 +395,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                     Ok(None) => Err(cluster_unavailable(KeyLocationMismatch::Moved)),
                     Err(error) => Err(error),
                 };
+
                 let is_done = match &copied {
                     Ok(_) => true,
                     Err(error) => is_refusal(error) || Conflict::of(error).is_some(),
@@ -391,6 +406,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 }
                 return copied;
             }
+
             self.wait_until_unclaimed(name, deadline).await?;
         }
     }
@@ -409,6 +425,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
 
     async fn load(&self, name: KeyName<'_>) -> Result<SecretBytes, StoreError> {
         self.check_key_location()?;
+
         let answer = match self.read(name, false).await {
             // `NotFound` would be correct, because the creation is not acknowledged yet. But the key is about to exist,
             // so wait for it.
@@ -424,9 +441,11 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             }
             answer => answer,
         };
+
         if answer.is_ok() {
             self.copy_unlisted(name).await;
         }
+
         // Check again: the keys may have moved during the read, and the result stays cached for a long time.
         self.check_key_location()?;
         answer
@@ -439,16 +458,19 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         let Ok(Some(pair)) = self.migration_pair() else {
             return;
         };
+
         // A case-insensitive source lists only one spelling of each name, but clients may use others.
         let has_spellings = pair.from.store().properties().ignores_case
             && !pair.to.store().properties().ignores_case;
         if pair.from.store().properties().listing_lag.is_zero() && !has_spellings {
             return;
         }
+
         // Skip the copy if too many are in flight. The leader copies the key once it is listed, or the next read does.
         let Ok(_turn) = self.copies.try_acquire() else {
             return;
         };
+
         let copied = async {
             let found = pair.to.store().get(name).await;
             if let Err(StoreError::NotFound | StoreError::Deleted { .. }) = found {
@@ -467,6 +489,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         self.check_key_location()?;
         let deadline = Instant::now() + CLAIM_WAIT_MAX;
         self.check_reachable(name).await?;
+
         loop {
             self.wait_until_other_spellings_unclaimed(name, deadline)
                 .await?;
@@ -481,6 +504,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 }
                 return deleted;
             }
+
             self.wait_until_unclaimed(name, deadline).await?;
             if Instant::now() >= deadline {
                 return Err(timeout_error());
@@ -498,6 +522,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             ActiveKeyStores::One(side) => side.delete(claim, name).await,
             ActiveKeyStores::Both { pair, .. } => pair.delete(claim, name).await,
         };
+
         match deleted {
             Ok(_) | Err(StoreError::NotFound) => {
                 // Wait until the lock is released, because only then do other nodes drop the key from their caches.
@@ -510,6 +535,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             // Keep the lock, because the keystore may still carry out the deletion.
             Err(_) => {}
         }
+
         deleted
     }
 
@@ -585,6 +611,7 @@ impl<R: Replica> KeyStore for CoordinatedKeyStore<R> {
             }
             _ => {}
         }
+
         let create = |name, value| self.create_claimed(name, value);
         command.create_or_delete(self, create, |name| self.delete_claimed(name))
     }
@@ -642,6 +669,7 @@ impl<R: Replica> VersionedStore for CoordinatedKeyStore<R> {
             let replica = self.claims.replica();
             // A node claims a name before it deletes the key, so the state then has the claim or its release.
             replica.read_barrier().await.map_err(unavailable)?;
+
             let is_claimed = |state: &State| {
                 let mut claimed = state.claims();
                 claimed.any(|(claimed, _)| claimed.eq_ignore_ascii_case(name.as_str()))

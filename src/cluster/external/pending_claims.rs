@@ -33,15 +33,18 @@ const FOLLOWER_DELAY: Duration = Duration::from_secs(30);
 pub(crate) async fn finish_abandoned_claims<R: Replica>(store: Weak<CoordinatedKeyStore<R>>) {
     let mut attempts = RetrySchedule::new(Instant::now(), CLAIMS_BACKOFF_MAX);
     let mut last_without_overdue = Instant::now();
+
     loop {
         tokio::time::sleep(CLAIMS_INTERVAL).await;
         let Some(store) = store.upgrade().filter(|store| !store.is_closed()) else {
             return;
         };
+
         let overdue = store.claims().overdue();
         if overdue.is_empty() {
             last_without_overdue = Instant::now();
         }
+
         let is_responsible = store.claims().replica().is_leader()
             || last_without_overdue.elapsed() >= FOLLOWER_DELAY;
         if overdue.is_empty() || !is_responsible {
@@ -51,6 +54,7 @@ pub(crate) async fn finish_abandoned_claims<R: Replica>(store: Weak<CoordinatedK
         if !attempts.is_due() {
             continue;
         }
+
         match finish_all(&store, overdue).await {
             Ok(()) => attempts.record_success(),
             Err(error) => {
@@ -73,6 +77,7 @@ async fn finish_all<R: Replica>(
             None => Ok(()),
         }
     });
+
     let mut finished = finished.buffer_unordered(CLAIMS_CONCURRENCY);
     while let Some(result) = finished.next().await {
         result?;

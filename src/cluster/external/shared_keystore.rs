@@ -155,6 +155,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             entry_missed_at: None,
             was_proven_before_reload: false,
         };
+
         Arc::new_cyclic(|this| Self {
             store,
             members,
@@ -230,6 +231,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
                 break;
             }
         }
+
         names
     }
 
@@ -262,6 +264,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     async fn reverify(&self) {
         let called_at = Instant::now();
         let turn = Arc::clone(&self.turn).lock_owned().await;
+
         let (asked_at, is_unproven) = {
             let state = self.state();
             (
@@ -276,9 +279,11 @@ impl<M: MemberProber> SharedKeyStore<M> {
             }
             tokio::time::sleep_until(next).await;
         }
+
         let Some(this) = self.this.upgrade() else {
             return;
         };
+
         // Verify in a task, because a slow keystore needs more time than any caller waits.
         let verification = task::spawn_unsupervised(async move {
             this.record_verification(this.probe_keys_and_entry().await);
@@ -292,12 +297,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
     fn record_verification(&self, standing: Option<VerificationStatus>) {
         let mut state = self.state();
         state.asked_at = Some(Instant::now());
+
         let Some(standing) = standing else { return };
         if state.standing == standing {
             return;
         }
         state.standing = standing;
         drop(state);
+
         if let Err(problem @ NotShared::Apart { .. }) = self.verification_result() {
             tracing::error!("{problem}");
         }
@@ -311,16 +318,19 @@ impl<M: MemberProber> SharedKeyStore<M> {
         if standing != VerificationStatus::Proven || others == 0 || self.store.files().is_some() {
             return Some(standing);
         }
+
         // Create entries less often, because they cost money or leave records in some keystores.
         let missed_at = self.state().entry_missed_at;
         if missed_at.is_some_and(|at| at.elapsed() < KEYSTORE_REVERIFY_INTERVAL) {
             return None;
         }
+
         let (standing, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
         let is_unproven = standing == VerificationStatus::Unproven;
         let is_missed = matches!(standing, VerificationStatus::Apart(_))
             || (is_unproven && missed_at.is_some());
         self.state().entry_missed_at = is_missed.then(Instant::now);
+
         // A keystore that has been found to be a copy stays rejected until the other nodes see an entry.
         (!is_unproven || !is_missed).then_some(standing)
     }
@@ -334,6 +344,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             None if was_proven => (VerificationStatus::Proven, 0),
             None => (VerificationStatus::Unproven, 0),
         };
+
         match probe().await {
             (VerificationStatus::Apart(_), _) => probe().await,
             result => result,
@@ -348,6 +359,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
     ) -> Option<Vec<(String, KeystoreProbeResult)>> {
         // An unreachable keystore can't provide evidence.
         self.store.status().await.ok()?;
+
         let entry = match (evidence, self.store.files()) {
             (SharedKeystoreEvidence::Entry, None) => match ProofEntry::create(&self.store).await {
                 Ok(entry) => Some(entry),
@@ -367,11 +379,13 @@ impl<M: MemberProber> SharedKeyStore<M> {
             },
             _ => None,
         };
+
         let nonce = random::array::<16>().ok()?;
         let mark = match self.store.files() {
             Some(files) => files.create_marker().await,
             None => None,
         };
+
         let (keys, is_empty) = self.sample_keys().await;
         let entry_key = entry.iter().map(|entry| (&entry.name, &entry.value));
         let keys = entry_key.chain(keys.iter().map(|(name, value)| (name, value)));
@@ -384,11 +398,13 @@ impl<M: MemberProber> SharedKeyStore<M> {
             keys: keys.collect(),
             is_empty,
         };
+
         let mut answers = self.members.probe(&probe).await;
         // Sort by name for messages, because the responses are ordered by random node IDs.
         if let Some(answers) = &mut answers {
             answers.sort_by(|(one, _), (other, _)| one.cmp(other));
         }
+
         if let (Some(files), Some(mark)) = (self.store.files(), mark) {
             files.remove_marker(mark).await;
         }
@@ -397,6 +413,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
                 tokio::time::timeout(ENTRY_REMOVAL_WAIT, task::spawn_unsupervised(entry.remove()))
                     .await;
         }
+
         answers
     }
 
@@ -407,6 +424,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         if !keys.is_empty() {
             return (keys, false);
         }
+
         match sample_names(&*self.store).await {
             LookupResult::There(names) => {
                 self.state().names.clone_from(&names);
@@ -434,6 +452,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         probe: SharedKeystoreChallenge,
     ) -> KeystoreProbeResult {
         let answer = self.compare_probe(&probe).await;
+
         // One of the two nodes has the wrong keystore. It may be this one, so schedule a new verification.
         if answer == KeystoreProbeResult::Other
             && !self
@@ -455,6 +474,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
                 }
             }));
         }
+
         answer
     }
 
@@ -470,6 +490,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
                 Err(_) => return KeystoreProbeResult::Away,
             }
         }
+
         if let Some((name, proof)) = probe.keys.first()
             && let Some(name) = KeyName::parse_proof(name)
         {
@@ -483,11 +504,13 @@ impl<M: MemberProber> SharedKeyStore<M> {
                 Err(_) => KeystoreProbeResult::Away,
             };
         }
+
         let found = probe.keys.iter().map(|(name, proof)| async move {
             self.compare_key(&probe.nonce, KeyName::parse(name)?, proof)
                 .await
         });
         let found = join_all(found).await;
+
         let has = |answer| found.contains(&Some(answer));
         match () {
             () if has(ProbedKey::Same) => KeystoreProbeResult::Same,
@@ -520,6 +543,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             Ok(_) => return Some(ProbedKey::Same),
             absent => absent,
         };
+
         match found {
             Ok(value) if is_same(&value) => Some(ProbedKey::Same),
             Ok(_) => Some(ProbedKey::Differs),
@@ -554,6 +578,7 @@ fn proof(nonce: &[u8], name: &str, value: &SecretBytes) -> Vec<u8> {
     let Some(key) = Key256::from_slice(&digest) else {
         return Vec::new();
     };
+
     let message = [nonce, name.as_bytes()].concat();
     HmacKey::new(key).sum(&message).to_vec()
 }
@@ -577,14 +602,17 @@ fn evaluate_responses(
             .filter(|(_, answer)| *answer == wanted)
             .count()
     };
+
     let others = answers
         .iter()
         .filter(|(_, answer)| *answer == KeystoreProbeResult::Other);
     let others: Vec<String> = others.map(|(name, _)| name.clone()).collect();
+
     let majority = majority(answers.len());
     let same = count(KeystoreProbeResult::Same) + 1;
     // Nodes of older releases can't evaluate a probe. Count them as agreeing, so that upgrades work.
     let not_against = same + count(KeystoreProbeResult::Unknown);
+
     match others.len() {
         _ if same >= majority => VerificationStatus::Proven,
         0 if not_against >= majority => VerificationStatus::Proven,

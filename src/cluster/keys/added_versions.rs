@@ -29,6 +29,7 @@ impl<R: Replica> RaftKeyStore<R> {
             let added = state.added_keys(name, key).map(|(id, _)| id);
             Vec::from_iter(added.filter(has_version))
         });
+
         match candidates[..] {
             [] => Ok(None),
             [id] => Ok(Some(id)),

@@ -53,6 +53,7 @@ impl<R: Replica> RaftKeyStore<R> {
         change: &AliasChange,
     ) -> Result<(), StoreError> {
         self.catch_up_to_level(KEY_ATTRIBUTES_LEVEL).await?;
+
         let (from, key) = match change {
             AliasChange::Create => (None, Some(self.current_key_id(name).await?)),
             AliasChange::MoveFrom(other) => {
@@ -60,6 +61,7 @@ impl<R: Replica> RaftKeyStore<R> {
             }
             AliasChange::Delete => (Some(name.to_owned()), None),
         };
+
         let is_key_name = self
             .raft
             .with_state(|state| state.alias_target(alias).is_none() && state.key(alias).is_some());
@@ -68,6 +70,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 "'alias/{alias}' is the name of a key, and cannot be changed"
             )));
         }
+
         let op = Op::ChangeAlias {
             alias: alias.to_owned(),
             from,
@@ -84,6 +87,7 @@ impl<R: Replica> RaftKeyStore<R> {
             }
             proposed => proposed.map_err(propose_error)?,
         };
+
         // Wait for the other members, because they resolve aliases in their own state.
         self.raft.until_applied_by_all().await;
         Ok(())

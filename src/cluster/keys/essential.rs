@@ -26,6 +26,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 "it does not have the key, or the key may have been withdrawn",
             ));
         }
+
         let key = self.open_all_versions(state.applied(), name).ok().flatten();
         Ok(UnconfirmedKey {
             key: key.ok_or_else(|| no_quorum_for("it cannot read the key"))?,
@@ -51,6 +52,7 @@ impl<R: Replica> RaftKeyStore<R> {
                     .to_owned(),
             ));
         }
+
         self.change_essential(name, EssentialChange::Mark(key))
             .await?;
         self.raft.until_applied_by_all().await;
@@ -70,17 +72,20 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<(), StoreError> {
         self.key_to_mark(name).await?;
         self.change_essential(name, EssentialChange::End).await?;
+
         let mark = |state: &State| state.essential_mark(name).cloned();
         let Some(ended_by) = self.raft.with_state(mark).map(|mark| mark.ended_by) else {
             return Ok(());
         };
         let ended_by = ended_by.ok_or_else(marked_again)?;
+
         if check == PurgePrecondition::Required {
             // Catch up with the leader first, because this node may not know of a member that has just joined.
             self.raft.read_barrier().await.map_err(unavailable)?;
             let (objection, mut silent) =
                 tokio::join!(self.raft.check_objections(), self.raft.members_behind());
             objection.map_err(|objection| StoreError::Refused(objection.to_string()))?;
+
             let former = self
                 .raft
                 .with_state(mark)
@@ -93,6 +98,7 @@ impl<R: Replica> RaftKeyStore<R> {
             );
             silent.sort();
             silent.dedup();
+
             if !silent.is_empty() {
                 return Err(StoreError::Refused(format!(
                     "no confirmation from {}. Such a member may still encrypt with the key, so the key cannot be removed yet. \
@@ -102,6 +108,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 )));
             }
         }
+
         self.change_essential(name, EssentialChange::Delete(ended_by))
             .await
     }
@@ -112,6 +119,7 @@ impl<R: Replica> RaftKeyStore<R> {
             let reason = "only keys that the cluster stores itself can be essential; keys in an external keystore need no quorum";
             return Err(StoreError::Refused(reason.to_owned()));
         }
+
         self.current_key_id(name).await
     }
 
@@ -122,6 +130,7 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<(), StoreError> {
         let name = name.to_owned();
         let request_id = request_id().map_err(propose_error)?;
+
         match self
             .raft
             .propose(request_id, Op::ChangeEssentialKey { name, change })

@@ -30,20 +30,24 @@ impl<R: Replica> RaftKeyStore<R> {
         let signing_type = SigningKeyVersion::decode(first.expose())
             .ok()
             .map(|first| first.public_key.key_type);
+
         self.catch_up_to_level(signing_type.map_or(IMPORTED_KEYS_LEVEL, |_| SIGNING_KEYS_LEVEL))
             .await?;
         self.check_new_attributes(name, edit)?;
+
         let create = |name: String, record: KeyRecord| {
             let record = match signing_type {
                 Some(key_type) => record.marked_as_signing(key_type),
                 None => record.marked_as_imported(),
             };
+
             // An enabled first version has no version record.
             let with_record = versions.iter().filter(|version| {
                 (version.number, version.state) != (FIRST_VERSION, VersionState::Enabled)
             });
             let records = with_record
                 .map(|version| Ok((version.number, self.version_record(&name, version)?)));
+
             let key = MergedKey {
                 record: MergedRecord::Current(record, KeySettings::default()),
                 versions: records.collect::<Result<_, StoreError>>()?,
@@ -53,6 +57,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 keys: vec![key],
             })
         };
+
         self.create_sealed(name, first, create, Some(edit)).await
     }
 
@@ -72,6 +77,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 .map_err(failed)?,
             None => Sealed::default(),
         };
+
         Ok(VersionRecord {
             request_id: request_id().map_err(propose_error)?,
             stage: match version.state {

@@ -142,6 +142,7 @@ impl<R: Replica> RaftKeyStore<R> {
     /// Executes a key command by proposing the corresponding Raft log entries.
     async fn execute(&self, command: &KeyCommand) -> Result<ChangeOutcome, StoreError> {
         self.raft.until_first_level().await.map_err(unavailable)?;
+
         let name = command.name().as_str();
         let setting = |change| {
             self.change_key(name, move |name, key| Op::ChangeSetting {
@@ -158,6 +159,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 change,
             })
         };
+
         let mut changed = ChangeOutcome::default();
         match command.change {
             Change::Create(ref value, _) => {
@@ -211,6 +213,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 changed.unwiped_nodes = self.purge_key(name, id, check).await?;
             }
         }
+
         Ok(changed)
     }
 
@@ -274,6 +277,7 @@ impl<R: Replica> RaftKeyStore<R> {
         check_name_level(&self.raft, name)
             .await
             .map_err(propose_error)?;
+
         let request_id = request_id().map_err(propose_error)?;
         let rotate_every = match self.rules.rotate_every {
             // A rotation changes the public key of a signing key, so it must be requested for that key.
@@ -284,10 +288,12 @@ impl<R: Replica> RaftKeyStore<R> {
             }
             hours => hours,
         };
+
         for _ in 0..SEAL_ATTEMPTS_MAX {
             self.until_bootstrapped().await?;
             self.raft
                 .with_state(|state| self.check_key_location(state))?;
+
             let sealed = self
                 .raft
                 .with_state(|state| self.seals.seal(state, KEY_KIND, name, value.expose()));
@@ -300,6 +306,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 created_at: Timestamp::now(),
                 created_by: String::new(),
             };
+
             let op = create(name.to_owned(), record)?;
             match self
                 .create_with_settings(request_id, op, rotate_every, edit)
@@ -312,6 +319,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 Err(error) => return Err(self.change_error(error)),
             }
         }
+
         Err(unavailable(ClusterError::TimedOut))
     }
 
@@ -331,6 +339,7 @@ impl<R: Replica> RaftKeyStore<R> {
         ) else {
             return self.raft.propose(request_id, op).await;
         };
+
         let schedule = has_schedule.then(|| Op::ChangeSetting {
             name: name.to_owned(),
             key: request_id,
@@ -343,11 +352,13 @@ impl<R: Replica> RaftKeyStore<R> {
         });
         let mut proposals = vec![Proposal { request_id, op }];
         proposals.extend(new_proposals(schedule.into_iter().chain(edit))?);
+
         let outcomes = self.raft.propose_batch_with_ids(proposals).await?;
         // Another request has used up the space for attributes since the caller checked it.
         if outcomes.contains(&Outcome::Rejected(Rejection::TooManyAttributes)) {
             return Err(ProposeError::Rejected(Rejection::TooManyAttributes));
         }
+
         match outcomes.into_iter().next() {
             Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(rejection)),
             Some(outcome) => Ok(outcome),
@@ -371,10 +382,12 @@ impl<R: Replica> RaftKeyStore<R> {
         if self.raft.with_state(|state| state.cluster_id().is_some()) {
             return Ok(());
         }
+
         self.raft.read_barrier().await.map_err(unavailable)?;
         if self.raft.with_state(|state| state.cluster_id().is_some()) {
             return Ok(());
         }
+
         Err(unavailable(ClusterError::NotMember))
     }
 
@@ -392,6 +405,7 @@ impl<R: Replica> RaftKeyStore<R> {
         {
             return Ok(found);
         }
+
         self.raft.read_barrier().await.map_err(unavailable)?;
         match (self.read_local(open)?, self.raft.duplicate_cluster_error()) {
             (None, _) if self.raft.with_state(State::awaits_merge) => Err(awaits_merge()),
@@ -443,6 +457,7 @@ impl<R: Replica> RaftKeyStore<R> {
         self.until_bootstrapped().await?;
         self.raft
             .with_state(|state| self.check_key_location(state))?;
+
         let request_id = request_id().map_err(propose_error)?;
         match self.raft.propose(request_id, op).await {
             Ok(_) => Ok(()),
@@ -563,6 +578,7 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         let open = move |state: &State| self.open_all_versions(state, name.as_str());
         Box::pin(async move {
             let key = self.load(open, has_version).await?;
+
             // Callers request an impossible version number in order to get the latest state of the key.
             let is_missing = !has_version(&key) && (1..=KEY_VERSIONS_MAX).contains(&wanted);
             if is_missing {
@@ -610,6 +626,7 @@ impl<R: Replica> VersionedStore for RaftKeyStore<R> {
         {
             return Box::pin(std::future::ready(Ok(state.applied().alias_target(alias))));
         }
+
         Box::pin(self.read_state(freshness, |state| state.alias_target(alias)))
     }
 

@@ -83,11 +83,13 @@ impl DueTasks {
         let now = state.hours();
         let is_over = |until: u64| until.saturating_add(delay) <= now;
         let is_here = state.key_location() == KeyLocation::InCluster;
+
         let settings = state.all_settings().filter(|_| is_here);
         let rotations = settings.filter(|(_, settings)| settings.is_rotation_due(now));
         let deleted = state.removed_keys_from("").filter(
             |(_, _, deleted)| matches!(deleted.stage, RemovedStage::Kept { until } if is_over(until)),
         );
+
         let versions = state
             .versions_from("")
             .filter(|(_, _, version)| {
@@ -97,6 +99,7 @@ impl DueTasks {
             .filter_map(|(name, number, _)| {
                 Some((name.to_owned(), state.key(name)?.request_id, number))
             });
+
         let of_added_keys =
             state
                 .removed_versions_from("")
@@ -108,6 +111,7 @@ impl DueTasks {
                 });
         let versions = versions
             .chain(of_added_keys.map(|(name, key, number, _)| (name.to_owned(), key, number)));
+
         Self {
             rotations: rotations.map(|(name, _)| name.to_owned()).collect(),
             deleted: deleted.map(|(name, id, _)| (name.to_owned(), id)).collect(),
@@ -135,6 +139,7 @@ pub async fn run_key_maintenance<R: Replica>(
             store.record_key_uses(&uses).await;
         }
     };
+
     let start_recording = async {
         tokio::time::sleep(hour.0 / 6).await;
         loop {
@@ -142,6 +147,7 @@ pub async fn run_key_maintenance<R: Replica>(
             tokio::time::sleep(hour.0).await;
         }
     };
+
     tokio::join!(
         start_recording,
         store.record_first_uses(&uses),
@@ -159,6 +165,7 @@ async fn run_clock<R: Replica>(
     let now = || store.raft.with_state(State::hours);
     let mut began = (now(), Instant::now());
     let mut done = None;
+
     loop {
         // Wake up exactly at the end of the hour, because every delay would add up.
         let rest = hour
@@ -168,9 +175,11 @@ async fn run_clock<R: Replica>(
         if now() != began.0 {
             began = (now(), Instant::now());
         }
+
         if !store.raft.is_leader() || !store.raft.with_state(needs_clock) {
             continue;
         }
+
         if began.1.elapsed() >= hour {
             // Ignore the error: the next iteration tries again.
             let _ = store.propose_change(Op::PassHour { hour: began.0 }).await;
@@ -178,6 +187,7 @@ async fn run_clock<R: Replica>(
                 began = (now(), Instant::now());
             }
         }
+
         if done != Some(now()) && !recorder.must_wait() {
             let hours = now();
             match store.run_due_tasks(recorder, forget).await {
@@ -208,6 +218,7 @@ impl<R: Replica> RaftKeyStore<R> {
     async fn record_first_uses(&self, recent: &UnreportedKeyUses) {
         loop {
             recent.until_recorded().await;
+
             let (first, others): (Vec<_>, _) = self.raft.with_state(|state| {
                 recent.take().into_iter().partition(|used| {
                     let known = state.last_use(&used.name, used.number);
@@ -216,6 +227,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 })
             });
             recent.put_back(others);
+
             self.commit_uses(first, recent).await;
             tokio::time::sleep(FIRST_USES_PAUSE).await;
         }
@@ -229,6 +241,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 hour: u32::try_from(Timestamp::now().seconds / 3600).unwrap_or_default(),
                 operations: 0,
             };
+
             let starts = self.raft.with_state(|state| {
                 let names = || state.keys_from(&from).map(|(name, _)| name);
                 next = names().nth(USES_BATCH).map(str::to_owned);
@@ -243,6 +256,7 @@ impl<R: Replica> RaftKeyStore<R> {
                     })
                     .collect()
             });
+
             // Drop what can't be committed: the next call uses a later hour.
             self.commit_uses(starts, &UnreportedKeyUses::default())
                 .await;
@@ -258,11 +272,13 @@ impl<R: Replica> RaftKeyStore<R> {
         if uses.is_empty() || !self.raft.with_state(is_stored) {
             return;
         }
+
         if let Some(time) = self.raft.time_of_members().await {
             for used in &mut uses {
                 used.last.hour = corrected_hour(used.last.hour, time);
             }
         }
+
         for uses in uses.chunks(USES_BATCH) {
             let op = Op::NoteUses {
                 uses: uses.to_vec(),
@@ -279,6 +295,7 @@ impl<R: Replica> RaftKeyStore<R> {
         forget: &(impl Fn(&str) + Sync),
     ) -> Result<(), StoreError> {
         let due = self.due_tasks().await;
+
         // Purge first, because rotations take longer and may fail.
         for (name, key) in due.deleted {
             let purge = Op::PurgeKey {
@@ -290,6 +307,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 recorder.record(expiry(&name, None)).await;
             }
         }
+
         for (name, key, number) in due.versions {
             let erase = match self.version_purge_op(&name, key, number, false) {
                 // The key was removed in the meantime.
@@ -300,6 +318,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 recorder.record(expiry(&name, Some(number))).await;
             }
         }
+
         let (signing, others): (Vec<_>, Vec<_>) = self.raft.with_state(|state| {
             due.rotations.iter().partition(|name| {
                 state
@@ -316,6 +335,7 @@ impl<R: Replica> RaftKeyStore<R> {
             let rotated = join_all(rotated).await;
             rotated.into_iter().collect::<Result<(), StoreError>>()?;
         }
+
         Ok(())
     }
 
@@ -331,6 +351,7 @@ impl<R: Replica> RaftKeyStore<R> {
         if self.raft.members_behind().await.is_empty() {
             return due;
         }
+
         let delay = self.raft.stale_reads_max().as_secs().div_ceil(3600);
         self.raft.with_state(|state| DueTasks::of(state, delay))
     }
@@ -346,6 +367,7 @@ impl<R: Replica> RaftKeyStore<R> {
         if !self.raft.is_leader() || !self.raft.with_state(is_due) {
             return Ok(());
         }
+
         let value = KeyVersion::generate_encoded("").map_err(failed)?;
         match self.add_and_activate_version(name, &value).await {
             Ok(version) => {

@@ -38,12 +38,14 @@ impl<R: Replica> RaftKeyStore<R> {
                 })
                 .await;
         }
+
         self.remove(Op::RemoveKey {
             name: name.to_owned(),
             deleted_at: Timestamp::now(),
             hours,
         })
         .await?;
+
         let expiring = self.raft.with_state(|state| state.expiring_keys_of(name));
         if hours == 0 && self.raft.until_applied_by_all().await {
             for key in expiring {
@@ -56,6 +58,7 @@ impl<R: Replica> RaftKeyStore<R> {
                     .await;
             }
         }
+
         Ok(())
     }
 
@@ -64,6 +67,7 @@ impl<R: Replica> RaftKeyStore<R> {
         self.raft.read_barrier().await.map_err(unavailable)?;
         let fits = |state: &State| Ok(state.key(name).map(|_| state.can_keep_removed(name)));
         let fits = self.load(fits, |_| true).await?;
+
         let hours = self.configured_retention();
         let level = self.raft.with_state(State::level);
         if hours == 0 {
@@ -78,12 +82,14 @@ impl<R: Replica> RaftKeyStore<R> {
             );
             return Err(not_restorable(&reason));
         }
+
         let no_space = || {
             not_restorable(&format!(
                 "the name has {KEY_REMOVED_MAX} removed keys, or the cluster has no space for more; purge some, or shorten \
                  `cluster.keep_deleted`"
             ))
         };
+
         let name = name.to_owned();
         let deleted_at = Timestamp::now();
         // The state machine rejects both operations while the keys are not in the cluster.
@@ -101,6 +107,7 @@ impl<R: Replica> RaftKeyStore<R> {
             },
             (false, false) => return Err(no_space()),
         };
+
         let request_id = request_id().map_err(propose_error)?;
         match self.raft.propose(request_id, op).await {
             Ok(_) => Ok(hours),
@@ -123,6 +130,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 Some(_) => Vec::new(),
                 None => removed_keys_newest_first(state, prefix),
             };
+
             let mut last = prefix;
             for name in state.deleted_names(prefix, start) {
                 if name == prefix || name == last {
@@ -134,6 +142,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 found.extend(removed_keys_newest_first(state, name));
                 last = name;
             }
+
             (found, None)
         })
         .await
@@ -146,6 +155,7 @@ impl<R: Replica> RaftKeyStore<R> {
         how: &RestoreMode,
     ) -> Result<(), StoreError> {
         self.check_removed_key_exists(name, id).await?;
+
         let name = name.to_owned();
         match *how {
             RestoreMode::Disabled
@@ -163,6 +173,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 let to = self.current_key_id(&name).await?;
                 self.raft
                     .with_state(|state| check_both_encrypt(state, &name, id, to))?;
+
                 let add = Op::AddRemovedKey {
                     name,
                     key: id,
@@ -181,6 +192,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 };
             }
         }
+
         // Wait for the other members, because a lagging member would reject ciphertexts of the restored key.
         self.raft.until_applied_by_all().await;
         Ok(())
@@ -197,6 +209,7 @@ impl<R: Replica> RaftKeyStore<R> {
             let all = state.named_keys(name).removed;
             let found = all.iter().find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
             let key = &found.ok_or(StoreError::NotFound)?.key;
+
             match key.record.latest().filter(|_| key.fits_one_value(&all)) {
                 Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed).map_err(failed),
                 None => Err(StoreError::Refused(
@@ -216,6 +229,7 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<Vec<String>, StoreError> {
         self.check_removed_key_exists(name, id).await?;
         self.check_members(name, check).await?;
+
         let purge = Op::PurgeKey {
             name: name.to_owned(),
             key: id,
@@ -243,6 +257,7 @@ impl<R: Replica> RaftKeyStore<R> {
         check_name_level(&self.raft, to)
             .await
             .map_err(propose_error)?;
+
         for _ in 0..SEAL_ATTEMPTS_MAX {
             let op = self
                 .raft
@@ -252,6 +267,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 let reason = "the key has too many versions to get another name; restore it under its own name";
                 return Err(StoreError::Refused(reason.to_owned()));
             }
+
             let request_id = request_id().map_err(propose_error)?;
             match self.raft.propose(request_id, op).await {
                 // Retry, because the root key was rotated before the proposal was applied.
@@ -260,6 +276,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 Ok(_) => return Ok(()),
             }
         }
+
         Err(unavailable(ClusterError::TimedOut))
     }
 }
@@ -276,6 +293,7 @@ fn check_both_encrypt(
     let (current, removed) = current
         .zip(state.removed_record(name, removed))
         .ok_or(StoreError::NotFound)?;
+
     match current.signing_type().or(removed.key.signing_type()) {
         None => Ok(()),
         Some(_) => Err(StoreError::Refused(
@@ -312,6 +330,7 @@ fn describe_removed_key(
             }
         }
     };
+
     Some(RemovedKeySummary {
         name: name.to_owned(),
         id,
@@ -339,6 +358,7 @@ fn move_op(
     let reseal = |id| Ok::<_, SealError>((id, reseal_for_name(state, seals, name, id, to)?));
     let mut all = parts.map(reseal).collect::<Result<Vec<_>, _>>()?;
     let (_, sealed) = reseal(key)?;
+
     let name = name.to_owned();
     let to = to.to_owned();
     if all.is_empty() || state.level() < REMOVED_KEY_RULES_LEVEL {
@@ -349,6 +369,7 @@ fn move_op(
             sealed,
         });
     }
+
     all.push((key, sealed));
     Ok(Op::RestoreKeyGroupAs {
         name,
@@ -369,6 +390,7 @@ fn reseal_for_name(
     let Some(mut removed) = state.removed_key(name, id) else {
         return Ok(Vec::new());
     };
+
     let mut sealed = Vec::new();
     for (number, secret) in removed.key.secrets_mut() {
         let value = open_version(seals, state, name, number, secret)?;

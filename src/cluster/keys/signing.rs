@@ -21,6 +21,7 @@ impl<R: Replica> RaftKeyStore<R> {
         edit: &KeyEdit,
     ) -> Result<(), StoreError> {
         self.catch_up_to_level(SIGNING_KEYS_LEVEL).await?;
+
         // Some clients repeat the creation at every start. Don't generate a key for them.
         if self
             .read_state(Freshness::Local, |state| state.key(name).is_some())
@@ -29,6 +30,7 @@ impl<R: Replica> RaftKeyStore<R> {
             return Err(StoreError::Exists);
         }
         self.check_new_attributes(name, edit)?;
+
         let value = signing::generate(key_type, creator.to_owned()).await?;
         let create = |name, record: KeyRecord| {
             Ok(Op::CreateKey {
@@ -36,6 +38,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 record: record.marked_as_signing(key_type),
             })
         };
+
         let edit = Some(edit).filter(|edit| **edit != KeyEdit::default());
         self.create_sealed(name, &value, create, edit).await
     }
@@ -49,6 +52,7 @@ pub(super) async fn new_version(
     let Some(key_type) = signing_type else {
         return Ok(proposed.clone());
     };
+
     let creator = KeyVersion::decode(proposed.expose())
         .map_err(failed)?
         .created_by;

@@ -120,6 +120,7 @@ impl<R: Replica> RaftKeyStore<R> {
         let Some(key) = state.whole_key(name) else {
             return Ok(None);
         };
+
         let mut added = Vec::new();
         for (id, deleted) in state.added_keys(name, key.id()) {
             let Some(mut removed) = state.removed_key(name, id) else {
@@ -130,6 +131,7 @@ impl<R: Replica> RaftKeyStore<R> {
             let opened = self.open_key(state, name, removed.key)?;
             added.push((opened, deleted.provides_hmac_key()));
         }
+
         let mut opened = self.open_key(state, name, key)?;
         opened.uses_recorded_since = state
             .last_use(name, RECORDING_START)
@@ -146,10 +148,12 @@ impl<R: Replica> RaftKeyStore<R> {
             last_uses,
             attributes,
         } = key;
+
         let last_use_of = |number: u32| {
             let found = last_uses.binary_search_by_key(&number, |(used, _)| *used);
             Some(last_use(last_uses.get(found.ok()?)?.1))
         };
+
         let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
         let value = self.seals.open(state, KEY_KIND, name, &first.sealed)?;
         let mut opened = StoredKey {
@@ -162,12 +166,14 @@ impl<R: Replica> RaftKeyStore<R> {
             }),
             ..StoredKey::from(value)
         };
+
         for (number, version) in versions {
             let stage = version_state(state, version.stage);
             if number == FIRST_VERSION {
                 opened.first = stage;
                 continue;
             }
+
             let sealed = Some(&version.sealed).filter(|sealed| !sealed.is_empty());
             let value = sealed.map(|sealed| open_version(&self.seals, state, name, number, sealed));
             opened.later.push(StoredVersion {
@@ -178,6 +184,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 last_use: last_use_of(number),
             });
         }
+
         Ok(opened)
     }
 
@@ -188,6 +195,7 @@ impl<R: Replica> RaftKeyStore<R> {
     ) -> Result<u32, StoreError> {
         let NextVersion { key, number, .. } = self.add_decrypt_only_version(name, value).await?;
         self.raft.until_applied_by_all().await;
+
         let request_id = request_id().map_err(propose_error)?;
         let name = name.to_owned();
         let op = Op::UseVersion { name, key, number };
@@ -216,6 +224,7 @@ impl<R: Replica> RaftKeyStore<R> {
             None => timeout_at(deadline, turn).await.ok(),
             free => free,
         };
+
         let request_id = request_id().map_err(propose_error)?;
         let mut new_value = value.clone();
         let mut generated_for = None;
@@ -223,17 +232,20 @@ impl<R: Replica> RaftKeyStore<R> {
             if attempt >= SEAL_ATTEMPTS_MAX && Instant::now() > deadline {
                 break;
             }
+
             self.until_bootstrapped().await?;
             let next = self.load(|state| Ok(next(state, name)), |_| true).await?;
             let number = next.number;
             if number > next.number_max {
                 return Err(too_many_versions(CLUSTER_STORE, next.number_max));
             }
+
             // Check the type in every attempt, because another key may have taken the name.
             if next.signing_type != generated_for {
                 new_value = new_version(next.signing_type, value).await?;
                 generated_for = next.signing_type;
             }
+
             let sealed = self.raft.with_state(|state| {
                 require_level(state, KEY_VERSIONS_LEVEL)?;
                 let sealed = seal_version(&self.seals, state, name, number, &new_value);
@@ -250,6 +262,7 @@ impl<R: Replica> RaftKeyStore<R> {
                     created_at: Timestamp::now(),
                 },
             };
+
             match self.raft.propose(request_id, op).await {
                 Ok(Outcome::Done) => return Ok(next),
                 Ok(other) => return Err(propose_error(ProposeError::unexpected(&other))),
@@ -258,6 +271,7 @@ impl<R: Replica> RaftKeyStore<R> {
                 Err(error) => return Err(propose_error(error)),
             }
         }
+
         Err(StoreError::Overloaded {
             store: CLUSTER_STORE,
         })
@@ -303,6 +317,7 @@ fn require_level(state: &State, level: Level) -> Result<(), StoreError> {
     if state.level() >= level {
         return Ok(());
     }
+
     let required = MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
     let reason = format!(
         "this requires feature level {level}, and the cluster has level {}; update all members to \
@@ -365,6 +380,7 @@ impl<R: Replica> RaftKeyStore<R> {
         if check == PurgePrecondition::Skipped {
             return Ok(());
         }
+
         // Catch up with the leader first, because this node may not know of a member that has just joined.
         self.raft.read_barrier().await.map_err(unavailable)?;
         let (objection, behind) = tokio::join!(
@@ -375,6 +391,7 @@ impl<R: Replica> RaftKeyStore<R> {
         if behind.is_empty() {
             return Ok(());
         }
+
         Err(StoreError::Refused(format!(
             "no confirmation of the removal from {}. Clients of such a member may still encrypt with the key, and a purge \
              would lose their data. Start the member, or wait for its `stale_reads`. If it has certainly stopped, \
@@ -400,6 +417,7 @@ impl<R: Replica> RaftKeyStore<R> {
             None => self.current_key_id(name).await?,
         };
         self.check_members(name, check).await?;
+
         self.propose_change(self.version_purge_op(name, key, number, true)?)
             .await?;
         Ok(self.raft.until_wiped().await)
@@ -417,10 +435,12 @@ impl<R: Replica> RaftKeyStore<R> {
             let added = state.removed_record(name, key).map(|deleted| &deleted.key);
             let current = state.key(name).filter(|current| current.request_id == key);
             let record = added.or(current).ok_or(StoreError::NotFound)?;
+
             let first = (number == FIRST_VERSION)
                 .then(|| erased_first_version(&self.seals, state, name, record));
             let name = name.to_owned();
             let first = first.transpose().map_err(failed)?;
+
             Ok(match added {
                 Some(_) => Op::PurgeAddedVersion {
                     name,
@@ -451,11 +471,13 @@ pub(crate) fn erased_first_version(
 ) -> Result<Sealed, SealError> {
     let first = record.latest().ok_or(SealError::UnknownEpoch(None))?;
     let value = open_version(seals, state, name, FIRST_VERSION, &first.sealed)?;
+
     let invalid = |error: &dyn std::error::Error| SealError::InvalidKey(error.to_string());
     let version = AnyVersion::decode(value.expose()).map_err(|error| invalid(&error))?;
     let erased = version
         .encode_without_key()
         .map_err(|error| invalid(&error))?;
+
     seal_version(seals, state, name, FIRST_VERSION, &erased)
 }
 

@@ -96,6 +96,7 @@ impl ClusterAdmin {
         if !nodes.is_empty() {
             return Err(MigrationError::NotEverywhere(nodes));
         }
+
         raft.reads()
             .read_barrier()
             .await
@@ -106,6 +107,7 @@ impl ClusterAdmin {
             KeyLocation::Elsewhere if !into_cluster => return Err(MigrationError::There),
             KeyLocation::InCluster | KeyLocation::Elsewhere => {}
         }
+
         let rotated = raft.local().with_state(|state| {
             let names = state.multi_value_key_names().into_iter();
             names.map(str::to_owned).collect::<Vec<_>>()
@@ -113,12 +115,14 @@ impl ClusterAdmin {
         if !into_cluster && !rotated.is_empty() {
             return Err(MigrationError::Rotated(rotated));
         }
+
         let essential = raft.local().with_state(|state| {
             Vec::from_iter(state.essential_keys().map(|(name, _)| name.to_owned()))
         });
         if !essential.is_empty() {
             return Err(MigrationError::Essential(essential));
         }
+
         if !into_cluster && let Some(external) = self.external() {
             let nodes = external.unconfirmed_members().await;
             let nodes = nodes.unwrap_or_else(|| vec![raft.local().settings().name.clone()]);
@@ -126,6 +130,7 @@ impl ClusterAdmin {
                 return Err(MigrationError::NotShared(nodes));
             }
         }
+
         match raft
             .writes()
             .propose(Op::BeginMigration { into_cluster })
@@ -152,16 +157,19 @@ impl ClusterAdmin {
             .read_barrier()
             .await
             .map_err(ProposeError::from)?;
+
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
         match migration.step {
             MigrationStep::Complete => {}
             MigrationStep::CuttingOver => return until_ended_or_timeout(raft, migration).await,
             _ => return Err(MigrationError::Incomplete),
         }
+
         let nodes = raft.members().members_that_cannot_migrate(false).await;
         if !nodes.is_empty() {
             return Err(MigrationError::NotEverywhere(nodes));
         }
+
         if !migration.into_cluster
             && !force
             && !raft
@@ -170,6 +178,7 @@ impl ClusterAdmin {
         {
             return Err(MigrationError::KeysNotKept);
         }
+
         let progress = self.migration_progress();
         progress.request_cut_over(migration.id, force);
         tokio::select! {
@@ -200,6 +209,7 @@ impl ClusterAdmin {
             .await
             .map_err(ProposeError::from)?;
         let migration = migration_in_progress(raft).ok_or(MigrationError::None)?;
+
         let id = migration.id;
         let cut_over = false;
         match raft
@@ -257,6 +267,7 @@ async fn until_ended(raft: &RaftHandle, migration: Migration) -> Result<(), Migr
         if migration_in_progress(raft).is_none_or(|known| known.id != migration.id) {
             return Ok(());
         }
+
         if !raft.local().wait_for_applied(index.saturating_add(1)).await {
             return Err(ProposeError::from(ClusterError::NotMember).into());
         }

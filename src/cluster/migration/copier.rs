@@ -30,11 +30,13 @@ pub(crate) async fn copy_keys<R: Replica>(
     let mut attempts = RetrySchedule::new(Instant::now(), COPY_PAUSE_MAX);
     // The migration ID, and when this node started copying. Keys created since then are written to both keystores.
     let mut since: Option<(RequestId, Instant)> = None;
+
     loop {
         tokio::time::sleep(CLAIMS_INTERVAL).await;
         let Some(store) = store.upgrade().filter(|store| !store.is_closed()) else {
             return;
         };
+
         if Box::pin(cut_over_if_requested(&store, &progress)).await {
             continue;
         }
@@ -44,12 +46,14 @@ pub(crate) async fn copy_keys<R: Replica>(
             since = None;
             continue;
         };
+
         let now = Instant::now();
         let began = match since {
             Some((id, began)) if id == migration.id => began,
             _ => now,
         };
         since = Some((migration.id, began));
+
         if !attempts.is_due() {
             continue;
         }
@@ -128,23 +132,28 @@ async fn copy_all<R: Replica>(
     let Some(pair) = store.migration_pair()? else {
         return Ok(Duration::ZERO);
     };
+
     let listed_at = began + pair.from.store().properties().listing_lag;
     let is_certain = Instant::now() >= listed_at;
+
     tracing::info!(
         into_cluster = migration.into_cluster,
         "copying keys; requests continue to be served"
     );
     progress.begin(migration.id);
+
     let copy = ClusterKeyCopier {
         store,
         pair,
         migration,
     };
     let state = compare_all(&copy, progress).await?;
+
     if !is_certain {
         progress.record_problem(report_listing_lag(copy.source()));
         return Ok(listed_at.saturating_duration_since(Instant::now()));
     }
+
     let op = Op::CompleteMigration { id: migration.id };
     let id = request_id().map_err(propose_error)?;
     let replica = store.claims().replica();

@@ -118,6 +118,7 @@ impl MigrationProgress {
             {
                 return reason.clone();
             }
+
             if cut_over.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -157,6 +158,7 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
     if request.migration != migration.id || migration.step != MigrationStep::Complete {
         return false;
     }
+
     let ended = match compare(store, progress, migration).await {
         // The operator may have repeated the request with `--force` in the meantime.
         Err(problem @ CutOverError::SourceUnreachable(_)) if progress.is_forced() => {
@@ -166,6 +168,7 @@ pub(super) async fn cut_over_if_requested<R: Replica>(
         Ok(()) => end(replica, migration).await,
         Err(problem) => Err(problem),
     };
+
     match ended {
         Ok(()) => tracing::info!("the key migration is being cut over"),
         // A reload has replaced this keystore object, and the new one takes over the request.
@@ -185,6 +188,7 @@ async fn end(replica: &impl Replica, migration: Migration) -> Result<(), CutOver
         },
         false => Op::EndMigration { id, cut_over },
     };
+
     let ended = async { replica.propose(request_id()?, op).await };
     match ended.await {
         Ok(_) => Ok(()),
@@ -202,14 +206,17 @@ async fn compare<R: Replica>(
         Some(Conflicts(names)) => CutOverError::Differs(names.clone()),
         None => CutOverError::NotCompared(error.to_string()),
     };
+
     progress.copying.begin(migration.id);
     let Some(pair) = store.migration_pair().map_err(failed)? else {
         return Err(failed(cluster_unavailable("the migration has ended")));
     };
     check_source(&pair, migration).await?;
     check_nodes(store).await?;
+
     let replica = store.claims().replica();
     let before = replica.with_state(State::clone);
+
     tracing::info!("comparing all keys before the cut-over");
     let copy = ClusterKeyCopier {
         store,
@@ -221,15 +228,18 @@ async fn compare<R: Replica>(
         check_source(&copy.pair, migration).await?;
         return Err(failed(error));
     }
+
     // A node may have been writing to a different external keystore during the comparison. Check the nodes again, and
     // compare the keys that changed in the cluster in the meantime.
     check_nodes(store).await?;
     let barrier = replica.read_barrier().await;
     barrier.map_err(|error| CutOverError::NotCompared(error.to_string()))?;
+
     let after = replica.with_state(State::clone);
     let changed = task::spawn_blocking(move || changed_keys(&before, &after)).await;
     let changed = changed.map_err(|error| CutOverError::NotCompared(error.to_string()))?;
     let compared = compare_some(&copy, &progress.copying, changed).await;
+
     // A reload may have replaced the keystore that was compared.
     compared
         .and_then(|()| copy.ensure_in_progress())
@@ -254,6 +264,7 @@ async fn check_nodes<R: Replica>(store: &CoordinatedKeyStore<R>) -> Result<(), C
     let Some(shared) = store.shared_keystore() else {
         return Ok(());
     };
+
     match shared.members_with_different_keystore().await {
         Some(nodes) if nodes.is_empty() => Ok(()),
         Some(nodes) => Err(CutOverError::NotShared(nodes)),
@@ -272,6 +283,7 @@ fn changed_keys(before: &State, after: &State) -> Vec<String> {
         });
         keys.map(|(name, _)| name.to_owned()).collect::<Vec<_>>()
     };
+
     let mut names = missing(before, after);
     names.extend(missing(after, before));
     names.sort_unstable();

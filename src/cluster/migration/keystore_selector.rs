@@ -69,12 +69,14 @@ impl<R: Replica> KeyStoreSelector<R> {
             KeyLocation::InCluster => return Err(cluster_unavailable(KeyLocationMismatch::Moved)),
             KeyLocation::Migrating(migration) => migration,
         };
+
         let external = MigrationSide::External(&*self.external);
         let records = MigrationSide::Records(&self.records);
         let (from, to) = match migration.into_cluster {
             true => (external, records),
             false => (records, external),
         };
+
         let is_complete = matches!(
             migration.step,
             MigrationStep::Complete | MigrationStep::CuttingOver
@@ -82,6 +84,7 @@ impl<R: Replica> KeyStoreSelector<R> {
         if !is_complete && migration.step != MigrationStep::Copying {
             return Ok(ActiveKeyStores::One(from));
         }
+
         let pair = MigrationPair {
             from,
             to,
@@ -109,12 +112,14 @@ impl<R: Replica> KeyStoreSelector<R> {
             ActiveKeyStores::One(side) => return get(side.store()).await,
             ActiveKeyStores::Both { pair, is_complete } => (pair, is_complete),
         };
+
         let error = match get(pair.from.store()).await {
             answer @ (Ok(_) | Err(StoreError::NotFound | StoreError::Deleted { .. })) => {
                 return answer;
             }
             Err(error) => error,
         };
+
         // Fall back to the target. Once copying is complete it has the same key, unless a change to that key is in
         // progress.
         let is_claimed = |state: &State| state.claim_record(name.as_str()).is_some();

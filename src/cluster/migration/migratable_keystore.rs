@@ -81,6 +81,7 @@ impl<R: Replica> MigratableKeyStore<R> {
                 answer => return answer,
             }
         }
+
         Err(cluster_unavailable(KeyLocationMismatch::Moved))
     }
 
@@ -97,6 +98,7 @@ impl<R: Replica> MigratableKeyStore<R> {
             if self.replica.is_stale() {
                 self.replica.read_barrier().await.map_err(unavailable)?;
             }
+
             let place = self.place();
             let answer = read(self.store(place)).await;
             match &answer {
@@ -106,10 +108,12 @@ impl<R: Replica> MigratableKeyStore<R> {
                 }
                 Err(_) => {}
             }
+
             if self.place() == place {
                 return answer;
             }
         }
+
         Err(cluster_unavailable(KeyLocationMismatch::Moved))
     }
 }
@@ -252,6 +256,7 @@ impl<R: Replica> VersionedStore for MigratableKeyStore<R> {
         if self.replica.state_without_quorum().is_some() {
             return self.store(self.place()).find_alias(alias, freshness);
         }
+
         Box::pin(self.read(
             move |store| store.find_alias(alias, freshness),
             move |_| freshness == Freshness::Confirmed,

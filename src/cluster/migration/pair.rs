@@ -105,6 +105,7 @@ impl<'a, R: Replica> MigrationSide<'a, R> {
             Ok(()) | Err(StoreError::Exists) => {}
             Err(error) => return Err(error),
         }
+
         match is_written_value(self.get(claim, name).await, value) {
             Ok(true) => Ok(KeyCreationOutcome::Value),
             Ok(false) => Ok(KeyCreationOutcome::Other),
@@ -153,9 +154,11 @@ impl<R: Replica> MigrationPair<'_, R> {
             }
             Err(error) => return Err(error),
         }
+
         if self.to.write(claim, name, value).await? == KeyCreationOutcome::Other {
             return Err(Conflict::Differs.error());
         }
+
         match self.from.write(claim, name, value).await {
             Ok(KeyCreationOutcome::Value) => Ok(KeyCreationOutcome::Value),
             // This only happens if a writer outside this cluster changes the source.
@@ -202,8 +205,10 @@ impl<R: Replica> MigrationPair<'_, R> {
             Err(StoreError::NotAuthentic { .. }) => None,
             Err(error) => return Err(error),
         };
+
         let undone = self.remove_copy(claim, name, value.as_ref()).await;
         undone.map_err(cluster_unavailable)?;
+
         match self.from.delete(claim, name).await {
             // The target's copy is already gone. Report a temporary error so that the lock stays held. The node that
             // takes over the lock then copies the key again.
@@ -227,6 +232,7 @@ impl<R: Replica> MigrationPair<'_, R> {
             (Err(StoreError::NotFound | StoreError::Deleted { .. }), _) => false,
             (Err(error), _) => return Err(error),
         };
+
         match is_copy {
             true => ignore_not_found(self.to.delete(claim, name).await),
             false => Ok(()),
@@ -245,6 +251,7 @@ impl<R: Replica> MigrationPair<'_, R> {
     ) -> Result<ReconcileOutcome, StoreError> {
         let old = self.from.get(claim, name).await;
         let new = self.to.get(claim, name).await;
+
         match ReconcileStep::of(KeyComparison::of(old, new)?, |_| {
             may_remove && self.target_has_only_copies
         })? {
@@ -258,6 +265,7 @@ impl<R: Replica> MigrationPair<'_, R> {
                 }
             }
         }
+
         Ok(ReconcileOutcome::Copied)
     }
 

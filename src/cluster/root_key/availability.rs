@@ -79,6 +79,7 @@ impl RootKeyAvailability {
             .rev()
             .map(|root| RootKeyId(root.key_id));
         let mut missing = used.filter(|id| !found.as_ref().is_ok_and(|found| found.contains(id)));
+
         let Some(key_id) = missing.next() else {
             if before.is_some_and(|before| before.told.is_some()) {
                 tracing::info!("all root keys used by the cluster are in {place} again");
@@ -86,11 +87,13 @@ impl RootKeyAvailability {
             self.problem.publish(None);
             return;
         };
+
         let reason = match found {
             Ok(_) => String::new(),
             Err(reason) => format!(" ({reason})"),
         };
         let text = format!("root key {key_id} is missing from {place}{reason}");
+
         let mut told = None;
         if let Some(before) = before.filter(|before| before.key_id == key_id) {
             let is_due = |told: Instant| told.elapsed() >= ROOT_KEY_REMINDER_INTERVAL;
@@ -105,6 +108,7 @@ impl RootKeyAvailability {
                 );
             }
         }
+
         self.problem.publish(Some(Problem { key_id, text, told }));
     }
 
@@ -119,6 +123,7 @@ impl RootKeyAvailability {
             (UnwrapStatus::Yes, false) => UnwrapStatus::FailedOnce,
             _ => UnwrapStatus::No(problems.join("; ")),
         };
+
         match (&*before, &next) {
             (UnwrapStatus::No(_), UnwrapStatus::Yes) => {
                 tracing::info!("the root keys can be unwrapped again");
@@ -137,6 +142,7 @@ impl RootKeyAvailability {
             ),
             _ => {}
         }
+
         self.services.publish(next);
         self.service_errors.publish(problems.to_vec());
     }
@@ -164,6 +170,7 @@ impl RootKeyAvailability {
             ),
             None => tracing::info!("the join secrets can be read again"),
         }
+
         self.join_secret_problem.publish(problem);
     }
 
@@ -177,6 +184,7 @@ impl RootKeyAvailability {
             &before.former
         }
         .clone();
+
         self.join_secrets.publish(LoadedSecrets { loaded, former });
     }
 

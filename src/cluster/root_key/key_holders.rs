@@ -67,6 +67,7 @@ fn sealed_message(missing: &[UnsealProgress], waits_for: Option<&str>) -> String
         let reason = waits_for.map(|what| format!(": waiting for {what}"));
         return format!("server is starting{}", reason.unwrap_or_default());
     }
+
     let missing = missing.iter().map(|key| {
         let id = key.root_key;
         let shares = key.shares;
@@ -167,6 +168,7 @@ impl KeyShareCollector {
             key.is_awaited = true;
         }
         self.record_wait_for(KEY_SHARES);
+
         loop {
             if let Some(key) = self.key(id) {
                 return key;
@@ -195,6 +197,7 @@ impl KeyShareCollector {
     pub fn add_share(&self, share: KeyShare) -> Result<UnsealProgress, UnusableShare> {
         let root_key = share.root_key();
         let number = share.number();
+
         let mut keys = self.keys();
         let Some(split) = keys.iter_mut().find(|key| key.id == root_key) else {
             drop(keys);
@@ -204,10 +207,12 @@ impl KeyShareCollector {
         if !split.set.has(&share) {
             return Err(UnusableShare::Unknown { root_key, number });
         }
+
         let is_repeated = split.shares.iter().any(|known| known.number() == number);
         if !is_repeated {
             split.shares.push(share);
         }
+
         if split.whole.is_none() && split.shares.len() >= split.set.threshold() {
             split.whole = key_share::combine(&split.shares);
             if split.whole.is_none() {
@@ -217,6 +222,7 @@ impl KeyShareCollector {
             }
             self.0.opened.send_modify(|times| *times += 1);
         }
+
         Ok(UnsealProgress {
             is_repeated,
             ..split.unseal_progress()

@@ -117,6 +117,7 @@ impl PreferredRootKeys {
                 None => firsts.push((*first, vec![member.name.clone()])),
             }
         }
+
         Self {
             members: firsts,
             active,
@@ -146,9 +147,11 @@ pub(crate) async fn rotate(
     allow_former: bool,
 ) -> Result<RootRotationResult, RotationError> {
     let key_id = seals.keyring().preferred().id();
+
     // First add the active root key to the list of used keys. A cluster that is only seconds old may not have done so
     // yet.
     raft.root_keys().record_root_keys().await;
+
     let (objection, members) = tokio::join!(
         raft.recovery().check_objections(),
         raft.root_keys().root_keys_of_members()
@@ -156,10 +159,12 @@ pub(crate) async fn rotate(
     objection?;
     let active = |state: &State| state.current_root().map(|root| RootKeyId(root.key_id));
     check_members(&members, key_id, raft.local().with_state(active))?;
+
     raft.reads()
         .read_barrier()
         .await
         .map_err(ProposeError::from)?;
+
     let is_former = !allow_former && is_used(&members, key_id);
     if let Some(begin) = raft
         .local()
@@ -167,17 +172,20 @@ pub(crate) async fn rotate(
     {
         discard_outcome(raft.writes().propose(begin).await)?;
     }
+
     let mut resealed = 0;
     for _ in 0..RESEAL_ROUNDS_MAX {
         for batch in RESEAL_BATCH_FNS {
             resealed += reseal_all(raft, seals, batch).await?;
         }
+
         let (epoch, key_id) = raft
             .local()
             .with_state(|state| match state.current_root() {
                 Some(root) => Ok((root.epoch, RootKeyId(root.key_id))),
                 None => Err(SealError::NotBootstrapped),
             })?;
+
         match raft.writes().propose(Op::EndRootRotation { epoch }).await {
             Ok(_) => {
                 // Wait for all members, because the operator will remove the old root key next. Each member needs that
@@ -195,6 +203,7 @@ pub(crate) async fn rotate(
             Err(error) => return Err(error.into()),
         }
     }
+
     Err(RotationError::Unfinished)
 }
 
@@ -218,6 +227,7 @@ fn check_members(
     if !silent.is_empty() {
         return Err(RotationError::Unreachable(silent));
     }
+
     let nodes = names(members, |member| {
         let loaded = member.loaded.as_ref();
         loaded.is_none_or(|keys| !keys.contains(&key_id))
@@ -227,6 +237,7 @@ fn check_members(
     if !nodes.is_empty() && !is_former {
         return Err(RotationError::NotEverywhere { key_id, nodes });
     }
+
     let firsts = PreferredRootKeys::of(members, active);
     match firsts.members.as_slice() {
         [(first, _)] if *first == key_id && nodes.is_empty() => Ok(()),
@@ -293,6 +304,7 @@ async fn reseal_all(
                 other => return Err(ProposeError::unexpected(&other).into()),
             }
         }
+
         match next {
             Some(next) => start = next,
             None => return Ok(resealed),
@@ -306,15 +318,18 @@ fn keys_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch,
         .current_root()
         .ok_or(SealError::NotBootstrapped)?
         .epoch;
+
     let mut ops = Vec::new();
     for (name, record) in state.keys_from(start) {
         if ops.len() >= RESEAL_BATCH {
             return Ok((ops, Some(name.to_owned())));
         }
+
         for version in &record.versions {
             if version.sealed.epoch() == Some(current) {
                 continue;
             }
+
             let value = seals.open(state, KEY_KIND, name, &version.sealed)?;
             let sealed = seals.seal(state, KEY_KIND, name, value.expose())?;
             ops.push(Op::Reseal {
@@ -325,6 +340,7 @@ fn keys_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Batch,
             });
         }
     }
+
     Ok((ops, None))
 }
 
@@ -334,6 +350,7 @@ fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Ba
         .current_root()
         .ok_or(SealError::NotBootstrapped)?
         .epoch;
+
     let mut ops = Vec::new();
     for (name, number, version) in state.versions_from(start) {
         // An erased version has no ciphertext.
@@ -343,6 +360,7 @@ fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Ba
         if ops.len() >= RESEAL_BATCH {
             return Ok((ops, Some(version_id(name, number))));
         }
+
         let value = open_version(seals, state, name, number, &version.sealed)?;
         ops.push(Op::Reseal {
             name: name.to_owned(),
@@ -351,6 +369,7 @@ fn versions_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Ba
             sealed: seal_version(seals, state, name, number, &value)?,
         });
     }
+
     Ok((ops, None))
 }
 
@@ -360,15 +379,18 @@ fn removed_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Bat
         .current_root()
         .ok_or(SealError::NotBootstrapped)?
         .epoch;
+
     let mut ops = Vec::new();
     for (name, key, deleted) in state.removed_keys_from(start) {
         if ops.len() >= RESEAL_BATCH {
             return Ok((ops, Some(removed_id(name, key))));
         }
+
         for version in &deleted.key.versions {
             if version.sealed.epoch() == Some(current) {
                 continue;
             }
+
             let value = seals.open(state, KEY_KIND, name, &version.sealed)?;
             let sealed = seals.seal(state, KEY_KIND, name, value.expose())?;
             ops.push(Op::ResealRemoved {
@@ -380,6 +402,7 @@ fn removed_batch(state: &State, seals: &RecordSealer, start: &str) -> Result<Bat
             });
         }
     }
+
     Ok((ops, None))
 }
 
@@ -393,6 +416,7 @@ fn removed_versions_batch(
         .current_root()
         .ok_or(SealError::NotBootstrapped)?
         .epoch;
+
     let mut ops = Vec::new();
     for (name, key, number, version) in state.removed_versions_from(start) {
         if version.sealed.is_empty() || version.sealed.epoch() == Some(current) {
@@ -401,6 +425,7 @@ fn removed_versions_batch(
         if ops.len() >= RESEAL_BATCH {
             return Ok((ops, Some(removed_version_id(name, key, number))));
         }
+
         let value = open_version(seals, state, name, number, &version.sealed)?;
         ops.push(Op::ResealRemoved {
             name: name.to_owned(),
@@ -410,6 +435,7 @@ fn removed_versions_batch(
             sealed: seal_version(seals, state, name, number, &value)?,
         });
     }
+
     Ok((ops, None))
 }
 
@@ -424,6 +450,7 @@ pub(crate) fn claims_batch(
         .current_root()
         .ok_or(SealError::NotBootstrapped)?
         .epoch;
+
     let mut ops = Vec::new();
     for (name, claim) in state.claims().skip_while(|(name, _)| *name < start) {
         let Some(old) = claim.sealed().filter(|old| old.epoch() != Some(current)) else {
@@ -432,6 +459,7 @@ pub(crate) fn claims_batch(
         if ops.len() >= RESEAL_BATCH {
             return Ok((ops, Some(name.to_owned())));
         }
+
         let value = seals.open(state, CLAIM_KIND, name, old)?;
         let sealed = seals.seal(state, CLAIM_KIND, name, value.expose())?;
         ops.push(Op::ResealClaim {
@@ -440,6 +468,7 @@ pub(crate) fn claims_batch(
             sealed: Sealed::from(sealed),
         });
     }
+
     Ok((ops, None))
 }
 

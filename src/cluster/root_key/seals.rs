@@ -112,11 +112,13 @@ impl RecordSealer {
         let cluster_id = state.cluster_id().ok_or(SealError::NotBootstrapped)?;
         let current = state.current_root().ok_or(SealError::NotBootstrapped)?;
         let epoch = current.epoch.saturating_add(1);
+
         let keyring = self.keyring.load();
         let key = keyring.get(key_id).ok_or(SealError::UnknownRootKey {
             key_id: key_id.to_string(),
             epoch,
         })?;
+
         Ok(Op::BeginRootRotation {
             root: root_epoch(key, cluster_id, epoch),
         })
@@ -204,6 +206,7 @@ impl RecordSealer {
         if let Some(known) = known.iter().find(fits) {
             return Ok(Arc::clone(&known.sealer));
         }
+
         self.derive(cluster_id, root)
     }
 
@@ -211,6 +214,7 @@ impl RecordSealer {
         let key_id = RootKeyId(root.key_id);
         let name = key_id.to_string();
         let epoch = root.epoch;
+
         let keyring = self.keyring.load();
         let Some(key) = keyring.get(key_id) else {
             return Err(SealError::UnknownRootKey {
@@ -218,6 +222,7 @@ impl RecordSealer {
                 epoch,
             });
         };
+
         let sealer = Sealer::new(key, cluster_id, epoch);
         if !bool::from(sealer.check_value().ct_eq(&root.check)) {
             return Err(SealError::WrongRootKey {
@@ -225,6 +230,7 @@ impl RecordSealer {
                 epoch,
             });
         }
+
         let sealer = Arc::new(sealer);
         let mut known = Vec::clone(&self.sealers.load());
         known.push(CachedSealer {

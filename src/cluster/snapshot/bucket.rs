@@ -43,6 +43,7 @@ pub async fn list_snapshots(
             object.bytes == 0 && MARKED_STATES.iter().any(is_marker)
         });
     let markers = BTreeSet::from_iter(markers.into_iter().map(|marker| marker.name));
+
     let with_state = objects.into_iter().map(|object| {
         let mut states = MARKED_STATES.into_iter();
         let state = states.find(|state| markers.contains(&snapshot_marker(&object.name, *state)));
@@ -71,6 +72,7 @@ pub fn read_object<T>(
         part: Cursor::default(),
         failure: None,
     };
+
     let result = consume(&mut input);
     match input.failure {
         Some(failure) => Err(io::Error::other(failure)),
@@ -93,6 +95,7 @@ impl Read for BlockingReader<'_> {
             let part = part.inspect_err(|error| self.failure = Some(error.clone()));
             self.part = Cursor::new(part.map_err(io::Error::other)?);
         }
+
         self.part.read(buffer)
     }
 }

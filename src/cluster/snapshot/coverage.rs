@@ -42,6 +42,7 @@ fn fingerprints(state: &State) -> impl Iterator<Item = u64> {
     state.keys_from("").map(|(name, record)| {
         let newest = state.versions_of(name).next_back();
         let newest = newest.map(|(number, version)| (number, version.request_id));
+
         let mut hasher = DefaultHasher::new();
         (name, record.request_id, newest).hash(&mut hasher);
         hasher.finish()
@@ -120,12 +121,14 @@ impl BackupCoverage {
             if !has_new_file && counted_index == index {
                 continue;
             }
+
             let coverage = self.clone();
             let state = raft.local().state();
             let began = Instant::now();
             if let Ok(count) = task::spawn_blocking(move || coverage.count_in(&state)).await {
                 self.count.publish(count);
             }
+
             counted_index = index;
             pause = (began.elapsed() * PAUSE_PER_WORK).clamp(PAUSE_MIN, PAUSE_MAX);
         }
@@ -139,6 +142,7 @@ impl BackupCoverage {
         if scheduled.0.is_empty() && downloaded.0.is_empty() {
             return count;
         }
+
         for key in fingerprints(state) {
             match scheduled.contains(key) {
                 true => count.verified += 1,

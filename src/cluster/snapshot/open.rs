@@ -72,6 +72,7 @@ impl SnapshotContents {
         let header = SnapshotHeader::read(&mut head)?;
         let sealer = sealer_of(&header, seals)?;
         let mut image = sealer.open_snapshot(&header, head)?;
+
         Ok(Self {
             cluster_id: header.cluster_id,
             root_key_id: header.root_key_id,
@@ -89,6 +90,7 @@ fn sealer_of(header: &SnapshotHeader, seals: &RecordSealer) -> Result<Sealer, Op
             epoch: header.epoch,
         });
     };
+
     Ok(Sealer::new(key, header.cluster_id, header.epoch))
 }
 
@@ -116,6 +118,7 @@ impl OpenedSnapshot {
         let sealer = sealer_of(&header, seals)?;
         let mut image = sealer.open_snapshot(&header, input)?;
         let state = image::read(&mut image).map_err(image_error)?;
+
         let root = state.current_root();
         let is_consistent = state.cluster_id() == Some(header.cluster_id)
             && state.restore_in_progress().is_none()
@@ -126,6 +129,7 @@ impl OpenedSnapshot {
             return Err(OpenSnapshotError::Contradiction);
         }
         seals.check(&state)?;
+
         let digest = state.content_digest();
         let backup = Self { state, digest };
         backup
@@ -162,6 +166,7 @@ impl OpenedSnapshot {
             cluster_id,
             roots: self.state.roots().to_vec(),
         });
+
         let policies = self.state.policies().map(move |(name, policy)| {
             let name = name.to_owned();
             let policy = policy.clone();
@@ -171,6 +176,7 @@ impl OpenedSnapshot {
                 policy,
             }
         });
+
         let identities = self.state.identities().map(move |(identity, assignment)| {
             let identity = identity.to_owned();
             let assignment = assignment.clone();
@@ -180,6 +186,7 @@ impl OpenedSnapshot {
                 assignment,
             }
         });
+
         let names = self.state.key_names().into_iter();
         let keys =
             names.flat_map(move |name| restore_keys(restore_id, name, self.state.named_keys(name)));
@@ -187,6 +194,7 @@ impl OpenedSnapshot {
             restore_id,
             hours: self.state.hours(),
         });
+
         let end = Op::EndRestore {
             restore_id,
             digest: self.digest,
@@ -210,6 +218,7 @@ impl OpenedSnapshot {
         };
         let level = supported();
         apply_ops(&mut state, vec![found, Op::RaiseLevel { level }])?;
+
         let mut batches = self.batches(DRY_RUN_RESTORE_ID);
         batches.try_for_each(|batch| apply_ops(&mut state, batch))
     }
@@ -234,6 +243,7 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
         key,
         attributes,
     };
+
     if let Some(key) = current {
         let id = key.id();
         // Snapshot files don't record when a key was last used.
@@ -244,11 +254,13 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
             last_uses: _,
             attributes,
         } = key;
+
         ops.push(Op::LoadKey {
             restore_id,
             name: name.to_owned(),
             record,
         });
+
         for (number, record) in versions {
             ops.push(Op::LoadVersion {
                 restore_id,
@@ -257,6 +269,7 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
                 record,
             });
         }
+
         if settings != KeySettings::default() {
             ops.push(Op::LoadSettings {
                 restore_id,
@@ -266,6 +279,7 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
         }
         ops.extend(attributes.map(|attributes| restore_attributes(id, attributes)));
     }
+
     for (deleted, versions, attributes) in removed.into_iter().map(RemovedKey::into_records) {
         let key = deleted.key.request_id;
         ops.push(Op::LoadRemovedKey {
@@ -273,6 +287,7 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
             name: name.to_owned(),
             deleted,
         });
+
         for (number, record) in versions {
             ops.push(Op::LoadRemovedVersion {
                 restore_id,
@@ -284,6 +299,7 @@ fn restore_keys(restore_id: RestoreId, name: &str, keys: NamedKeys) -> Vec<Op> {
         }
         ops.extend(attributes.map(|attributes| restore_attributes(key, attributes)));
     }
+
     ops
 }
 
@@ -299,6 +315,7 @@ fn apply_ops(state: &mut State, ops: Vec<Op>) -> Result<(), Rejection> {
         };
         Proposal { request_id, op }
     });
+
     let proposals = numbered.collect();
     let (outcomes, _) = state.apply(&Command { proposals });
     first_rejection(&outcomes)
@@ -325,6 +342,7 @@ fn next_batch(operations: &mut Peekable<impl Iterator<Item = Op>>) -> Option<Vec
         bytes += op.size_hint();
         batch.push(op);
     }
+
     (!batch.is_empty()).then_some(batch)
 }
 
@@ -333,6 +351,7 @@ fn image_error(error: ImageError) -> OpenSnapshotError {
     let ImageError::Io(error) = error else {
         return OpenSnapshotError::Image(error);
     };
+
     let is_seal = |inner: &(dyn std::error::Error + 'static)| inner.is::<SnapshotFormatError>();
     match error.get_ref() {
         Some(inner) if is_seal(inner) => {

@@ -162,11 +162,13 @@ impl RestoreCoordinator {
         if self.permit.available_permits() == 0 {
             return Err(RestoreError::Busy);
         }
+
         let id: RestoreId = request_id()?;
         let raft = self.raft.clone();
         let file = self
             .blocking(move || Ok(raft.local().scratch_file()?))
             .await?;
+
         if self
             .upload
             .lock()
@@ -176,6 +178,7 @@ impl RestoreCoordinator {
         {
             tracing::info!("snapshot upload superseded by a newer one");
         }
+
         let watched = Arc::downgrade(&self.upload);
         drop(task::spawn_unsupervised_on(
             &self.runtime,
@@ -217,6 +220,7 @@ impl RestoreCoordinator {
         let _turn = self.acquire_permit()?;
         let upload = self.take_upload(id).await?;
         let backup = self.open(upload).await?;
+
         let clients_key = self.check_empty().await?;
         if clients_key
             .as_ref()
@@ -224,6 +228,7 @@ impl RestoreCoordinator {
         {
             return Err(RestoreError::NotEmpty(self.raft.local().state().counts()));
         }
+
         let counts = backup.counts();
         if counts.keys > 0 && self.raft.local().with_state(State::keys_elsewhere) {
             return Err(RestoreError::KeysElsewhere(counts.keys));
@@ -231,16 +236,19 @@ impl RestoreCoordinator {
         self.check_level(backup.state())?;
         self.raft.recovery().check_objections().await?;
         self.check_root_keys(backup.state()).await?;
+
         tracing::info!(
             keys = counts.keys,
             policies = counts.policies,
             identities = counts.identities,
             "restoring a snapshot; all nodes return 503 until it completes"
         );
+
         if let Some((key, begin)) = clients_key.zip(backup.operations(id).next()) {
             // Ignore the outcomes: the first batch repeats `begin`, and fails if the cluster is not empty.
             self.propose_with_retries(key.replacement(begin)?).await?;
         }
+
         for batch in backup.batches(id) {
             let outcomes = self.propose_with_retries(new_proposals(batch)?).await?;
             first_rejection(&outcomes).map_err(|rejection| match rejection {
@@ -249,6 +257,7 @@ impl RestoreCoordinator {
                 other => ProposeError::Rejected(other).into(),
             })?;
         }
+
         Ok(counts)
     }
 
@@ -278,10 +287,12 @@ impl RestoreCoordinator {
             barrier => barrier?,
         };
         self.raft.levels().until_first_level().await?;
+
         self.raft.local().with_state(|state| {
             if state.cluster_id().is_none() {
                 return Err(ClusterError::NotMember.into());
             }
+
             let counts = state.counts();
             match state.restore_in_progress().is_some() || counts == RecordCounts::default() {
                 true => Ok(None),
@@ -304,6 +315,7 @@ impl RestoreCoordinator {
                 return Err(RestoreError::RootKeyMissing { key_id, nodes });
             }
         }
+
         Ok(())
     }
 
@@ -386,6 +398,7 @@ async fn discard_upload_when_idle(slot: Weak<UploadSlot>, id: RestoreId) {
             }
             None => return,
         };
+
         tokio::time::sleep_until(touched + RESTORE_IDLE_TIMEOUT).await;
     }
 }

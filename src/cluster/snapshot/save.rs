@@ -83,10 +83,12 @@ impl SnapshotStream {
         if self.has_ended {
             return None;
         }
+
         let piece = self.pieces.recv().await;
         if let Some(SnapshotMessage::Bytes(bytes)) = piece {
             return Some(Ok(bytes));
         }
+
         self.has_ended = true;
         match piece {
             Some(SnapshotMessage::End(keys)) => {
@@ -161,11 +163,13 @@ impl SnapshotSaver {
         &self,
     ) -> Result<(SnapshotStream, Option<Timestamp>), SaveSnapshotError> {
         let permit = self.permit()?;
+
         // Read the time since this node last heard from a quorum before copying the state. The copy is then at least
         // that recent.
         let contact = self.raft.local().contact_age();
         let contact = contact.and_then(|age| SystemTime::now().checked_sub(age));
         let state = self.raft.local().state();
+
         // Fall back to the time of the newest change: a node that has a change also has all earlier ones.
         let complete_until = contact
             .map(Timestamp::from)
@@ -189,6 +193,7 @@ impl SnapshotSaver {
         if state.restore_in_progress().is_some() {
             return Err(ClusterError::Restoring.into());
         }
+
         let sealer = self.seals.current_sealer(&state)?;
         let random = random::array().map_err(SealError::Random)?;
         if let Some(problem) = self.kept.problem() {
@@ -196,6 +201,7 @@ impl SnapshotSaver {
                 "this snapshot cannot be restored without a missing root key: {problem}"
             );
         }
+
         Ok(stream(&self.runtime, state, sealer, random, permit))
     }
 }
@@ -240,11 +246,13 @@ fn stream(
             sender,
             bytes: 0,
         };
+
         let written = write(&state, &sealer, &random, output);
         let ended = written.and_then(|output| {
             output.send(SnapshotMessage::End(SavedKeys::of(&state)))?;
             Ok(output.bytes)
         });
+
         match ended {
             Ok(bytes) => {
                 let keys = state.counts().keys;
@@ -253,6 +261,7 @@ fn stream(
             Err(error) => tracing::warn!(%error, "snapshot download aborted"),
         }
     }));
+
     SnapshotStream {
         pieces,
         has_ended: false,

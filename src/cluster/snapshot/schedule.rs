@@ -225,6 +225,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             if !Arc::ptr_eq(&former, &current) {
                 self.listing = None;
             }
+
             let (Some(current), Some(cluster)) = (&*current, self.node.cluster_id()) else {
                 self.node.announce(None);
                 self.overview.publish(None);
@@ -233,6 +234,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 continue;
             };
             self.check(current, cluster).await;
+
             // The jitter keeps two members from withdrawing at the same time again and again.
             let pause = (current.interval / 10)
                 .min(CHECK_INTERVAL_MAX)
@@ -249,6 +251,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 rest => sleep(rest.min(Duration::from_millis(500))).await,
             }
         }
+
         self.listing = None;
     }
 
@@ -337,6 +340,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             SnapshotDestination::Directory(_) => Duration::ZERO,
             SnapshotDestination::Bucket(_) => (schedule.interval / 10).min(BUCKET_LISTING_AGE_MAX),
         };
+
         let snapshots = snapshots.clone();
         let now = self.node.now();
         let is_recent = |(at, _): &(i64, _)| now.abs_diff(*at) < age_max.as_secs();
@@ -344,6 +348,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             let files = self.run_file_operation(move || snapshots.list()).await;
             self.listing = files.map(|files| (now, files));
         }
+
         self.listing.as_ref().map(|(_, files)| files.clone())
     }
 
@@ -359,10 +364,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let is_readable_again =
             std::mem::replace(&mut self.is_unreadable, files.is_none()) && files.is_some();
         let mut files = files.unwrap_or_default();
+
         let newest = newest_verified(&files, now + correction).cloned();
         let former_root_key = self.root_key;
         self.update_coverage(newest.as_ref().map(|file| (snapshots, file)))
             .await;
+
         // The former root key may be lost, so a rotation makes a file due.
         let regular = files
             .iter()
@@ -370,6 +377,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let mut latest = newest_verified(regular, now + correction)
             .filter(|_| !self.is_covered_file_outdated)
             .and_then(|file| Some(plausible_time(file, now + correction)? - correction));
+
         // A file that can't be restored is no backup, and must not postpone the next one.
         if self.is_covered_file_unusable
             && let Some(file) = files
@@ -379,10 +387,12 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             file.state = SnapshotState::NotReadBack;
             latest = None;
         }
+
         let newest_usable = newest
             .filter(|_| !self.is_covered_file_outdated && !self.is_covered_file_unusable)
             .and_then(|file| Some(plausible_time(&file, now + correction)? - correction));
         self.end_failures(&files, newest_usable, is_readable_again);
+
         self.status = SnapshotStatus {
             interval_seconds: schedule.interval.as_secs(),
             latest,
@@ -390,6 +400,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             ..self.status
         };
         self.announce(!self.is_pausing(schedule) && !self.is_cut_off, false);
+
         let more_files = files.len().saturating_sub(LISTED_FILES_MAX);
         let with_lost_keys = files
             .iter()
@@ -397,6 +408,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let unverified = files
             .iter()
             .filter(|file| file.state == SnapshotState::Unverified);
+
         let others = self.node.others().await;
         self.overview.publish(Some(ScheduledSnapshots {
             interval: self.status.interval_seconds,
@@ -425,6 +437,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             more_files,
             bucket_encryption: self.bucket_encryption.clone(),
         }));
+
         others
     }
 
@@ -441,6 +454,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 .find(|file| file.name == name)
                 .map(|file| file.state)
         };
+
         let is_listed_now =
             self.unlisted_file.as_deref().and_then(state_of) == Some(SnapshotState::Verified);
         // Any newer file ends a failure, because this node may never get another turn in a shared directory.
@@ -450,6 +464,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             self.unlisted_file = None;
             tracing::info!("scheduled snapshots are written again");
         }
+
         if !self.is_unreadable {
             self.cleanup_failure
                 .take_if(|failure| state_of(&failure.name).is_none_or(SnapshotState::is_kept));
@@ -466,6 +481,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         {
             return;
         }
+
         let latest = match newest {
             Some((snapshots, file)) => {
                 let snapshots = snapshots.clone();
@@ -476,18 +492,21 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             }
             None => Some(LatestFile::default()),
         };
+
         self.covered_file = path_and_size.filter(|_| latest.is_some());
         let LatestFile {
             keys,
             encryption,
             root_key: needed,
         } = latest.unwrap_or_default();
+
         self.is_covered_file_outdated = root_key.is_some() && needed != root_key;
         self.is_covered_file_unusable = newest.is_some() && keys.is_none();
         self.coverage.set_scheduled(
             keys.filter(|_| !self.is_covered_file_outdated)
                 .unwrap_or_default(),
         );
+
         if let Some(encryption) = &encryption
             && self.bucket_encryption.as_ref() != Some(encryption)
         {
@@ -508,6 +527,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
             offsets.push(self.clock_correction);
         }
         offsets.sort_unstable();
+
         let is_small = |seconds: i64| seconds.abs() <= CLOCK_TOLERANCE_SECONDS / 2;
         let median = offsets[offsets.len() / 2];
         let has_changed = !is_small(median - self.clock_correction);
@@ -589,6 +609,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         let _ = std::thread::Builder::new()
             .name("snapshots".to_owned())
             .spawn(move || drop(sender.send(work())));
+
         let mut done = pin!(async { receiver.await.unwrap_or(Err(SnapshotFileError::NoThread)) });
         let result = match timeout(FILE_OPERATION_TIMEOUT, &mut done).await {
             Ok(result) => result,
@@ -599,6 +620,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
                 done.await
             }
         };
+
         result.inspect_err(|error| self.record_failure(error)).ok()
     }
 
@@ -607,6 +629,7 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         if let SnapshotFileError::NotListed(_, name) = error {
             self.unlisted_file = Some(name.clone());
         }
+
         if self
             .failure
             .as_ref()
@@ -614,11 +637,13 @@ impl<N: SnapshotNode> SnapshotScheduler<N> {
         {
             tracing::warn!("this node cannot write scheduled snapshots, and will retry: {message}");
         }
+
         let known = Option::clone(&self.overview.load());
         self.overview.publish(known.map(|known| ScheduledSnapshots {
             error: Some(message.clone()),
             ..known
         }));
+
         self.failure = Some((self.node.now(), message));
         self.announce(false, false);
     }

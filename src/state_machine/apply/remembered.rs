@@ -58,6 +58,7 @@ impl Batch<'_> {
             }
             _ => return,
         };
+
         self.remember_outcome(proposal.request_id, outcome);
     }
 
@@ -68,12 +69,14 @@ impl Batch<'_> {
         header.answers = header.answers.saturating_add(1);
         let sequence = header.answers;
         self.set_header(header);
+
         let name = StoredRequestOutcome::name(request_id);
         let answer = StoredRequestOutcome { sequence, outcome };
         let id = RecordId::new(RecordKind::Answer, &name);
         let value = state::expect_encoded(codec::encode(&answer));
         self.changes.insert(id, Some(value));
         self.state.answers.insert_mut(name, answer);
+
         if self.state.answers.size() >= CLUSTER_RESPONSES_MAX {
             self.drop_old_outcomes(sequence);
         }
@@ -84,6 +87,7 @@ impl Batch<'_> {
         let answers = self.state.answers.iter();
         let (mut rejections, mut successes): (Vec<_>, Vec<_>) =
             answers.partition(|(_, answer)| answer.is_rejection());
+
         if self.state.level() >= FINAL_REJECTIONS_LEVEL {
             for (outcomes, kept) in [
                 (&mut successes, SUCCESSES_KEPT),
@@ -98,6 +102,7 @@ impl Batch<'_> {
                 answer.sequence <= newest.saturating_sub(SUCCESSES_KEPT as u64)
             });
         }
+
         let old: Vec<String> = successes
             .iter()
             .chain(&rejections)
@@ -213,6 +218,7 @@ fn must_remember_rejection(proposal: &Proposal, rejection: Rejection) -> bool {
             | Op::AssignIdentity { .. }
             | Op::DeleteIdentity { .. }
     );
+
     // After `WrongEpoch`, the node encrypts the key again and proposes it under the same request ID.
     (is_creation || is_change) && rejection != Rejection::WrongEpoch
 }

@@ -61,6 +61,7 @@ impl Batch<'_> {
         if gives_hmac {
             self.check_not_essential(name)?;
         }
+
         let deleted = self.state.removed_record(name, key);
         let stage = deleted.ok_or(Rejection::NotFound)?.stage;
         match stage.added_to() {
@@ -70,6 +71,7 @@ impl Batch<'_> {
             Some(known) if known == to => {}
             Some(_) => return Err(Rejection::Changed),
         }
+
         let parts = self.state.removed_keys_of(name);
         let parts =
             parts.filter(|(id, one)| *id == key || one.is_added_to(key) || one.is_added_to(to));
@@ -77,9 +79,11 @@ impl Batch<'_> {
         if parts.len() > ADDED_KEYS_MAX {
             return Err(Rejection::TooMany);
         }
+
         let hmac_of = self.state.hmac_source(name, key, stage);
         // Record whose HMAC key the removed key used, so that a repeated request selects the same one.
         let records_source = hmac_of != key && self.state.level() >= REMOVED_KEY_RULES_LEVEL;
+
         for (id, part) in parts {
             let is_hmac_key = match gives_hmac {
                 true => id == hmac_of,
@@ -91,12 +95,14 @@ impl Batch<'_> {
             };
             self.put(&removed_id(name, id), RemovedKeyRecord { stage, ..part })?;
         }
+
         // Enable the disabled versions, because the key is added in order to decrypt its ciphertexts.
         let versions = self.state.removed_versions_of(name, key);
         let disabled = versions.filter(|(_, version)| version.stage == VersionStage::Disabled);
         for number in disabled.map(|(number, _)| number).collect::<Vec<_>>() {
             self.restore_added_version(name, key, number)?;
         }
+
         Ok(Outcome::Done)
     }
 
@@ -109,26 +115,31 @@ impl Batch<'_> {
         sealed: &[(RequestId, Vec<SealedVersion>)],
     ) -> Result<Outcome, Rejection> {
         self.restorable_key(name, key)?;
+
         let secrets_of = |id: RequestId| {
             let found = sealed.iter().find(|(known, _)| *known == id);
             found
                 .map(|(_, secrets)| secrets)
                 .ok_or(Rejection::InvalidRecord)
         };
+
         let parts = self.state.added_keys(name, key);
         let parts = parts.filter_map(|(id, _)| self.state.removed_key(name, id));
         let parts: Vec<_> = parts.collect();
+
         self.atomically(|batch| {
             for mut part in parts {
                 let id = part.key.id();
                 if batch.state.removed_record(to, id).is_some() && to != name {
                     return Err(Rejection::Exists);
                 }
+
                 part.key = batch.with_secrets(part.key, secrets_of(id)?)?;
                 part.stage = part.stage.as_part_of(request_id, part.stage.gives_hmac());
                 batch.drop_removed_key(name, id)?;
                 batch.put_removed(to, part)?;
             }
+
             let moved = batch.restore_key_as(request_id, name, key, to, secrets_of(key)?);
             moved.map(drop)
         })?;
@@ -144,6 +155,7 @@ impl Batch<'_> {
         let deleted = self.state.removed_record(name, key);
         let owner = deleted.and_then(|deleted| deleted.stage.added_to());
         owner.ok_or(Rejection::NotFound)?;
+
         let id = removed_version_id(name, key, number);
         match self.state.added_version(name, key, number).cloned() {
             None if number == FIRST_VERSION => {}
@@ -157,6 +169,7 @@ impl Batch<'_> {
                 self.put(&id, RemovedVersion(VersionRecord { stage, ..version }))?;
             }
         }
+
         Ok(Outcome::Done)
     }
 
@@ -178,10 +191,12 @@ impl Batch<'_> {
         if !self.needs_erasing(version.stage, wipes)? {
             return Ok(Outcome::Done);
         }
+
         if number == FIRST_VERSION {
             self.replace_first_secret(&mut deleted.key, first)?;
             self.put(&removed_id(name, key), deleted)?;
         }
+
         let id = removed_version_id(name, key, number);
         self.put(&id, RemovedVersion(version.erased()))?;
         if wipes {

@@ -30,6 +30,7 @@ impl State {
             self.removed_record(name, key)
                 .is_some_and(|removed| removed.is_added_to(current))
         };
+
         let current = self.key(name).map(|current| current.request_id);
         let current = current.or_else(|| self.last_removed_key(name));
         Some(AliasTarget {
@@ -85,6 +86,7 @@ impl Batch<'_> {
             (Some(expected), Some((name, key))) if name == expected => Some((expected, key)),
             (Some(_), Some(_)) => return Err(Rejection::Changed),
         };
+
         self.atomically(|batch| {
             if let Some((name, key)) = former {
                 batch.update_attributes(name, key, |mut attributes| {
@@ -92,6 +94,7 @@ impl Batch<'_> {
                     attributes
                 })?;
             }
+
             let Some((name, key)) = to else { return Ok(()) };
             batch.check_key(name, *key)?;
             batch.update_attributes(name, *key, |mut attributes| {

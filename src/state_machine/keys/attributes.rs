@@ -89,6 +89,7 @@ impl KeyAttributes {
             is_protected,
             rotate_every: _,
         } = edit.clone();
+
         self.description = description.unwrap_or(self.description);
         self.tags.retain(|name, _| !removed_tags.contains(name));
         self.tags.extend(tags);
@@ -124,6 +125,7 @@ impl Record for KeyAttributes {
                 }
             }
         }
+
         if let Some(new) = new {
             state.attribute_bytes += new.bytes();
             for alias in &new.aliases {
@@ -190,6 +192,7 @@ impl Batch<'_> {
         if new == old {
             return Ok(());
         }
+
         self.state.check_attribute_limits(name, key, &new)?;
         self.put(&removed_id(name, key), new)
     }
@@ -207,11 +210,13 @@ impl Batch<'_> {
         if self.state.attributes(name, key).is_some() {
             return Ok(Outcome::Done);
         }
+
         // The name of a key is no obstacle: in the snapshot, a later key may have the name of an alias.
         let is_taken = |alias: &String| self.state.aliases.contains_key(alias);
         if attributes.aliases.iter().any(is_taken) {
             return Err(Rejection::Exists);
         }
+
         self.state.check_attribute_limits(name, key, attributes)?;
         self.put(&removed_id(name, key), attributes.clone())?;
         Ok(Outcome::Done)

@@ -67,6 +67,7 @@ impl Batch<'_> {
         change: EssentialChange,
     ) -> Result<Outcome, Rejection> {
         self.state.key(name).ok_or(Rejection::NotFound)?;
+
         match (change, self.state.essential_mark(name).cloned()) {
             (EssentialChange::Mark(key), mark) => {
                 self.check_key(name, key)?;
@@ -87,6 +88,7 @@ impl Batch<'_> {
             // The key has been marked again since the members confirmed the end.
             (EssentialChange::Delete(_), Some(_)) => return Err(Rejection::Essential),
         }
+
         Ok(Outcome::Done)
     }
 

@@ -69,10 +69,12 @@ impl Batch<'_> {
         if self.state.has_deleted(id) {
             return Err(Rejection::Changed);
         }
+
         self.check_versions(&merged.key().versions)?;
         for (number, version) in &merged.versions {
             self.check_version(*number, version)?;
         }
+
         let key = |settings| WholeKey {
             record: merged.key().clone(),
             versions: merged.versions.clone(),
@@ -90,6 +92,7 @@ impl Batch<'_> {
                     removed_at: deleted.deleted_at,
                     stage: deleted.stage,
                 };
+
                 // Remember the key's request ID, as every removal does. This stops a later merge or a delayed request
                 // from recreating the key after it is purged.
                 self.remember_outcome(id, Outcome::Created);
@@ -108,6 +111,7 @@ impl Batch<'_> {
                 _ => return Err(Rejection::Changed),
             },
         };
+
         let others = self.state.removed_keys_of(name);
         let others = others.filter(|(_, deleted)| deleted.stage.added_to() == stage.added_to());
         match others.count() < limit && self.state.can_keep_removed(name) {
@@ -130,6 +134,7 @@ impl Batch<'_> {
         if !self.has_key(name, key) {
             return Err(Rejection::NotFound);
         }
+
         let is_current = self.check_key(name, key).is_ok();
         let removed_id = removed_version_id(name, key, number);
         let deleted = self.state.removed_versions.get(&removed_id);
@@ -137,6 +142,7 @@ impl Batch<'_> {
             true => self.state.version(name, number),
             false => deleted.map(|version| &version.0),
         };
+
         match known {
             Some(known) if known.request_id == record.request_id => {}
             Some(_) => return Err(Rejection::Changed),

@@ -284,9 +284,11 @@ impl Batch<'_> {
     ) -> Result<(), Rejection> {
         let key = self.state.whole_key(name).ok_or(Rejection::NotFound)?;
         let deleted_at = self.time_of_removal(name, deleted_at);
+
         self.purge_one_if_full(name)?;
         check_capacity::<RemovedKeyRecord>(self.state, 1)?;
         check_capacity::<RemovedVersion>(self.state, key.versions.len())?;
+
         let until = self.state.hour_after(hours);
         let removed = RemovedKey {
             key,
@@ -306,9 +308,11 @@ impl Batch<'_> {
         if hours == 0 {
             return Err(Rejection::InvalidRecord);
         }
+
         let versions = self.state.version_records_of(name).count();
         check_capacity::<RemovedKeyRecord>(self.state, 1)?;
         check_capacity::<RemovedVersion>(self.state, versions)?;
+
         let removed = self.state.removed_keys_of(name);
         let kept = removed.filter(|(_, deleted)| deleted.stage.added_to().is_none());
         match kept.count() < KEY_REMOVED_MAX {
@@ -347,6 +351,7 @@ impl Batch<'_> {
             Some((lifetime, until, deleted.deleted_at, id))
         });
         let kept: Vec<_> = kept.collect();
+
         match kept.iter().min().filter(|_| kept.len() >= KEY_REMOVED_MAX) {
             Some((_, _, _, id)) => {
                 self.drop_removed_key(name, *id)?;
@@ -362,6 +367,7 @@ impl Batch<'_> {
             return Err(Rejection::Exists);
         }
         check_capacity::<VersionRecord>(self.state, deleted.key.versions.len())?;
+
         self.put_key(name, deleted.key)?;
         self.drop_removed_key(name, key)?;
         Ok(Outcome::Done)
@@ -383,6 +389,7 @@ impl Batch<'_> {
             return Err(Rejection::HasAddedKeys);
         }
         check_capacity::<VersionRecord>(self.state, moved.versions.len())?;
+
         let mut moved = self.with_secrets(moved, sealed)?;
         moved.record.request_id = request_id;
         self.put_key(to, moved)?;
@@ -417,6 +424,7 @@ impl Batch<'_> {
         if !wipes && matches!(deleted.stage, RemovedStage::Kept { until } if until > now) {
             return Err(Rejection::Changed);
         }
+
         self.drop_removed_key(name, key)?;
         self.drop_added_keys(name, key)?;
         if wipes {
@@ -436,6 +444,7 @@ impl Batch<'_> {
         if !self.state.expiring_keys_of(name).contains(&key) {
             return Err(Rejection::Changed);
         }
+
         self.drop_removed_key(name, key)?;
         self.drop_added_keys(name, key)?;
         Ok(Outcome::Deleted)
@@ -451,6 +460,7 @@ impl Batch<'_> {
     ) -> Result<Outcome, Rejection> {
         let deleted = self.state.removed_record(name, key);
         let mut deleted = deleted.ok_or(Rejection::NotFound)?.clone();
+
         let mut versions = deleted.key.versions.iter_mut();
         if let Some(version) = versions.find(|version| version.version == number) {
             if self.check_resealed(&version.sealed, expected, sealed)? {
@@ -459,6 +469,7 @@ impl Batch<'_> {
             }
             return Ok(Outcome::Done);
         }
+
         let id = removed_version_id(name, key, number);
         let known = self.state.removed_versions.get(&id);
         let known = known.ok_or(Rejection::NotFound)?.0.clone();
@@ -490,6 +501,7 @@ impl Batch<'_> {
         let deleted = self.state.removed_record(name, key);
         deleted.ok_or(Rejection::NotFound)?;
         self.check_version(number, version)?;
+
         let id = removed_version_id(name, key, number);
         self.put(&id, RemovedVersion(version.clone()))?;
         Ok(Outcome::Done)
@@ -523,6 +535,7 @@ impl Batch<'_> {
     pub(crate) fn drop_removed_key(&mut self, name: &str, key: RequestId) -> Result<(), Rejection> {
         self.remove::<RemovedKeyRecord>(&removed_id(name, key))?;
         self.drop_orphaned_attributes(name, key);
+
         let numbers = self.state.removed_versions_of(name, key);
         for number in numbers.map(|(number, _)| number).collect::<Vec<_>>() {
             self.remove::<RemovedVersion>(&removed_version_id(name, key, number))?;

@@ -84,6 +84,7 @@ impl Batch<'_> {
         change: SettingChange,
     ) -> Result<Outcome, Rejection> {
         self.check_key(name, key)?;
+
         let mut settings = self.state.settings(name);
         match change {
             SettingChange::Disable => settings.is_disabled = true,
@@ -94,6 +95,7 @@ impl Batch<'_> {
                 settings.schedule = Some(Schedule { every, next });
             }
         }
+
         self.put_settings(name, settings)?;
         Ok(Outcome::Done)
     }
@@ -107,6 +109,7 @@ impl Batch<'_> {
         if settings != KeySettings::default() {
             return self.put(name, settings);
         }
+
         match self.state.settings.contains_key(name) {
             true => self.remove::<KeySettings>(name),
             false => Ok(()),
@@ -119,6 +122,7 @@ impl Batch<'_> {
         let Some(Schedule { every, .. }) = settings.schedule else {
             return Ok(());
         };
+
         let now = self.state.hours();
         let next =
             match self.state.level() >= PUNCTUAL_ROTATIONS_LEVEL && settings.is_rotation_due(now) {
@@ -126,6 +130,7 @@ impl Batch<'_> {
                 true => now.saturating_add(every.into()),
                 false => self.state.hour_after(every),
             };
+
         let schedule = Some(Schedule { every, next });
         self.put_settings(
             name,

@@ -85,11 +85,13 @@ impl Batch<'_> {
             };
             let known = self.state.last_use(&used.name, used.number);
             let last = known.map_or(used.last, |known| known.merged_with(used.last));
+
             // Skip a version that was deleted after its use.
             if is_known && known != Some(last) {
                 self.put(&version_id(&used.name, used.number), last)?;
             }
         }
+
         Ok(Outcome::Done)
     }
 
@@ -102,6 +104,7 @@ impl Batch<'_> {
         for id in ids.collect::<Vec<_>>() {
             self.remove::<LastUse>(&id)?;
         }
+
         self.remove_recording_start(name);
         Ok(())
     }

@@ -174,20 +174,24 @@ impl Batch<'_> {
                 false => Err(Rejection::Changed),
             };
         }
+
         let latest = self.state.latest_version(name);
         // Version numbers may have gaps, see `State::next_version`.
         if latest.is_none_or(|latest| number <= latest) {
             return Err(Rejection::Changed);
         }
+
         // A removed key with this version number has become part of the key since the number was chosen.
         let next = self.state.next_version(name);
         if self.state.level() >= REMOVED_KEY_RULES_LEVEL && next.is_some_and(|next| number < next) {
             return Err(Rejection::Changed);
         }
+
         if number > KEY_VERSIONS_MAX {
             return Err(Rejection::TooMany);
         }
         self.check_version(number, record)?;
+
         let record = VersionRecord {
             request_id,
             ..record.clone()
@@ -205,6 +209,7 @@ impl Batch<'_> {
         self.check_key(name, key)?;
         let known = self.state.version(name, number);
         let known = known.ok_or(Rejection::NotFound)?.clone();
+
         // This operation may arrive late. Don't reactivate a version that was disabled or removed in the meantime.
         if known.stage == VersionStage::Added {
             let stage = VersionStage::Used;
@@ -212,6 +217,7 @@ impl Batch<'_> {
             // Postpone the next rotation only now, so that an interrupted rotation remains due.
             self.postpone_rotation(name)?;
         }
+
         Ok(Outcome::Done)
     }
 
@@ -224,6 +230,7 @@ impl Batch<'_> {
         if self.state.key(name).is_none() {
             return Err(Rejection::NotFound);
         }
+
         self.check_version(number, record)?;
         self.put(&version_id(name, number), record.clone())?;
         Ok(Outcome::Done)
@@ -237,6 +244,7 @@ impl Batch<'_> {
         change: VersionChange,
     ) -> Result<Outcome, Rejection> {
         self.check_key(name, key)?;
+
         let stage = self.state.stage(name, number).ok_or(Rejection::NotFound)?;
         let stage = match (change, stage) {
             (_, VersionStage::Erased) => return Err(Rejection::NotFound),
@@ -271,6 +279,7 @@ impl Batch<'_> {
                 VersionStage::Added | VersionStage::Used | VersionStage::Removed { .. },
             ) => return Err(Rejection::NotDisabled),
         };
+
         self.put_stage(name, number, stage)?;
         Ok(Outcome::Done)
     }
@@ -288,11 +297,13 @@ impl Batch<'_> {
         if !self.needs_erasing(stage.ok_or(Rejection::NotFound)?, wipes)? {
             return Ok(Outcome::Done);
         }
+
         if number == FIRST_VERSION {
             let mut record = self.state.key(name).ok_or(Rejection::NotFound)?.clone();
             self.replace_first_secret(&mut record, first)?;
             self.put(name, record)?;
         }
+
         let known = self.state.version(name, number);
         let erased = known.ok_or(Rejection::NotFound)?.erased();
         self.put(&version_id(name, number), erased)?;
@@ -341,6 +352,7 @@ impl Batch<'_> {
         if (number, stage) == (FIRST_VERSION, VersionStage::Used) {
             return self.remove::<VersionRecord>(&id);
         }
+
         let known = self.state.version(name, number).cloned();
         let known = known.unwrap_or(VersionRecord {
             request_id: 0,
@@ -375,6 +387,7 @@ impl Batch<'_> {
     ) -> Result<Outcome, Rejection> {
         let known = self.state.version(name, number);
         let known = known.ok_or(Rejection::NotFound)?.clone();
+
         if self.check_resealed(&known.sealed, expected, sealed)? {
             let sealed = sealed.clone();
             self.put(&version_id(name, number), VersionRecord { sealed, ..known })?;

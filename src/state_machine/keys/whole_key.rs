@@ -80,6 +80,7 @@ impl WholeKey {
             last_uses: _,
             attributes: _,
         } = self;
+
         let first = record.versions.iter_mut();
         let first = first.map(|first| (first.version, &mut first.sealed));
         let later = versions.iter_mut();
@@ -109,6 +110,7 @@ impl WholeKey {
             last_uses: _,
             attributes,
         } = self;
+
         let is_added = |key: &RemovedKey| key.stage.added_to() == Some(record.request_id);
         versions.is_empty()
             && record.signing_type().is_none()
@@ -161,6 +163,7 @@ impl State {
             deleted_at,
             stage,
         } = self.removed_record(name, id)?.clone();
+
         Some(RemovedKey {
             key: WholeKey {
                 record: key,
@@ -185,6 +188,7 @@ impl State {
     pub fn multi_value_key_names(&self) -> BTreeSet<&str> {
         let mut names = self.names_with_several_records();
         names.retain(|name| !self.named_keys(name).fits_one_value());
+
         let signing = self
             .keys
             .iter()
@@ -216,6 +220,7 @@ impl State {
             essential: _,
             sites: _,
         } = self;
+
         let ids = versions
             .keys()
             .chain(deleted.keys())
@@ -236,17 +241,20 @@ impl Batch<'_> {
             last_uses,
             attributes,
         } = key;
+
         let id = record.request_id;
         self.put(name, record)?;
         if let Some(attributes) = attributes {
             self.put(&removed_id(name, id), attributes)?;
         }
+
         for (number, version) in versions {
             self.put(&version_id(name, number), version)?;
         }
         for (number, last_use) in last_uses {
             self.put(&version_id(name, number), last_use)?;
         }
+
         self.put_settings(name, settings)
     }
 
@@ -258,6 +266,7 @@ impl Batch<'_> {
         if let Some(attributes) = attributes {
             self.put(&removed_id(name, id), attributes)?;
         }
+
         for (number, version) in versions {
             let id = removed_version_id(name, id, number);
             self.put(&id, RemovedVersion(version))?;
@@ -287,6 +296,7 @@ impl RemovedKey {
             removed_at,
             stage,
         } = self;
+
         let deleted = RemovedKeyRecord {
             key: record,
             settings,

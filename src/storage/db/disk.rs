@@ -88,13 +88,16 @@ impl Disk {
             space: DiskSpace::new(),
             later_changes: ChangeRecorder::default(),
         });
+
         let (jobs, queue) = mpsc::channel(DISK_QUEUE);
         executor.start_worker("disk", Box::pin(write_log(Arc::clone(&shared), queue)))?;
+
         let (aside, queue) = mpsc::channel(DISK_QUEUE);
         executor.start_worker(
             "state",
             Box::pin(write_state(shared.blocking.clone(), queue)),
         )?;
+
         Ok(Self {
             shared,
             jobs,
@@ -183,6 +186,7 @@ impl Disk {
             // Ignore the error: the caller was cancelled.
             let _ = done.send(work());
         });
+
         self.aside.send(work).await.map_err(|_| DbError::Closed)?;
         wait.await.unwrap_or(Err(DbError::Closed))
     }
@@ -248,12 +252,14 @@ impl Disk {
         work: impl FnOnce(DurableDb) -> Result<(DurableDb, T), DbError>,
     ) -> Result<T, DbError> {
         self.ensure_healthy()?;
+
         let mut place = self
             .shared
             .db
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         let db = place.take().ok_or(DbError::Closed)?;
+
         let replaced = catch_panic(action, || work(db));
         let (db, outcome) = replaced.inspect_err(|error| self.fail(error))?;
         *place = Some(db);
@@ -328,6 +334,7 @@ impl Disk {
             Err(DbError::Closed) => return Ok(()),
             synced => synced,
         };
+
         let shared = Arc::clone(&self.shared);
         let closed = self
             .blocking()
@@ -347,6 +354,7 @@ impl Disk {
             written,
             durable,
         };
+
         self.jobs.send(job).await.map_err(|_| DbError::Closed)?;
         wait.await.unwrap_or(Err(DbError::Closed))
     }
@@ -364,6 +372,7 @@ impl Shared {
         if matches!(error, DbError::Closed | DbError::Failed(_)) {
             return;
         }
+
         let first = self.failed.send_if_modified(|failed| {
             let first = failed.is_none();
             if first {
@@ -371,6 +380,7 @@ impl Shared {
             }
             first
         });
+
         if first {
             tracing::error!(%error, "storage failure; shutting down this node");
         }
@@ -403,6 +413,7 @@ impl Shared {
 
     fn barrier(&self) -> Result<(), DbError> {
         self.ensure_healthy()?;
+
         let started = Instant::now();
         let outcome = self.with_db("sync the database", |db| {
             let allowed = self.hooks.before_fsync(DiskFile::Database);
@@ -411,6 +422,7 @@ impl Shared {
             // An fsync also succeeds for a deleted file.
             self.space.check_directory(db)
         });
+
         self.figures.record_sync(started.elapsed());
         outcome.inspect_err(|error| self.fail(error))
     }
@@ -421,6 +433,7 @@ impl Shared {
             .write()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
+
         // Close the mirror first, while the directory is still locked.
         self.mirror.close();
         db.map_or(Ok(()), DurableDb::close)
@@ -452,9 +465,11 @@ async fn write_log(shared: Arc<Shared>, mut queue: mpsc::Receiver<Job>) {
                 (None, _) => {}
             }
         }
+
         if waiting.is_empty() {
             continue;
         }
+
         executor.before(DiskOperation::Fsync).await;
         let outcome = shared.barrier();
         for durable in waiting {

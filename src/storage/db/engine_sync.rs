@@ -54,6 +54,7 @@ impl DataFile {
             syncs: RwLock::default(),
             failure: OnceLock::new(),
         });
+
         let mut files = data_files();
         files.retain(|file| file.strong_count() > 0);
         files.push(Arc::downgrade(&registered));
@@ -119,6 +120,7 @@ fn sync_engine_file(file: BorrowedFd<'_>) -> Result<(), c_int> {
         .rev()
         .filter_map(Weak::upgrade)
         .find(is_same);
+
     match registered {
         Some(registered) => registered.sync(),
         // The database is being opened or closed.

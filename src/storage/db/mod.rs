@@ -75,6 +75,7 @@ impl DurableDb {
     pub(crate) fn open(engine: Arc<dyn Engine>, dir: DataDir) -> Result<Self, OpenError> {
         let path = dir.database();
         let failed = |error: &dyn std::fmt::Display| OpenError::io(dir.path(), error);
+
         let db = open_original(&*engine, &dir)?;
         let tables = Tables::open(db).map_err(|error| failed(&error))?;
         let file = File::open(path.join(DATA_FILE)).map_err(|error| failed(&error))?;
@@ -84,6 +85,7 @@ impl DurableDb {
             file,
             dir,
         };
+
         // sled's recovery may have written data. Sync it, so that nothing that is read from now on can be lost.
         let synced = opened
             .check_engine_sync()
@@ -92,6 +94,7 @@ impl DurableDb {
         synced.map_err(|error| OpenError::io(opened.dir.path(), &error))?;
         dir::sync_directory(&path)?;
         dir::sync_directory(opened.dir.path())?;
+
         Ok(opened)
     }
 
@@ -104,6 +107,7 @@ impl DurableDb {
             self.tables.drop_state(u64::MAX)?;
             self.barrier()?;
         }
+
         match self.engine.syncs_before_overwriting() {
             true => Ok(()),
             false => Err(DbError::Engine(
@@ -169,6 +173,7 @@ impl DurableDb {
             tables, file, dir, ..
         } = self;
         drop(tables);
+
         let released = wait_for_engine(&file).and_then(|()| file.sync_data());
         let released = released.map_err(DbError::io("close the database"));
         (dir, released)
@@ -242,6 +247,7 @@ fn open_or_repair(
         .into_iter()
         .map(|prefix| files_with_prefix(path, prefix))
         .filter(|files| !files.as_ref().is_ok_and(Vec::is_empty));
+
     loop {
         let reason = match engine.open(path) {
             Ok(db) => return Ok(db),
@@ -252,6 +258,7 @@ fn open_or_repair(
             }
             Err(EngineOpenFailure::Damage(reason)) => reason,
         };
+
         let Some(files) = auxiliary.next() else {
             let path = name();
             return Err(OpenError::Unusable { path, reason });

@@ -33,6 +33,7 @@ impl ReplacementDb {
                 | EngineOpenFailure::Damage(reason) => io::Error::other(reason),
             })
         });
+
         let tables = Tables::open(opened.map_err(failed)?)?;
         let file = File::open(path.join(DATA_FILE)).map_err(DbError::io("open a new database"))?;
         Ok(Self {
@@ -56,10 +57,12 @@ impl ReplacementDb {
     /// Blocks.
     pub(crate) fn close(self) -> Result<PathBuf, DbError> {
         self.barrier()?;
+
         let Self {
             tables, file, path, ..
         } = self;
         drop(tables);
+
         let closed = wait_for_engine(&file).and_then(|()| file.sync_data());
         let closed = closed.and_then(|()| sync_files(&path));
         let closed = closed
@@ -91,9 +94,11 @@ impl DurableDb {
         let action = "replace the database";
         self.barrier()?;
         let engine = self.engine();
+
         // Close the old database first: after the swap, its paths belong to the new one.
         let (dir, released) = self.release();
         released?;
+
         let outcome = exchange(other, &dir.database());
         if outcome.is_ok() {
             exchanged();
@@ -101,6 +106,7 @@ impl DurableDb {
             let synced = dir::sync_directory(dir.path()).map_err(io::Error::other);
             synced.map_err(DbError::io(action))?;
         }
+
         let opened = Self::open(engine, dir).map_err(|error| io::Error::other(error.to_string()));
         let outcome = outcome.map_err(|error| DbError::io(action)(io::Error::other(error)));
         Ok((opened.map_err(DbError::io(action))?, outcome))

@@ -38,6 +38,7 @@ impl Engine for SledEngine {
             .cache_capacity(DB_CACHE_BYTES)
             // Keep the background thread enabled: nothing else reclaims space in the data file.
             .flush_every_ms(Some(every));
+
         // sled panics on some kinds of corruption.
         let opened = catch_unwind(AssertUnwindSafe(|| config.open()))
             .map_err(|_| EngineOpenFailure::Damage("the database panicked".to_owned()))?;
@@ -53,6 +54,7 @@ impl Engine for SledEngine {
             }
             _ => EngineOpenFailure::Damage(error.to_string()),
         })?;
+
         let file = File::open(path.join(DATA_FILE)).and_then(DataFile::register);
         let file = file.map_err(|error| EngineOpenFailure::Io(error.to_string()))?;
         Ok(Box::new(SledDatabase { db, file }))
@@ -118,6 +120,7 @@ impl Tree for sled::Tree {
                 None => batch.remove(key),
             }
         }
+
         Ok(self.apply_batch(batch)?)
     }
 }

@@ -90,6 +90,7 @@ impl Table {
         {
             return self.tree.apply(change);
         }
+
         self.tree.apply_all(batch.changes)
     }
 
@@ -113,6 +114,7 @@ impl Table {
                 self.apply(std::mem::take(&mut batch))?;
             }
         }
+
         self.apply(batch)
     }
 
@@ -145,9 +147,11 @@ impl Batch {
             let mut part = Vec::with_capacity(PART_HEADER_BYTES + content.len());
             part.extend_from_slice(&count.to_be_bytes());
             part.extend_from_slice(content);
+
             self.bytes += part.len();
             self.changes.push((stored_key(key, number)?, Some(part)));
         }
+
         self.remove_parts(key, count..known)
     }
 
@@ -176,6 +180,7 @@ fn required_part_count(value: &[u8]) -> Result<u16, DbError> {
     if value.len() > ENCODED_BYTES_MAX {
         return Err(too_large());
     }
+
     let count = value.len().div_ceil(PART_BYTES_MAX).max(1);
     u16::try_from(count).map_err(|_| too_large())
 }
@@ -198,6 +203,7 @@ impl Scan {
         let Some(first) = self.next_part(0)? else {
             return Ok(None);
         };
+
         let mut value = first.content;
         for number in 1..first.count {
             match self.next_part(number)? {
@@ -207,6 +213,7 @@ impl Scan {
                 _ => return Err(damaged(&self.table, "a part of a value is missing")),
             }
         }
+
         Ok(Some((first.key, value)))
     }
 
@@ -214,12 +221,14 @@ impl Scan {
         let Some(part) = self.parts.next() else {
             return Ok(None);
         };
+
         let (stored, part) = part?;
         let (key, number) = parse_key(&self.table, &stored)?;
         if number != expected {
             let what = "the parts of a value are out of order";
             return Err(damaged(&self.table, what));
         }
+
         let (count, content) = parse_part(&self.table, &part)?;
         Ok(Some(Part {
             key: key.to_vec(),

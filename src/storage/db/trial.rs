@@ -38,6 +38,7 @@ pub(crate) fn read_copy<T>(
              of it if it is corrupted"
         ));
     });
+
     let (path, opened) = match &copy {
         Ok(copy) => {
             let remove = |files: &[PathBuf], _: &str| {
@@ -50,10 +51,12 @@ pub(crate) fn read_copy<T>(
         }
         Err(_) => (dir.database(), super::open_original(engine, dir)),
     };
+
     let result = opened.and_then(|db| {
         let tables = catch_panic("open the tables", || Tables::open(db));
         read(&tables.map_err(|error| OpenError::from_read_error(dir.path(), &error))?)
     });
+
     // Wait for sled's threads only if it has worked: after a panic, they may never release the file.
     if result.is_ok() {
         wait_until_unlocked(&path).map_err(|error| OpenError::io(dir.path(), &error))?;

@@ -53,6 +53,7 @@ impl Departure {
         if has_left {
             return replace_file(&path, content.as_bytes());
         }
+
         remove_if_exists(&path).map_err(to_dir_error("remove", &path))?;
         sync_directory(directory)
     }

@@ -70,6 +70,7 @@ fn overwrite(file: &File, content: &[u8]) -> io::Result<()> {
     if file.metadata()?.nlink() == 0 {
         return Err(io::ErrorKind::NotFound.into());
     }
+
     file.write_all_at(content, 0)?;
     file.set_len(content.len() as u64)?;
     file.sync_all()
@@ -90,11 +91,13 @@ pub(super) fn parse_level(text: &str) -> Result<Level, VersionError> {
     if text == LEVEL_0_CONTENT {
         return Ok(0);
     }
+
     let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
     let level = rest
         .lines()
         .next()
         .and_then(|line| line.strip_prefix(LEVEL_PREFIX));
+
     let first = first.chars().take(40).collect();
     match level.and_then(|level| level.parse().ok()) {
         Some(level) if level <= supported() => Ok(level),

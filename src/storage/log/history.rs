@@ -51,6 +51,7 @@ pub(crate) fn fingerprint_of(entry: &Entry) -> EntryFingerprint {
             }
         }
     }
+
     let digest = hash.finalize();
     u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
@@ -74,10 +75,12 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
     let Some(deletions) = later.delete_epoch().checked_sub(own.delete_epoch()) else {
         return false;
     };
+
     // Keys of an unfinished restore aren't visible yet, and are discarded if the restore is repeated.
     if own.restore_in_progress().is_some() {
         return true;
     }
+
     let mut kept = 0_u64;
     let mut gone = 0_u64;
     for (name, record) in own.keys_from("") {
@@ -88,6 +91,7 @@ pub(crate) fn is_possible_successor(own: &State, later: &State) -> bool {
         }
     }
     gone += count_keys_with_lost_versions(own, later);
+
     // A migration to another keystore and back replaces all key records, but counts as only a few deletions.
     gone <= deletions || (kept == 0 && deletions > 0)
 }
@@ -104,6 +108,7 @@ fn count_keys_with_lost_versions(own: &State, later: &State) -> u64 {
         let known = later.version(name, *number).map(|known| known.request_id);
         known != Some(version.request_id) && id_of(own, name) == id_of(later, name)
     });
+
     let mut names: Vec<&str> = lacking.map(|(name, _, _)| name).collect();
     names.dedup();
     names.len() as u64
@@ -140,6 +145,7 @@ impl LogHistory {
             if known.marks.len() >= HISTORY_FINGERPRINTS_MAX {
                 known.marks.pop_front();
             }
+
             known.marks.push_back((log_id, mark));
             known.leaders.record_appended(log_id);
         }
@@ -204,6 +210,7 @@ impl LogHistory {
         if known.marks.get(place).map(|(log_id, _)| *log_id) != Some(last) {
             return Vec::new();
         }
+
         let start = (place + 1).saturating_sub(HISTORY_FINGERPRINTS_SENT);
         let marks = known.marks.range(start..=place);
         marks.map(|(_, mark)| *mark).collect()
@@ -231,6 +238,7 @@ impl LogHistory {
         if known.vote.is_some_and(|own| *vote < own) {
             return Ok(false);
         }
+
         if let Some(before) = before {
             known.compare(before, marks.last().copied())?;
             let indexes = (0..before.index).rev();
@@ -238,11 +246,13 @@ impl LogHistory {
                 known.compare_fingerprint(index, *mark, before)?;
             }
         }
+
         let last = next_index(known.last()).max(next_index(known.committed));
         let known_here = entries.iter().take_while(|entry| entry.log_id.index < last);
         for entry in known_here {
             known.compare(entry.log_id, Some(fingerprint_of(entry)))?;
         }
+
         let reached = entries.last().map(|entry| entry.log_id).or(before);
         Ok(known.can_append_after(before) && next_index(reached) >= next_index(known.committed))
     }
@@ -265,6 +275,7 @@ impl LogHistory {
         if known.vote.is_some_and(|own| *vote < own) {
             return Ok(());
         }
+
         if let Some(own) = known.committed {
             let lacks = own.leader_id > last.leader_id
                 || leaders.contains_entry(own, &known.leaders, last) == Some(false);
@@ -272,6 +283,7 @@ impl LogHistory {
                 return Err(Contradiction { own, theirs: last });
             }
         }
+
         known.compare(last, None)?;
         known.accepted = Some((last, leaders));
         Ok(())
@@ -311,6 +323,7 @@ impl HistoryState {
         let Some(before) = before else {
             return true;
         };
+
         match self.entry_at(before.index) {
             Some((own, _)) => *own == before,
             // The entry is older than all fingerprints, or is the last one of a Raft snapshot.
@@ -326,9 +339,11 @@ impl HistoryState {
         {
             return Err(Contradiction { own, theirs });
         }
+
         let Some((own, own_mark)) = self.entry_at(theirs.index) else {
             return Ok(());
         };
+
         let is_same = *own == theirs && mark.is_none_or(|mark| mark == *own_mark);
         // An uncommitted entry may be replaced, but only by an entry with another log ID.
         let is_free = *own != theirs && next_index(self.committed) <= own.index;

@@ -43,6 +43,7 @@ impl LeaderHistory {
         if self.0.last().map(|first| first.leader_id) == Some(entry.leader_id) {
             return;
         }
+
         if self.0.len() >= HISTORY_LEADERS_MAX {
             self.0.remove(0);
         }
@@ -73,9 +74,11 @@ impl LeaderHistory {
             let is_older = entry.leader_id < oldest.leader_id && entry.index < oldest.index;
             return (!is_older).then_some(false);
         };
+
         let first = self.0.get(place)?;
         let next = self.0.get(place + 1);
         let end = next.map_or(last.index, |next| next.index.saturating_sub(1));
+
         // A leader whose disk was replaced by an older copy may have led in the same term twice.
         let begins_elsewhere = match others.position_of(entry.leader_id) {
             Some(there) if there > 0 && place > 0 => others.0.get(there) != Some(first),

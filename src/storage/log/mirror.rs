@@ -97,6 +97,7 @@ impl LogMirror {
     ) -> io::Result<MirrorFile> {
         self.remove_files()?;
         let mut file = self.create_file(0)?;
+
         let mut records = MirrorRecords::default();
         for stored in log {
             let (key, value) = stored.map_err(io::Error::other)?;
@@ -105,6 +106,7 @@ impl LogMirror {
                 file.append(&std::mem::take(&mut records))?;
             }
         }
+
         self.push_vote_and_boot(&mut records, vote)?;
         file.append(&records)?;
         Ok(file)
@@ -141,9 +143,11 @@ impl LogMirror {
             let mut records = MirrorRecords::default();
             self.push_vote_and_boot(&mut records, files.vote)?;
             next.append(&records)?;
+
             files.current.append(&MirrorRecords::continued())?;
             let finished = std::mem::replace(&mut files.current, next);
             files.earlier.push_back(finished);
+
             let is_purged = |file: &&MirrorFile| file.end <= end.saturating_add(1);
             let purged = files.earlier.iter().take_while(is_purged).count();
             for oldest in files.earlier.drain(..purged.saturating_sub(1)) {
@@ -162,9 +166,11 @@ impl LogMirror {
             if files.current.number > 0 {
                 sync_directory(&self.directory).map_err(io::Error::other)?;
             }
+
             files.current.append(&MirrorRecords::closed())?;
             files.current.file.sync_data()
         });
+
         *self.files() = None;
     }
 
@@ -183,6 +189,7 @@ impl LogMirror {
             "failed to write the second copy of the log; until this node is restarted, it can't rebuild a corrupted \
              database"
         );
+
         // Ignore the error: the witness file also shows that the mirror lacks later changes.
         let _ = self.remove_files();
     }
@@ -250,6 +257,7 @@ fn file_numbers(directory: &Path) -> io::Result<Vec<u64>> {
     for entry in std::fs::read_dir(directory)? {
         numbers.extend(file_number(&entry?.path()));
     }
+
     numbers.sort_unstable();
     Ok(numbers)
 }

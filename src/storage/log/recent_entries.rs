@@ -35,12 +35,14 @@ impl RecentEntries {
             if last.is_some_and(|last| last.index() + 1 != entry.log_id.index) {
                 *recent = EntryCache::default();
             }
+
             recent.bytes += bytes;
             recent.entries.push_back(CachedEntry {
                 entry: Arc::new(entry),
                 bytes,
             });
         }
+
         while recent.bytes > LOG_RECENT_BYTES
             && let Some(oldest) = recent.entries.pop_front()
         {
@@ -70,6 +72,7 @@ impl RecentEntries {
         if place >= recent.entries.len() {
             return None;
         }
+
         let mut bytes = 0;
         let mut found = Vec::new();
         for recorded in recent.entries.range(place..) {
@@ -79,6 +82,7 @@ impl RecentEntries {
             bytes += recorded.bytes;
             found.push(Arc::clone(&recorded.entry));
         }
+
         // Release the lock before copying the entries.
         drop(recent);
         Some(found.iter().map(|entry| Entry::clone(entry)).collect())

@@ -140,6 +140,7 @@ impl LogStore {
         move |outcome| {
             outcome?;
             disk.reached(step);
+
             // Update the mirror first, so that it has everything that the witness file demands.
             update_mirror(disk.mirror());
             let raised = witness.advance(&heads.witness_record());
@@ -156,14 +157,17 @@ impl LogStore {
             callback.log_io_completed(Ok(()));
             return Ok(());
         };
+
         self.disk.ensure_healthy()?;
         if self.strict {
             check_consecutive(self.heads.last, &entries)?;
         }
+
         let required = entries.iter().filter_map(requirement_of);
         if let Some(required) = required.max_by_key(|required| required.level) {
             self.disk.raise_level(required).await?;
         }
+
         let heads = LogPositions {
             last: self.heads.last.max(Some(last.log_id)),
             ..self.heads
@@ -172,6 +176,7 @@ impl LogStore {
             .iter()
             .map(|entry| (entry.log_id, fingerprint_of(entry)))
             .collect();
+
         let mut encoded = Vec::with_capacity(entries.len());
         let mut sizes = Vec::with_capacity(entries.len());
         let mut mirrored = MirrorRecords::default();
@@ -181,6 +186,7 @@ impl LogStore {
             sizes.push(entry_encoded.len());
             encoded.push((entry.log_id.index, entry_encoded));
         }
+
         let oldest = entries.iter().filter_map(oldest_epoch).min();
         let clean = self.clean.clone();
         let update_mirror = move |mirror: &LogMirror| mirror.append(&mirrored);
@@ -189,6 +195,7 @@ impl LogStore {
         let write_delay = self.write_delay.clone();
         let started = Instant::now();
         let disk = self.disk.clone();
+
         self.disk
             .write_then(
                 move |tables| {
@@ -209,6 +216,7 @@ impl LogStore {
                 },
             )
             .await?;
+
         self.heads = heads;
         self.history.record_appended(marks);
         self.recent.record_appended(entries.into_iter().zip(sizes));
@@ -220,6 +228,7 @@ impl LogStore {
             vote: Some(vote),
             ..self.heads
         };
+
         let encoded = encode("the vote", &vote)?;
         let disk = self.disk.clone();
         let work = move |tables: &Tables| {
@@ -227,8 +236,10 @@ impl LogStore {
             disk.reached(Step::VoteWritten);
             Ok(())
         };
+
         let update_mirror = move |mirror: &LogMirror| mirror.record_vote(vote);
         let promised = self.durable_write_callback(heads, Step::VoteSynced, update_mirror);
+
         self.history.record_vote(vote);
         self.disk.write_durably_then(work, promised).await?;
         self.heads = heads;
@@ -241,6 +252,7 @@ impl LogStore {
             return Ok(());
         };
         self.disk.ensure_healthy()?;
+
         let committed = self.history.last_committed();
         if self.strict && start.index < next_index(committed) {
             return Err(DbError::Contradiction(format!(
@@ -248,6 +260,7 @@ impl LogStore {
                 committed.unwrap_or_default()
             )));
         }
+
         let last = match start.index.checked_sub(1) {
             Some(index) if index >= self.first.load(Ordering::Acquire) => {
                 let entry = self.reader().entry_at(index).await?;
@@ -256,6 +269,7 @@ impl LogStore {
             _ => self.heads.purged,
         };
         let heads = LogPositions { last, ..self.heads };
+
         self.recent.truncate_from(start.index);
         let disk = self.disk.clone();
         let witness = Arc::clone(&self.witness);
@@ -266,6 +280,7 @@ impl LogStore {
                 remove_newest(&tables.log, start.index, newest.index)
             })
             .await?;
+
         self.heads = heads;
         self.history.truncate_from(start.index);
         self.disk.reached(Step::Truncated);
@@ -277,17 +292,21 @@ impl LogStore {
         if next_index(self.heads.purged) > end.index {
             return Ok(());
         }
+
         // Raft requests the purge as soon as it starts installing a snapshot. Wait for the installation, or a crash
         // could lose the entries from both the log and the state.
         if self.strict {
             self.applied.wait(end.index).await?;
         }
+
         self.state.store_up_to(end.index).await?;
         self.disk.barrier().await?;
         self.disk.reached(Step::PurgeSynced);
+
         let oldest = self.first.load(Ordering::Acquire);
         self.mark_purged(end).await?;
         self.disk.reached(Step::PurgeMarked);
+
         // Delete the purged entries in the background, after those of earlier purges: Raft sends no heartbeats while it
         // waits for this function.
         let disk = self.disk.clone();
@@ -323,6 +342,7 @@ impl LogStore {
             // The entries of the log may differ from those that the snapshot was built from.
             self.history.reset_to_snapshot(end);
         }
+
         let leaders = encode("the leaders of the log", &self.history.leaders_up_to(end))?;
         let encoded = encode("the purged position", &end)?;
         let disk = self.disk.clone();
@@ -334,12 +354,14 @@ impl LogStore {
                 if covers_all {
                     witness.rewind(&heads.witness_record())?;
                 }
+
                 let mut batch = Batch::default();
                 batch.put(&tables.meta, LEADERS, &leaders)?;
                 batch.put(&tables.meta, PURGED, &encoded)?;
                 tables.meta.apply(batch)
             })
             .await?;
+
         self.first
             .store(next_index(heads.purged), Ordering::Release);
         self.history.record_committed(heads.purged);
@@ -363,8 +385,10 @@ async fn delete_purged_entries(disk: Disk, oldest: u64, end: u64) {
         if removed.await.is_err() {
             return;
         }
+
         tokio::time::sleep(LOG_FREE_PAUSE).await;
     }
+
     disk.reached(Step::PurgeRemoved);
 }
 
@@ -378,6 +402,7 @@ impl LogReader {
         if let Some(recent) = self.recent.read(start, end, bytes_max) {
             return Ok(recent);
         }
+
         self.disk
             .read("read the log", move |tables| {
                 let mut entries = Vec::new();
@@ -387,6 +412,7 @@ impl LogReader {
                     if bytes > bytes_max || parse_index(&key)? >= end {
                         break;
                     }
+
                     bytes += value.len();
                     entries.push(parse_entry(&key, &value)?);
                 }
@@ -481,6 +507,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .disk
             .run_or_fail_storage("note what is committed", note);
         noted.map_err(RaftOperation::WriteLog.error_mapper())?;
+
         self.heads.committed = committed;
         self.history.record_committed(committed);
         Ok(())

@@ -69,26 +69,31 @@ pub(crate) fn load(
         vote,
         last: newest.max(purged).max(applied),
     })?;
+
     if next_index(purged) > next_index(applied) {
         return Err(DbError::Damaged(format!(
             "log entries up to {} were removed, but the applied state ends before",
             purged.unwrap_or_default()
         )));
     }
+
     // The node crashed after installing a Raft snapshot, but before purging the log that it replaces.
     if next_index(applied) > next_index(newest).max(next_index(purged)) {
         purged = applied;
     }
+
     if let Some(purged) = purged {
         let leaders: Option<LeaderHistory> = get(&tables.meta, LEADERS, "the leaders of the log")?;
         history.set_purged_leaders(leaders.unwrap_or_default().up_to(purged));
     }
+
     let mut last = purged;
     for stored in entries_after(tables, purged)? {
         let (key, value) = stored?;
         let entry = parse_entry(&key, &value)?;
         let mark = fingerprint_of(&entry);
         let entry = entry.log_id;
+
         if !follows(last, entry) || (last.is_none() && entry.index > 0) {
             return Err(DbError::Damaged(describe_gap(last, entry)));
         }
@@ -97,9 +102,11 @@ pub(crate) fn load(
                 "the applied state has another entry in place of {entry}"
             )));
         }
+
         history.record_appended([(entry, mark)]);
         last = Some(entry);
     }
+
     // In a corrupted file, sled may find the last entry of a table although a scan doesn't reach it.
     if next_index(last) < next_index(newest) {
         return Err(DbError::Damaged(format!(
@@ -108,6 +115,7 @@ pub(crate) fn load(
             last.unwrap_or_default()
         )));
     }
+
     let committed = get::<Option<LogId>>(&tables.meta, COMMITTED, "the committed position")?;
     let committed = committed.flatten();
     if next_index(committed) > next_index(last).max(next_index(applied)) {
@@ -116,6 +124,7 @@ pub(crate) fn load(
             committed.unwrap_or_default()
         )));
     }
+
     // The witness file may have a later committed log ID. Use it only if that entry wasn't lost in a power failure.
     let seen = witness.committed().filter(|seen| {
         let seen = Some(*seen);
@@ -124,11 +133,13 @@ pub(crate) fn load(
         is_here && next_index(seen) > next_index(committed)
     });
     let committed = seen.or(committed);
+
     if let Some(vote) = vote {
         history.record_vote(vote);
     }
     history.record_committed(committed);
     history.record_committed(applied);
+
     Ok(LogPositions {
         vote,
         committed,
@@ -170,6 +181,7 @@ pub(crate) fn finish_purge(
     let Some(purged) = heads.purged else {
         return Ok(());
     };
+
     if get(&tables.meta, PURGED, "the purged position")? != Some(purged) {
         witness.rewind(&heads.witness_record())?;
         put(
@@ -178,6 +190,7 @@ pub(crate) fn finish_purge(
             &encode("the purged position", &purged)?,
         )?;
     }
+
     while remove_oldest(&tables.log, purged.index, LOG_REMOVE_BATCH)? {}
     Ok(())
 }
@@ -219,6 +232,7 @@ pub(crate) fn remove_oldest(log: &Table, end: u64, at_most: usize) -> Result<boo
         batch.remove(log, &key)?;
         any = true;
     }
+
     log.apply(batch)?;
     Ok(any)
 }
@@ -235,6 +249,7 @@ pub(crate) fn remove_newest(log: &Table, start: u64, newest: u64) -> Result<(), 
             removed = 0;
         }
     }
+
     log.apply(batch)
 }
 
@@ -263,6 +278,7 @@ fn decode_entry(value: &[u8]) -> Result<Entry, CodecError> {
     if codec::version(value)? != ENCODING_WITH_LEVEL {
         return codec::decode(value);
     }
+
     let (log_id, command): (LogId, Vec<u8>) = codec::decode_as(ENCODING_WITH_LEVEL, value)?;
     let payload = EntryPayload::Normal(LoggedCommand::decode(&command)?);
     Ok(Entry { log_id, payload })

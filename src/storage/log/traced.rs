@@ -56,11 +56,13 @@ impl TracedProposals {
         {
             table.order.push_back(id);
         }
+
         if table.order.len() > TRACED_PROPOSALS_MAX
             && let Some(oldest) = table.order.pop_front()
         {
             table.proposals.remove(&oldest);
         }
+
         drop(table);
         self.0.is_used.store(true, Ordering::Release);
     }
@@ -70,6 +72,7 @@ impl TracedProposals {
         if !self.0.is_used.load(Ordering::Acquire) {
             return Vec::new();
         }
+
         let table = self.table();
         let places = request_ids(entries).filter_map(|id| {
             let traced = table.proposals.get(&id)?;
@@ -125,6 +128,7 @@ impl AppendSpans {
     pub(crate) fn finish(self) {
         for (id, span) in self.spans {
             drop(span);
+
             let place = self
                 .traced
                 .table()

@@ -61,6 +61,7 @@ impl WitnessFile {
         if !path.try_exists().map_err(dir::to_dir_error("open", path))? {
             dir::replace_file(path, &[0; FILE_BYTES])?;
         }
+
         let opened = OpenOptions::new()
             .read(true)
             .write(true)
@@ -135,11 +136,13 @@ impl WitnessFile {
             .ok_or(DbError::TooLarge {
                 bytes: content.len(),
             })?;
+
         let mut bytes = length.to_be_bytes().to_vec();
         bytes.extend_from_slice(&content);
         let digest = Sha256::digest(&bytes);
         bytes.extend_from_slice(&digest);
         bytes.resize(PART_BYTES, 0);
+
         let written = self.file.write_all_at(&bytes, offset as u64);
         written.map_err(DbError::io("write the integrity file 'witness'"))
     }
@@ -165,9 +168,11 @@ fn read<T: DeserializeOwned>(file: &File, offset: usize) -> io::Result<Option<T>
             read => filled += read,
         }
     }
+
     if bytes == [0; PART_BYTES] {
         return Ok(None);
     }
+
     match content(&bytes).map(codec::decode) {
         Some(Ok(value)) => return Ok(Some(value)),
         // Only warn: the database has its own checks for data from another version.
@@ -191,6 +196,7 @@ fn content(bytes: &[u8; PART_BYTES]) -> Option<&[u8]> {
     let length = usize::from(u16::from_be_bytes(*length));
     let content = rest.get(..length)?;
     let digest = rest.get(length..length + DIGEST_BYTES)?;
+
     let expected = Sha256::digest(bytes.get(..2 + length)?);
     (digest == expected.as_slice()).then_some(content)
 }

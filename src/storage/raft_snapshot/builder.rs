@@ -38,6 +38,7 @@ impl SnapshotBuilder {
         loop {
             self.disk.ensure_healthy()?;
             self.disk.with_db(ACTION, |_| Ok(()))?;
+
             match self.build().await {
                 Ok(snapshot) if failures == 0 => return Ok(snapshot),
                 Ok(snapshot) => {
@@ -50,6 +51,7 @@ impl SnapshotBuilder {
                     "failed to write a Raft snapshot; will retry. Until then, the log of this node keeps growing"
                 ),
             }
+
             let pause = exponential_backoff(FIRST_RETRY_PAUSE, failures, RETRY_PAUSE_MAX);
             tokio::time::sleep(pause).await;
             failures = failures.saturating_add(1);
@@ -65,6 +67,7 @@ impl SnapshotBuilder {
         let started = Instant::now();
         let built = jobs.run_as(JobKind::LowPriority, ACTION, move || images.build(&applied));
         let built = built.await?;
+
         let times = self.disk.figures().snapshot_times();
         times.observe_time(started.elapsed());
         Ok(built)

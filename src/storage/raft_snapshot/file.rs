@@ -71,6 +71,7 @@ impl Write for SyncingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.unsynced += written;
+
         if self.unsynced >= SNAPSHOT_SYNC_BYTES {
             self.unsynced = 0;
             self.file.sync_data()?;
@@ -114,6 +115,7 @@ impl RaftSnapshotFile {
                 Err(error) => return Err(error),
             }
         }
+
         Ok(filled)
     }
 
@@ -126,6 +128,7 @@ impl RaftSnapshotFile {
         if !self.0.temporary.load(Ordering::Acquire) {
             return Err(io::Error::other("the snapshot is complete"));
         }
+
         let offset = self.bytes();
         self.0.file.write_all_at(content, offset)?;
         let bytes = offset + content.len() as u64;
@@ -165,11 +168,13 @@ impl RaftSnapshotFile {
         let (meta, head_bytes) = read_meta(&mut reader)?;
         let content = self.bytes().checked_sub((head_bytes + DIGEST_BYTES) as u64);
         let content = content.ok_or_else(|| rejection_error("the file is incomplete"))?;
+
         let mut hash = HashWriter(Sha256::new());
         let mut digest = [0; DIGEST_BYTES];
         io::copy(&mut reader.by_ref().take(content), &mut hash)
             .and_then(|_| reader.read_exact(&mut digest))
             .map_err(DbError::io("read a snapshot"))?;
+
         match hash.0.finalize().as_slice() == digest {
             true => Ok(meta),
             false => Err(rejection_error("the state image is corrupted")),
@@ -279,11 +284,13 @@ fn encode_header(meta: &SnapshotMeta) -> Result<Vec<u8>, DbError> {
         .ok()
         .filter(|_| meta.len() <= SNAPSHOT_META_BYTES_MAX)
         .ok_or(DbError::TooLarge { bytes: meta.len() })?;
+
     let mut head = Vec::with_capacity(HEADER_BYTES + meta.len() + DIGEST_BYTES);
     head.extend_from_slice(&MAGIC);
     head.push(VERSION);
     head.extend_from_slice(&length.to_be_bytes());
     head.extend_from_slice(&meta);
+
     let digest = Sha256::digest(&head);
     head.extend_from_slice(&digest);
     Ok(head)
@@ -298,6 +305,7 @@ fn read_meta(reader: &mut impl Read) -> Result<(SnapshotMeta, usize), DbError> {
     if !head.starts_with(&MAGIC) {
         return Err(rejection_error("not a snapshot file"));
     }
+
     let version = head[MAGIC.len()];
     if version > VERSION {
         return Err(DbError::Newer(format!(
@@ -307,6 +315,7 @@ fn read_meta(reader: &mut impl Read) -> Result<(SnapshotMeta, usize), DbError> {
     if version != VERSION {
         return Err(rejection_error("invalid snapshot version"));
     }
+
     let length = head
         .last_chunk()
         .map_or(0, |length| u32::from_be_bytes(*length));
@@ -314,6 +323,7 @@ fn read_meta(reader: &mut impl Read) -> Result<(SnapshotMeta, usize), DbError> {
     if length > SNAPSHOT_META_BYTES_MAX {
         return Err(rejection_error("the description is too long"));
     }
+
     head.resize(HEADER_BYTES + length, 0);
     let mut digest = [0; DIGEST_BYTES];
     reader
@@ -323,6 +333,7 @@ fn read_meta(reader: &mut impl Read) -> Result<(SnapshotMeta, usize), DbError> {
     if Sha256::digest(&head).as_slice() != digest {
         return Err(rejection_error("the description is corrupted"));
     }
+
     let meta = codec::decode(&head[HEADER_BYTES..]);
     let meta = meta.map_err(DbError::codec("the description of a snapshot"))?;
     Ok((meta, head.len() + DIGEST_BYTES))

@@ -56,6 +56,7 @@ impl RaftSnapshotStore {
         let path = dir.snapshots();
         dir::create_directory(&path)?;
         remove_temporary(&path)?;
+
         let current = newest_usable(dir, &path, applied, purged)?;
         Ok(Self {
             path,
@@ -80,6 +81,7 @@ impl RaftSnapshotStore {
         let Some(current) = current.filter(covers) else {
             return Ok(false);
         };
+
         // File names sort by log index. Keep newer files, because they are being installed.
         let mut files = list_newest_first(&self.path).map_err(removal_failed)?;
         files.retain(|file| file.as_path() < current.snapshot.path());
@@ -98,10 +100,12 @@ impl RaftSnapshotStore {
             last_membership: applied.membership.clone(),
             snapshot_id: name_of(applied.last_applied),
         };
+
         let temporary = self.create_temporary()?;
         self.before_write()?;
         temporary.write(&meta, &applied.state)?;
         self.hooks.reached(Step::SnapshotWritten);
+
         let built = self.sync_and_rename(&temporary, meta)?;
         self.make_current(&built);
         self.remove_old(SNAPSHOTS_KEPT)?;
@@ -126,6 +130,7 @@ impl RaftSnapshotStore {
             false => self.copy(file)?,
         };
         self.hooks.reached(Step::SnapshotWritten);
+
         Ok(UninstalledSnapshot(
             self.sync_and_rename(&received, meta.clone())?,
         ))
@@ -186,15 +191,18 @@ impl RaftSnapshotStore {
             .and_then(|()| file.sync())
             .map_err(DbError::io("sync a snapshot"))?;
         self.hooks.reached(Step::SnapshotSynced);
+
         let name = name_of(meta.last_log_id);
         let path = self.path.join(format!("{name}.{EXTENSION}"));
         std::fs::rename(file.path(), &path).map_err(DbError::io("rename a snapshot"))?;
         file.keep();
         self.hooks.reached(Step::SnapshotRenamed);
+
         File::open(&self.path)
             .and_then(|directory| directory.sync_all())
             .map_err(DbError::io("sync the snapshot directory"))?;
         self.hooks.reached(Step::SnapshotStored);
+
         let file = RaftSnapshotFile::open(path).map_err(DbError::io("open a snapshot"))?;
         Ok(StoredSnapshot { meta, file })
     }
@@ -286,6 +294,7 @@ fn newest_usable(
             }
         }
     }
+
     Ok(None)
 }
 
@@ -323,6 +332,7 @@ fn all_files(path: &Path) -> Result<Vec<PathBuf>, DirError> {
         path: path.to_owned(),
         source,
     };
+
     let mut files = Vec::new();
     for entry in std::fs::read_dir(path).map_err(failed)? {
         files.push(entry.map_err(failed)?.path());

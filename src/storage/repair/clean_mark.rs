@@ -55,6 +55,7 @@ impl DiskCleanupTracker {
             CLEAN_MARK_KEY,
             "for which root key the disk was cleaned",
         )?;
+
         let read = Self {
             directory: directory.to_owned(),
             mark: Arc::new(Mutex::new(stored)),
@@ -108,6 +109,7 @@ impl DiskCleanupTracker {
             (Some(mark), Some(oldest)) => oldest < mark.epoch,
             _ => false,
         };
+
         if is_older {
             let none = LastCleanupRecord::default();
             write(tables, &none)?;

@@ -53,6 +53,7 @@ impl IntactData {
             data.doubt
                 .get_or_insert("the second copy of the log is outdated");
         }
+
         let mut entries = mirror.entries;
         for (index, encoded) in entries.split_off(&next_index(data.base.last_applied)) {
             data.add_entry(index, encoded);
@@ -72,14 +73,17 @@ impl IntactData {
     fn add_from_tables(&mut self, tables: &Tables) {
         let vote = readable(|| log::table::get(&tables.meta, VOTE, "the vote"));
         self.vote = latest_vote(self.vote, vote.flatten());
+
         let state = readable(|| state::table::read(tables)?.load());
         if let Some(state) = state
             && next_index(state.applied.last_applied) > next_index(self.base.last_applied)
         {
             self.base = state.applied;
         }
+
         let newest = readable(|| log::table::newest_entry(&tables.log));
         self.required.last = self.required.last.max(newest.flatten());
+
         // Read each entry separately, because a scan ends at the first unreadable page.
         for index in next_index(self.base.last_applied).. {
             match readable(|| tables.log.get(&index.to_be_bytes())).flatten() {
@@ -95,6 +99,7 @@ impl IntactData {
         let Ok(entry) = parse_entry(&index.to_be_bytes(), &encoded) else {
             return;
         };
+
         let known = self.entries.get(&index);
         if known.is_none_or(|(known, _)| *known < entry.log_id) {
             self.required.last = self.required.last.max(Some(entry.log_id));
@@ -126,6 +131,7 @@ impl IntactData {
             let end = required.index.max(first);
             format!("log entries {first} to {end} are missing")
         });
+
         match (gap, self.doubt) {
             (Some(gap), Some(doubt)) => Some(format!("{gap}, and {doubt}")),
             (None, Some(doubt)) => Some(format!(
@@ -148,6 +154,7 @@ impl IntactData {
         let db = ReplacementDb::open(engine, new.path().to_owned()).map_err(failed)?;
         self.write(db.tables()).map_err(failed)?;
         db.close().map_err(failed)?;
+
         let replaced = replace_database(dir.path(), new.path())?;
         if self.last() < witness.record().last {
             let vote = self.vote;
@@ -155,6 +162,7 @@ impl IntactData {
             let lowered = witness.accept_loss(WitnessRecord { vote, last });
             lowered.map_err(failed)?;
         }
+
         Ok(replaced)
     }
 
@@ -169,6 +177,7 @@ impl IntactData {
                 &encode("the purged position", purged)?,
             )?;
         }
+
         state::table::store_all(&tables.state(0)?, &self.base)?;
         let stored = |(log_id, encoded): &(LogId, Vec<u8>)| -> KeyValuePair {
             (log_id.index.to_be_bytes().to_vec(), encoded.clone())

@@ -117,6 +117,7 @@ impl StorageHandle {
     pub async fn begin_renewal(&self) -> Result<Renewal, RenewalError> {
         // The change that triggered the renewal may not be stored yet.
         self.writer.store().await?;
+
         let writer = self.writer.clone();
         let later_changes = self.disk.change_recorder().clone();
         let begun = self
@@ -127,6 +128,7 @@ impl StorageHandle {
                 Ok((!is_installing).then(|| (writer.stored(), later_changes.subscribe())))
             });
         let (stored, changes) = begun.await?.ok_or(RenewalError::Busy)?;
+
         let LastWrittenStateInfo {
             generation,
             applied,
@@ -134,6 +136,7 @@ impl StorageHandle {
         let [root] = applied.state.roots() else {
             return Err(RenewalError::Busy);
         };
+
         let storage = self.clone();
         let root = root.clone();
         let jobs = self.blocking();
@@ -175,6 +178,7 @@ impl StorageHandle {
         let needed = copies
             .saturating_add(figures.snapshot_bytes)
             .saturating_add(DISK_FREE_BYTES_MIN);
+
         match figures.free_bytes {
             free if free < needed => Err(RenewalError::InsufficientSpace { needed, free }),
             _ => Ok(()),
@@ -195,11 +199,13 @@ impl Renewal {
         let action = "renew the database";
         let storage = self.storage.clone();
         let jobs = storage.blocking().clone();
+
         let copied = jobs.run(action, move || Ok(self.copy_recorded_changes()));
         let (renewal, is_ready) = copied.await??;
         if !is_ready {
             return Ok(Some(renewal));
         }
+
         // Swap on the state thread. Otherwise the swap could wait for a long state write, such as installing a Raft
         // snapshot, and block the log and the vote in the meantime.
         let disk = storage.disk.clone();
@@ -217,6 +223,7 @@ impl Renewal {
         if let Some(unfinished) = replaced.await?? {
             return Ok(Some(unfinished));
         }
+
         let removed = jobs.run(action, move || {
             storage.remove_unfinished_renewal()?;
             storage.disk.reached(Step::RenewalOldRemoved);
@@ -245,6 +252,7 @@ impl Renewal {
             Ok(None) => return Ok((db, Ok(Some(self)))),
             Err(error) => return Ok((db, Err(error))),
         };
+
         let storage = self.storage;
         let copy = self.copy;
         let mark = rest.mark.clone();
@@ -253,12 +261,14 @@ impl Renewal {
             rest.applied.last_applied,
             rest.log.last().map(|(index, _)| index.clone()),
         );
+
         // A panic of sled in the new database doesn't affect the old one.
         let path = match catch_panic("write a new database", || copy.complete(rest)) {
             Ok(path) => path,
             Err(error) => return Ok((db, Err(error.into()))),
         };
         storage.disk.reached(Step::RenewalCopyClosed);
+
         let (db, replaced) = db.swap_with(&path, || {
             storage.disk.reached(Step::RenewalExchanged);
         })?;
@@ -269,12 +279,14 @@ impl Renewal {
             if (applied, db.tables().log.last_key()?) != expected {
                 return Err(incomplete_copy_error());
             }
+
             storage.clean.set(mark);
             // The mirror was in the directory of the old database.
             let vote = get(&db.tables().meta, VOTE, "the vote")?;
             let log = db.tables().log.scan_all();
             storage.disk.mirror().rewrite(vote, log);
         }
+
         Ok((db, replaced.map(|()| None).map_err(Into::into)))
     }
 
@@ -289,11 +301,13 @@ impl Renewal {
         if tables.state_generations() != [self.copy.generation] {
             return Err(RenewalError::Busy);
         }
+
         let purged: Option<LogId> = get(&tables.meta, PURGED, "the purged position")?;
         // Allow one unpurged entry: Raft keeps the last entry if it can.
         if next_index(purged) + 1 < next_index(self.begun_at) {
             return Ok(None);
         }
+
         let mut log = Vec::new();
         let mut log_bytes = 0;
         // Skip purged entries, which may not have been deleted yet.
@@ -308,6 +322,7 @@ impl Renewal {
             }
             log.push((key, value));
         }
+
         let meta: Result<Vec<_>, DbError> = tables.meta.scan_all().collect();
         Ok(Some(RemainingData {
             log,
@@ -334,6 +349,7 @@ impl StateCopy {
         storage.remove_unfinished_renewal()?;
         storage.disk.ensure_writable()?;
         storage.check_free_space()?;
+
         let action = "create a new database";
         let (engine, path) = storage.disk.with_db(action, |db| {
             let checked = check_exchange(db.dir());
@@ -346,6 +362,7 @@ impl StateCopy {
             tally: StateChecksum::default(),
             cached: 0,
         };
+
         let mut records = Changes::new();
         let mut bytes = 0;
         for (id, value) in applied.state.records() {
@@ -355,6 +372,7 @@ impl StateCopy {
                 let started = Instant::now();
                 copy = copy.write(std::mem::take(&mut records))?;
                 bytes = 0;
+
                 // Sleep as long as the batch took, so that the copy uses the disk at most half of the time.
                 std::thread::sleep(started.elapsed());
                 storage.disk.ensure_writable()?;
@@ -363,6 +381,7 @@ impl StateCopy {
                 }
             }
         }
+
         let copy = copy.write(records)?.verify_records()?;
         storage.disk.reached(Step::RenewalStateCopied);
         Ok(copy)
@@ -382,9 +401,11 @@ impl StateCopy {
             }
         }
         table.apply_non_atomically(batch)?;
+
         // sled stays open as long as one of its tables exists.
         drop(table);
         self.db.barrier()?;
+
         match self.cached >= RENEWAL_CACHE_BYTES {
             true => self.reopen(),
             false => Ok(self),
@@ -407,12 +428,14 @@ impl StateCopy {
         loop {
             self = self.reopen()?;
             let table = self.db.tables().state(self.generation)?;
+
             let mut is_end = true;
             for stored in table.scan(&last)? {
                 let (id, value) = stored?;
                 if id == last {
                     continue;
                 }
+
                 found.add(&id, &value);
                 self.cached += id.len() + value.len();
                 last = id;
@@ -421,11 +444,13 @@ impl StateCopy {
                     break;
                 }
             }
+
             drop(table);
             if is_end {
                 break;
             }
         }
+
         match found == self.tally {
             true => self.reopen(),
             false => Err(incomplete_copy_error()),
@@ -438,10 +463,12 @@ impl StateCopy {
         let generation = copy.generation;
         let tally = copy.tally;
         let last = rest.log.last().map(|(index, _)| index.clone());
+
         copy.db.tables().log.put_all(&rest.log)?;
         copy.db.tables().meta.put_all(&rest.meta)?;
         write_mark(copy.db.tables(), &rest.mark)?;
         write_position(copy.db.tables(), generation, &rest.applied, tally)?;
+
         // This is the last check before the new database replaces the old one.
         let db = copy.db.reopen()?;
         let is_complete = position(&db.tables().state(generation)?)?.tally == tally
@@ -474,9 +501,11 @@ fn write_position(
 fn other_copies(dir: &DataDir) -> Result<Vec<String>, DbError> {
     let failed = || DbError::io("list the data directory");
     let mut found = vec![COPY_DIR.to_owned()];
+
     let mut replaced = names_in(dir.path()).map_err(failed())?;
     replaced.retain(|name| name.starts_with(REPLACED_DIR));
     found.append(&mut replaced);
+
     let mut damaged = names_in(&dir.quarantine()).map_err(failed())?;
     damaged.retain(|name| name.contains(".snap"));
     found.extend(damaged.iter().map(|name| format!("{QUARANTINE}/{name}")));
@@ -488,6 +517,7 @@ fn names_in(directory: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
+
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     names.collect()
 }

@@ -67,8 +67,10 @@ pub(crate) fn open(
         // Only warn: the leftover files may be owned by root, in which case this process can't remove them.
         tracing::warn!("{error}; delete this leftover of a recovery to free disk space");
     }
+
     let mut witness = WitnessFile::open(&dir.witness())?;
     db::make_files_durable(&dir)?;
+
     let (verified, damage) = match verify(&*engine, &dir, &witness, boot_id) {
         Ok(verified) => (verified, None),
         Err(error) => {
@@ -83,6 +85,7 @@ pub(crate) fn open(
         mirror,
         was_used_by_older_release,
     } = verified;
+
     let db = DurableDb::open(engine, dir)?;
     let loaded = catch_panic(READ_ACTION, || {
         check_same_content(db.tables(), &stored, heads)?;
@@ -91,11 +94,13 @@ pub(crate) fn open(
         stored.load_up_to(heads.committed, db.tables())
     });
     let loaded = loaded.map_err(|error| OpenError::from_read_error(&path, &error))?;
+
     if has_other {
         // An interrupted database rewrite may have left a copy behind. It is safe to remove now that the current
         // database is verified and durable.
         working_copy::remove_leftover(db.dir())?;
     }
+
     Ok(OpenedDb {
         db,
         witness,
@@ -121,11 +126,14 @@ fn verify(
             let history = LogHistory::default();
             let heads = log::table::load(tables, stored.last_applied(), witness, &history)?;
             log::table::check_purged_part(tables, heads)?;
+
             let entries = || log::table::entries_after(tables, heads.purged);
             let former = MirrorContent::read(&dir.database(), boot_id);
             former.check(entries()?)?;
+
             let mirror = LogMirror::new(dir.database(), boot_id.map(str::to_owned));
             mirror.rewrite(heads.vote, entries()?);
+
             Ok(Verified {
                 stored,
                 heads,
@@ -160,10 +168,12 @@ fn rebuild(
             return Err(error);
         }
     };
+
     let mut data = IntactData::collect(dir, witness, boot_id);
     if on_loss == OnDataLoss::Continue && data.missing().is_some() {
         data.add_from_database(&**engine, dir);
     }
+
     let effect = match data.missing() {
         None => "nothing is lost".to_owned(),
         Some(_) if may_be_newer => return Err(error),
@@ -173,11 +183,13 @@ fn rebuild(
             return Err(error);
         }
     };
+
     let replaced = data.rebuild(Arc::clone(engine), dir, witness);
     let replaced = replaced.map_err(|failure| {
         let reason = format!("{reason}; rebuilding the database failed: {failure}");
         OpenError::io(dir.path(), &reason)
     })?;
+
     let damage = format!("the database is corrupted ({reason}); {effect}");
     tracing::error!(
         corrupted = %replaced.display(),

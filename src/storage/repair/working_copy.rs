@@ -66,6 +66,7 @@ impl DataDirCopy {
             }
             checked => checked,
         })?;
+
         if damage.is_some() {
             dir::replace_unreadable_files(&copy.path)?;
         }
@@ -81,17 +82,20 @@ impl DataDirCopy {
         std::fs::metadata(&identity).map_err(to_dir_error("read", &identity))?;
         let lock = dir::lock(path)?;
         check()?;
+
         let copy = match has_renewal_database(path) {
             true => path.join(COPY_DIR).join(NESTED_COPY_DIR),
             false => path.join(COPY_DIR),
         };
         remove_directory(&copy)?;
+
         let written = latest_modified_time(&path.join(DATABASE));
         if let Err(error) = copy_data(path, &copy) {
             // Remove the partial copy: it may have filled the disk, and the node needs space to start.
             let _ = remove_directory(&copy);
             return Err(error);
         }
+
         Ok(Self {
             original: path.to_owned(),
             _lock: lock,
@@ -154,16 +158,19 @@ impl DataDirCopy {
         let place = &self.original;
         // Use the owner of `node.json`, because the directory itself may be a mount point owned by root.
         chown_like(&place.join(IDENTITY), &self.path)?;
+
         // Replace `VERSION` first, because the new database may be too new for older programs.
         move_small_file(&self.path.join(VERSION), &place.join(VERSION))?;
         let kept = replace_database(place, &self.path.join(DATABASE))?;
         // Replace the witness file last. This is safe because the new database also satisfies the old witness file.
         move_small_file(&self.path.join(WITNESS), &place.join(WITNESS))?;
+
         // The node belongs to the cluster in the new database. After a crash at this point, the recovery must be repeated.
         for departure in Departure::ALL {
             departure.store_in(place, false)?;
         }
         PreparedTakeover::remove(place)?;
+
         remove_directory(&self.path)?;
         sync_directory(place)?;
         Ok(kept)
@@ -205,6 +212,7 @@ pub(crate) fn replace_database(place: &Path, new: &Path) -> Result<PathBuf, DirE
         number += 1;
         kept = place.join(format!("{REPLACED_DIR}-{number}"));
     }
+
     std::fs::rename(new, &kept).map_err(to_dir_error("move", new))?;
     // Neither database is below `recovery/` now, so a retry can't delete them.
     if let Err(error) = exchange(&kept, &place.join(DATABASE)) {
@@ -212,6 +220,7 @@ pub(crate) fn replace_database(place: &Path, new: &Path) -> Result<PathBuf, DirE
         let _ = remove_directory(&kept);
         return Err(error);
     }
+
     sync_directory(place)?;
     Ok(kept)
 }
@@ -244,6 +253,7 @@ pub(crate) fn check_exchange(dir: &DataDir) -> Result<(), DirError> {
         let reason = io::Error::other("it is a link, or on a file system of its own");
         return Err(to_dir_error("exchange", &database)(reason));
     }
+
     let copy = dir.path().join(COPY_DIR);
     let one = copy.join("1");
     let other = copy.join("2");
@@ -264,11 +274,13 @@ fn chown_like(model: &Path, path: &Path) -> Result<(), DirError> {
     let look = |path: &Path| std::fs::symlink_metadata(path).map_err(to_dir_error("read", path));
     let owner = look(model)?;
     let own = look(path)?;
+
     let is_same = (owner.uid(), owner.gid()) == (own.uid(), own.gid());
     if !is_same && rustix::process::geteuid().is_root() {
         let given = lchown(path, Some(owner.uid()), Some(owner.gid()));
         given.map_err(to_dir_error("change the owner of", path))?;
     }
+
     if own.is_dir() {
         for entry in std::fs::read_dir(path).map_err(to_dir_error("list", path))? {
             chown_like(model, &entry.map_err(to_dir_error("list", path))?.path())?;
@@ -289,22 +301,26 @@ fn remove_directory(path: &Path) -> Result<(), DirError> {
 /// Copies a data directory's database, Raft snapshots and metadata files to a new directory.
 fn copy_data(from: &Path, to: &Path) -> Result<(), DirError> {
     create_directory(to)?;
+
     for name in [DATABASE, SNAPSHOTS] {
         if from.join(name).exists() {
             copy_directory(&from.join(name), &to.join(name))?;
         }
     }
+
     for name in [VERSION, IDENTITY, WITNESS] {
         if from.join(name).exists() {
             copy_file(&from.join(name), &to.join(name))?;
         }
     }
+
     sync_directory(to)
 }
 
 /// Copies a directory recursively and durably.
 fn copy_directory(from: &Path, to: &Path) -> Result<(), DirError> {
     create_directory(to)?;
+
     for entry in std::fs::read_dir(from).map_err(to_dir_error("list", from))? {
         let entry = entry.map_err(to_dir_error("list", from))?;
         let source = entry.path();
@@ -318,6 +334,7 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), DirError> {
             false => copy_file(&source, &target)?,
         }
     }
+
     sync_directory(to)
 }
 

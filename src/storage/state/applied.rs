@@ -68,6 +68,7 @@ impl AppliedState {
                 let was_hidden = self.state.restore_in_progress().is_some();
                 let (outcomes, changed) = self.state.apply(&command);
                 let is_hidden = self.state.restore_in_progress().is_some();
+
                 let revision = next_index(self.last_applied);
                 match was_hidden == is_hidden {
                     true => {
@@ -79,6 +80,7 @@ impl AppliedState {
                         self.versions = VersionChanges::unknown_until(revision);
                     }
                 }
+
                 for Change { id, value } in changed {
                     changes.put(id, value);
                 }

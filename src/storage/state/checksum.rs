@@ -32,6 +32,7 @@ fn digest(id: &[u8], value: &[u8]) -> u128 {
     hash.update((id.len() as u64).to_be_bytes());
     hash.update(id);
     hash.update(value);
+
     let digest = hash.finalize();
     let half = digest.first_chunk().copied().unwrap_or_default();
     u128::from_be_bytes(half)

@@ -68,6 +68,7 @@ impl AppliedWatch {
         let mut next = self.next.clone();
         let mut failed = self.failed.clone();
         let mut halted = self.halted.clone();
+
         tokio::select! {
             biased;
             applied = next.wait_for(|next| *next > index) => {
@@ -98,6 +99,7 @@ impl AppliedStatePublisher {
     fn publish(&self, applied: &AppliedState) {
         self.published.publish(applied.clone());
         self.next.send_replace(next_index(applied.last_applied));
+
         // Notify only if policies changed. Most entries are about keys.
         self.policies.send_if_modified(|revision| {
             let old = std::mem::replace(revision, applied.policies.revision());
@@ -131,6 +133,7 @@ impl StateStore {
             policies: Arc::new(watch::Sender::new(loaded.applied.policies.revision())),
             published: Published::new(loaded.applied),
         };
+
         Self {
             disk,
             images,
@@ -178,8 +181,10 @@ impl StateStore {
         let Some((place, required)) = newer else {
             return self.apply_entries(entries).await;
         };
+
         entries.truncate(place);
         self.apply_entries(entries).await?;
+
         tracing::error!(
             "the cluster has changes that this program, {VERSION}, cannot apply: {required} is \
              required; update this node. The node serves nothing until then, and its data is not \
@@ -193,20 +198,24 @@ impl StateStore {
         if self.strict {
             check_consecutive(self.publisher.published.load().last_applied, &entries)?;
         }
+
         let _spans = self.traced.start_apply_spans(&entries);
         let mut applied = AppliedState::clone(&self.publisher.published.load());
         let mut replies = Vec::with_capacity(entries.len());
         let mut rest = entries;
+
         while !rest.is_empty() {
             let next = rest.drain(..rest.len().min(ENTRIES_APPLIED_MAX)).collect();
             let (done, changes, some) = self.apply_chunk(applied, next).await?;
             applied = done;
             replies.extend(some);
+
             // Queue the changes before publishing the state, so that a later `store` call persists everything that
             // readers can see.
             self.writer.add(changes, &applied).await?;
             consume_budget().await;
         }
+
         self.publisher.publish(&applied);
         Ok(replies)
     }
@@ -221,6 +230,7 @@ impl StateStore {
         let is_short = entries.iter().all(is_cheap_to_apply);
         let disk = self.disk.clone();
         let apply = move || disk.run_or_fail_storage(ACTION, || applied.apply(entries));
+
         match is_short {
             true => apply(),
             false => self.disk.blocking().run(ACTION, apply).await,
@@ -235,6 +245,7 @@ impl StateStore {
                 "older than the applied state".to_owned(),
             ));
         }
+
         let images = Arc::clone(&self.images);
         let disk = self.disk.clone();
         let (applied, adopted) = self
@@ -245,6 +256,7 @@ impl StateStore {
                 if let Some(required) = MinimumRelease::of(state.level()) {
                     disk.raise_level_blocking(&required)?;
                 }
+
                 let adopted = images.adopt(&file, &meta)?;
                 let applied = AppliedState {
                     state,
@@ -256,8 +268,10 @@ impl StateStore {
                 Ok((applied, adopted))
             })
             .await?;
+
         let replaced = self.writer.replace_all(&applied).await?;
         self.publisher.publish(&applied);
+
         let images = Arc::clone(&self.images);
         self.disk
             .write_on_state_thread("remove the old state", move |tables| {

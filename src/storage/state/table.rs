@@ -47,6 +47,7 @@ pub(crate) struct UndecodedState {
 /// Reads the active state table and checks that it is complete.
 pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
     let generation = get(&tables.meta, GENERATION, "the generation of the state")?.unwrap_or(0);
+
     let mut position = Position::default();
     let mut records = PackedRecords::default();
     let mut tally = StateChecksum::default();
@@ -61,6 +62,7 @@ pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
             records.push(&id, &value);
         }
     }
+
     let complete = tally == position.tally;
     let expected = position.tally;
     let stored = UndecodedState {
@@ -71,6 +73,7 @@ pub(crate) fn read(tables: &Tables) -> Result<UndecodedState, DbError> {
     if complete {
         return Ok(stored);
     }
+
     // Check for undecodable records first, because that gives a more specific error.
     stored.load()?;
     Err(DbError::Damaged(format!(
@@ -108,6 +111,7 @@ impl UndecodedState {
     ) -> Result<LoadedState, DbError> {
         let mut loaded = self.load()?;
         let table = tables.state(loaded.generation)?;
+
         for stored in entries_after(tables, loaded.applied.last_applied)? {
             let (key, value) = stored?;
             let entry = parse_entry(&key, &value)?;
@@ -115,10 +119,12 @@ impl UndecodedState {
             if is_newer || entry.log_id.index >= next_index(committed) {
                 break;
             }
+
             let (applied, changes, _) = loaded.applied.apply(vec![entry])?;
             store_changes(&table, &changes.into_records(), &applied)?;
             loaded.applied = applied;
         }
+
         Ok(loaded)
     }
 
@@ -129,6 +135,7 @@ impl UndecodedState {
             let loaded = state.load(id, value);
             loaded.map_err(DbError::codec("a record of the state"))?;
         }
+
         let applied = AppliedState {
             state,
             last_applied: self.position.last_applied,
@@ -164,6 +171,7 @@ pub(crate) fn change_record(
     {
         tally.subtract(id, &old);
     }
+
     let Some(value) = value else {
         return batch.remove(table, id);
     };
@@ -183,6 +191,7 @@ pub(crate) fn store_all(table: &Table, applied: &AppliedState) -> Result<(), DbE
             table.apply(std::mem::take(&mut batch))?;
         }
     }
+
     put_position(&mut batch, table, applied, tally)?;
     table.apply(batch)
 }
@@ -199,6 +208,7 @@ pub(crate) fn store_changes(
     for (id, value) in records {
         change_record(&mut batch, table, &mut tally, id, value.as_deref())?;
     }
+
     put_position(&mut batch, table, applied, tally)?;
     table.apply(batch)
 }
@@ -215,6 +225,7 @@ pub(crate) fn put_position(
         membership: applied.membership.clone(),
         tally,
     };
+
     let encoded = encode("the position of the state", &position)?;
     batch.put(table, POSITION, &encoded)?;
     Ok(())

@@ -75,6 +75,7 @@ impl StateWriter {
         if are_many {
             return self.store().await;
         }
+
         if is_first {
             // Use a weak reference, so that this task doesn't keep the storage open.
             let shared = Arc::downgrade(&self.0);
@@ -86,6 +87,7 @@ impl StateWriter {
                 }
             });
         }
+
         Ok(())
     }
 
@@ -96,6 +98,7 @@ impl StateWriter {
             // Wait for a write that may be in progress on the state thread.
             return disk.run_on_state_thread(|| Ok(())).await;
         }
+
         let shared = Arc::clone(&self.0);
         let store = move |tables: &Tables| shared.store(tables);
         disk.write_on_state_thread("store the state", store).await
@@ -118,6 +121,7 @@ impl StateWriter {
         let disk = &self.0.disk;
         // Flush pending changes to the old table, which stays active until the switch.
         self.store().await?;
+
         let old = self.0.stored().generation;
         let generation = old + 1;
         let stored = applied.clone();
@@ -128,8 +132,10 @@ impl StateWriter {
         })
         .await?;
         disk.reached(Step::InstallTreeWritten);
+
         disk.barrier().await?;
         disk.reached(Step::InstallTreeSynced);
+
         let encoded = encode("the generation of the state", &generation)?;
         let hooks = disk.clone();
         disk.write_durably(move |tables| {
@@ -139,6 +145,7 @@ impl StateWriter {
         })
         .await?;
         disk.reached(Step::InstallFlipSynced);
+
         *self.0.stored() = LastWrittenStateInfo {
             generation,
             applied: applied.clone(),
@@ -153,9 +160,11 @@ impl Shared {
         let mut waiting = self.lock_pending();
         let earlier = waiting.take();
         let is_first = earlier.is_none();
+
         let mut all = earlier.map_or_else(RecordChanges::default, |(earlier, _)| earlier);
         all.extend(changes);
         let are_many = all.is_full_batch();
+
         *waiting = Some((all, applied.clone()));
         (is_first, are_many)
     }
@@ -164,9 +173,11 @@ impl Shared {
         let Some((changes, applied)) = self.lock_pending().take() else {
             return Ok(());
         };
+
         let table = tables.state(self.stored().generation)?;
         let records = changes.into_records();
         store_changes(&table, &records, &applied)?;
+
         // Forward the changes to a database renewal only after they are stored. Otherwise the new database could be
         // ahead of its log position and apply them twice.
         for (id, value) in &records {
@@ -174,6 +185,7 @@ impl Shared {
                 .change_recorder()
                 .record_change(id, value.as_deref());
         }
+
         self.stored().applied = applied;
         self.disk.reached(Step::Applied);
         Ok(())

@@ -50,6 +50,7 @@ impl Deletions {
         let Some(count) = state.delete_epoch().checked_sub(seen.count) else {
             return;
         };
+
         let now = ObservedDeletions::of(state);
         let mut named = 0;
         for (name, id) in &seen.claims {
@@ -61,6 +62,7 @@ impl Deletions {
         if count > named {
             self.names.add_unnamed();
         }
+
         *seen = now;
     }
 
@@ -100,6 +102,7 @@ pub(super) async fn track_deletions<R: Replica>(
         claims
             .replica()
             .with_state(|state| deletions.record_up_to(state));
+
         let until = Instant::now() + CLAIMS_INTERVAL;
         if claims.wait_for_change(index, until).await.is_err() {
             return;

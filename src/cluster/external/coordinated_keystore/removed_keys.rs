@@ -20,6 +20,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         if self.placed.is_some() {
             replica.read_barrier().await.map_err(unavailable)?;
         }
+
         let has_none = |state: &State| {
             state.key_location() == KeyLocation::Elsewhere && state.counts().deleted == 0
         };
@@ -42,6 +43,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             .await?
             .removed_key_value(name.as_str(), id)
             .await?;
+
         let to = match how {
             RestoreMode::OriginalName | RestoreMode::Disabled => name,
             RestoreMode::As(other) => KeyName::parse(other).ok_or(StoreError::InvalidName {
@@ -55,6 +57,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 ));
             }
         };
+
         match self.create_claimed(to, value.clone()).await {
             Err(StoreError::Exists) if self.read(to, true).await? == value => {}
             created => created?,

@@ -43,6 +43,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         let Some(claim) = claim else {
             return Ok(None);
         };
+
         let settled = match self.other_claimed_spelling(name) {
             None => return Ok(Some(claim)),
             Some(other) if other.as_str() < name.as_str() => Ok(None),
@@ -54,6 +55,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         if let Ok(Some(())) = settled {
             return Ok(Some(claim));
         }
+
         self.release_best_effort(&claim).await;
         settled.map(|_| None)
     }
@@ -64,6 +66,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         if !self.store.properties().ignores_case {
             return None;
         }
+
         let name = name.as_str();
         let find = |state: &State| {
             let claimed = state.claims().map(|(claimed, _)| claimed);
@@ -79,6 +82,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         let Ok(Some(pair)) = self.migration_pair() else {
             return;
         };
+
         let others = other_spellings(pair.from.store(), pair.to.store(), name).await;
         for other in others.unwrap_or_default() {
             if let Some(other) = KeyName::parse(&other) {

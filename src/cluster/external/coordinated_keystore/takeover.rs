@@ -26,6 +26,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             let Some(found) = self.claims.find(name.as_str()) else {
                 return Ok(());
             };
+
             let overdue_at = self.claims.overdue_at(name.as_str(), found.holder);
             let now = Instant::now();
             if now >= overdue_at {
@@ -52,13 +53,16 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         if claim.is_some_and(|claim| claim.change == PendingKeyChange::Delete) {
             self.check_reachable(name).await?;
         }
+
         let Some(claim) = self.claims.take_over(name.as_str(), holder).await? else {
             return Ok(());
         };
+
         // Re-read the lock, because the key value stored with it may have been re-encrypted since.
         let Some(held) = self.claims.held_record(&claim) else {
             return Ok(());
         };
+
         if let Some(sealed) = held.sealed() {
             let open = |state: &State| {
                 self.seals
@@ -74,6 +78,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
                 .map(drop)
                 .or_else(ignore_conflict)?;
         }
+
         self.claims.release(&claim).await.map(drop)
     }
 
@@ -90,11 +95,13 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         let Err(error) = self.write(claim, name, value).await else {
             return Ok(());
         };
+
         let is_answer = is_refusal(&error) || matches!(error, StoreError::Failed { .. });
         if is_answer && self.try_abandon_creation(claim, name, value).await? {
             tracing::warn!(key = %name, %error, "key creation abandoned: rejected by the keystore");
             return Ok(());
         }
+
         Err(error)
     }
 
@@ -108,6 +115,7 @@ impl<R: Replica> CoordinatedKeyStore<R> {
         if let Some(pair) = self.active_keystores_for_holder(claim)?.pair() {
             return pair.abandon_creation(claim, name, value).await;
         }
+
         match claim.run_within_lease(self.store.get_newest(name)).await {
             Err(StoreError::NotFound | StoreError::Deleted { .. }) => Ok(true),
             _ => Ok(false),

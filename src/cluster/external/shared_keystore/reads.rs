@@ -51,6 +51,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
         let value = self
             .trust_if_verified(self.store.get_newest(name).await)
             .await?;
+
         if self.may_be_outdated_copy() && self.members.has_quorum() {
             self.ensure_shared().await.map_err(cluster_unavailable)?;
         }
@@ -80,12 +81,14 @@ impl<M: MemberProber> SharedKeyStore<M> {
             )],
             is_empty: false,
         };
+
         let mut responses = pin!(self.members.probe(&probe));
         let responses = match tokio::time::timeout(WAIT_WITHOUT_QUORUM, &mut responses).await {
             Ok(responses) => responses,
             Err(_) if self.members.has_quorum() => responses.await,
             Err(_) => None,
         };
+
         match responses.map(|responses| evaluate_responses(&responses, false)) {
             Some(VerificationStatus::Proven) => true,
             Some(VerificationStatus::Apart(_)) => false,
@@ -107,6 +110,7 @@ impl<M: MemberProber> SharedKeyStore<M> {
             }
             Err(_) => return answer,
         };
+
         match (answer, shared) {
             (answer, Ok(())) | (answer @ Ok(_), Err(NotShared::Unproven)) => answer,
             (_, Err(problem)) => Err(cluster_unavailable(problem)),

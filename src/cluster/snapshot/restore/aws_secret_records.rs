@@ -20,11 +20,13 @@ pub(super) fn is_record_of_other_history(
     let (Some((clients_key, number)), Some(key)) = (parse_name(name), snapshot.key(name)) else {
         return Ok(false);
     };
+
     let first = decode_first_version(seals, snapshot, name, key)?;
     let is_record = first.is_some_and(|first| Salts::parse(&first.created_by).is_some());
     if !is_record || is_same_key(snapshot, cluster, seals, name)? {
         return Ok(false);
     }
+
     let records = (1..=number).map(|number| name_of(clients_key, number));
     for name in records.chain([clients_key.to_owned()]) {
         if cluster.key(&name).is_some() && !is_same_key(snapshot, cluster, seals, &name)? {
@@ -46,6 +48,7 @@ fn is_same_key(
     if key.request_id == own.request_id {
         return Ok(true);
     }
+
     // A migration changes the ID of a key, but nothing changes its HMAC key.
     let hmac_key =
         |state, key| decode_first_version(seals, state, name, key).map(|first| first?.hmac);

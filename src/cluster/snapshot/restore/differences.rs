@@ -47,9 +47,11 @@ fn compare_file(
         seals,
     )?;
     let old = old.state();
+
     let mut found = FormerSnapshot::default();
     let lines = &mut found.differences;
     describe(&access_rules(old), &access_rules(cluster), lines);
+
     if !cluster.keys_elsewhere() {
         let report = compare(old, cluster, seals)?;
         // After the takeover, the cluster purges removed keys that the file still has.
@@ -58,6 +60,7 @@ fn compare_file(
             .difference(&report.missing)
             .filter(|_| cluster.awaits_merge());
         found.missing = report.missing.len() + removed.count();
+
         if report
             .reasons
             .iter()
@@ -71,16 +74,19 @@ fn compare_file(
                     .map(|name| format!("key {name}: conflicts with the cluster")),
             );
         }
+
         lines.extend(
             report
                 .deleted
                 .iter()
                 .map(|name| format!("key {name}: in use in the old data, removed in the cluster")),
         );
+
         for name in cluster.key_names() {
             describe_key(name, old, cluster, lines);
         }
     }
+
     if let Some(more @ 1..) = lines.len().checked_sub(DIFFERENCES_MAX) {
         lines.truncate(DIFFERENCES_MAX);
         lines.push(format!("and {more} more"));
@@ -110,12 +116,14 @@ fn access_rules(state: &State) -> Properties {
             format!("allows {allow:?} and denies {deny:?}"),
         )
     });
+
     let identities = state.identities().map(|(identity, record)| {
         (
             format!("identity {identity}"),
             format!("has the policy {}", record.policy),
         )
     });
+
     policies.chain(identities).collect()
 }
 
@@ -124,6 +132,7 @@ fn describe_key(name: &str, old: &State, cluster: &State, lines: &mut Vec<String
     let Some(own) = cluster.named_keys(name).current else {
         return;
     };
+
     let former = old.named_keys(name);
     let id = own.record.request_id;
     if let Some(key) = former.current {
@@ -159,6 +168,7 @@ fn key_properties(name: &str, key: &WholeKey, versions: &BTreeSet<u32>) -> Prope
         "enabled"
     };
     let protection = if attributes.is_protected { "on" } else { "off" };
+
     let own = [
         ("", state.to_owned()),
         (
@@ -174,6 +184,7 @@ fn key_properties(name: &str, key: &WholeKey, versions: &BTreeSet<u32>) -> Prope
         (", tags", format!("{:?}", attributes.tags)),
         (", description", format!("{:?}", attributes.description)),
     ];
+
     let versions = versions.iter().map(|number| {
         let stage = match key.version(*number).map(|version| version.stage) {
             None | Some(VersionStage::Added | VersionStage::Used) => "enabled",
@@ -183,6 +194,7 @@ fn key_properties(name: &str, key: &WholeKey, versions: &BTreeSet<u32>) -> Prope
         };
         (format!("key {name}, version {number}"), stage.to_owned())
     });
+
     own.into_iter()
         .map(|(part, value)| (format!("key {name}{part}"), value))
         .chain(versions)

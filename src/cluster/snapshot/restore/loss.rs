@@ -25,6 +25,7 @@ pub(crate) fn loss_since(
 ) -> Result<Option<Loss>, SealError> {
     let new = current.for_snapshot();
     let is_restorable = |key: &RemovedKeyRecord| matches!(key.stage, RemovedStage::Kept { until } if until > current.hours());
+
     let mut has_lost_settings = false;
     let mut has_unknown_removed_key = false;
     let names = old.key_names().into_iter();
@@ -36,6 +37,7 @@ pub(crate) fn loss_since(
                 false => Loss::Undecided,
             }));
         }
+
         let is_needed = [old, &new].iter().any(|state| {
             state
                 .removed_keys_of(name)
@@ -44,6 +46,7 @@ pub(crate) fn loss_since(
         has_unknown_removed_key |= is_needed && plan.has_unknown_removed_secret;
         has_lost_settings |= plan.has_unknown_settings;
     }
+
     // The cluster doesn't remember which keys it has purged, so it can't tell them from removed keys that it has lost.
     let undecided = has_unknown_removed_key.then_some(Loss::Undecided);
     Ok(has_lost_settings.then_some(Loss::Settings).or(undecided))

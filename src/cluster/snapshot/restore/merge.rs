@@ -93,6 +93,7 @@ impl RestoreCoordinator {
     pub async fn compare(&self, id: RestoreId) -> Result<MergeReport, RestoreError> {
         let _turn = self.acquire_permit()?;
         let (snapshot, report) = self.open_and_compare(id).await?;
+
         let cluster = self.raft.local().state();
         let seals = Arc::clone(&self.seals);
         let loss =
@@ -119,21 +120,26 @@ impl RestoreCoordinator {
         let _turn = self.acquire_permit()?;
         let (snapshot, mut merged) = self.open_and_compare(id).await?;
         self.check_level(&snapshot)?;
+
         // Clear these lists, so that the final report shows only the changes that succeeded.
         let mut names = std::mem::take(&mut merged.missing);
         names.append(&mut merged.removed);
         let mut names = Vec::from_iter(names);
+
         for _ in 0..MERGE_ROUNDS + SEAL_ATTEMPTS_MAX {
             if names.is_empty() {
                 return Ok(merged);
             }
+
             // Wait for the other members, because all of them must have a key version before it is used for encryption.
             self.raft.members().until_applied_by_all().await;
+
             let mut unfinished = Vec::new();
             for names in names.chunks(RESEAL_BATCH) {
                 let untouched =
                     Vec::from_iter(names.iter().filter(|name| !merged.has_changed(name)));
                 let step = self.merge_step(&snapshot, names, &mut merged).await;
+
                 let changed = untouched
                     .into_iter()
                     .filter(|name| merged.has_changed(name));
@@ -143,6 +149,7 @@ impl RestoreCoordinator {
             }
             names = unfinished;
         }
+
         Err(ClusterError::TimedOut.into())
     }
 
@@ -150,6 +157,7 @@ impl RestoreCoordinator {
         let upload = self.take_upload(id).await?;
         self.check_complete().await?;
         let snapshot = self.open(upload).await?.state().clone();
+
         let cluster = self.raft.local().state();
         let seals = Arc::clone(&self.seals);
         let compared = self.blocking(move || {
@@ -163,6 +171,7 @@ impl RestoreCoordinator {
     async fn check_complete(&self) -> Result<(), RestoreError> {
         self.raft.reads().read_barrier().await?;
         self.raft.levels().until_first_level().await?;
+
         self.raft.local().with_state(|state| {
             if state.cluster_id().is_none() {
                 return Err(ClusterError::NotMember.into());
@@ -170,6 +179,7 @@ impl RestoreCoordinator {
             if state.restore_in_progress().is_some() {
                 return Err(ClusterError::Restoring.into());
             }
+
             match state.keys_elsewhere() {
                 true => Err(RestoreError::NoKeysHere),
                 false => Ok(()),
@@ -194,6 +204,7 @@ impl RestoreCoordinator {
             let plans: Result<Vec<Plan>, SealError> = plans.collect();
             Ok(plans.map_err(OpenSnapshotError::Seal)?)
         });
+
         let mut steps = Vec::new();
         let mut unfinished = Vec::new();
         for (name, plan) in names.iter().zip(plans.await?) {
@@ -203,6 +214,7 @@ impl RestoreCoordinator {
             }
             steps.extend(plan.steps.into_iter().map(|step| (name, step)));
         }
+
         // A step with a signing key can have 40 KB, and all steps of a chunk share one log entry.
         let largest = steps
             .iter()
@@ -217,6 +229,7 @@ impl RestoreCoordinator {
                 })
             });
             let proposals = proposals.collect::<Result<_, ProposeError>>()?;
+
             for ((name, step), outcome) in steps
                 .iter()
                 .zip(self.propose_with_retries(proposals).await?)
@@ -235,6 +248,7 @@ impl RestoreCoordinator {
                 }
             }
         }
+
         Ok(unfinished)
     }
 }
@@ -262,11 +276,13 @@ pub(super) fn compare(
         for step in &plan.steps {
             merged.add_change(name, step);
         }
+
         let differs =
             plan.is_deleted || !plan.conflicts.is_empty() || merged.missing.contains(name);
         merged.same += usize::from(snapshot.key(name).is_some() && !differs);
         merged.has_lost_keys |= plan.has_unknown_secret;
     }
+
     merged.has_lost_keys &= cluster.remembers_deletions_since(snapshot);
     Ok(merged)
 }

@@ -147,6 +147,7 @@ pub(crate) fn plan(
             ..Plan::default()
         });
     }
+
     let own = Entry::all(cluster.named_keys(name));
     let is_kept = |entry: &&Entry| !entry.is_current() && entry.owner().is_none();
     let mut kept = own.iter().filter(is_kept).count();
@@ -157,6 +158,7 @@ pub(crate) fn plan(
         name,
         own: &own,
     };
+
     let mut plan = Plan::default();
     let entries = Entry::all(snapshot.named_keys(name));
     for entry in entries.iter().filter(|entry| entry.owner().is_none()) {
@@ -199,17 +201,20 @@ impl Planner<'_> {
             }
             (own, current) => own.or(current),
         };
+
         let target = own.map_or(id, |own| own.owner().unwrap_or(own.key.id()));
         let is_current = match own {
             Some(_) => current.is_some_and(|current| current.key.id() == target),
             None => entry.is_current(),
         };
+
         let diverged = own.map(|own| self.split_off_diverged(entry, own));
         let diverged = diverged.transpose()?.flatten();
         let (entry, diverged) = match &diverged {
             Some((rest, diverged)) => (rest, Some(diverged)),
             None => (entry, None),
         };
+
         let mut new = Vec::new();
         match own {
             Some(own) if !self.merge_versions(entry, own, is_current, plan)? => {
@@ -236,6 +241,7 @@ impl Planner<'_> {
                 self.merge_attributes(entry, None, is_current, plan);
             }
         }
+
         let is_added = |own: &&Entry| own.owner() == Some(target);
         let mut added = self.own.iter().filter(is_added).count();
         for part in parts.iter().copied().chain(diverged) {
@@ -261,6 +267,7 @@ impl Planner<'_> {
                 }
             }
         }
+
         self.add_keys(new, is_current, plan);
         Ok(())
     }
@@ -277,16 +284,19 @@ impl Planner<'_> {
         if entry.key.versions.is_empty() || !self.has_same_first_version(&entry.key, &own.key)? {
             return Ok(None);
         }
+
         let mut versions = self.diverged_versions(&entry.key, &own.key)?;
         let Some((_, lowest)) = versions.first().cloned() else {
             return Ok(None);
         };
+
         let mut rest = entry.key.clone();
         rest.versions.retain(|(number, _)| {
             versions
                 .binary_search_by_key(number, |(own, _)| *own)
                 .is_err()
         });
+
         // Erase the first version in the copy, so that it stops decrypting when it is disabled in the key itself.
         let sealed = erased_first_version(self.seals, self.snapshot, self.name, &entry.key.record)?;
         versions.insert(0, (FIRST_VERSION, lowest.erased()));
@@ -306,6 +316,7 @@ impl Planner<'_> {
             last_uses: Vec::new(),
             attributes: None,
         };
+
         let stage = RemovedStage::Added {
             to: entry.key.id(),
             gives_hmac: false,
@@ -348,6 +359,7 @@ impl Planner<'_> {
             }
             _ => (Op::MergeKeys { name, keys }, None),
         };
+
         self.push(op, request_id, is_current, plan);
     }
 
@@ -355,10 +367,12 @@ impl Planner<'_> {
         if !matches!(op, Op::UseVersion { .. } | Op::MergeAttributes { .. }) {
             plan.note_unknown_secret(is_current);
         }
+
         if op.level() > self.cluster.level() {
             plan.conflicts.insert(MergeConflict::LevelTooLow);
             return;
         }
+
         plan.steps.push(Step {
             op,
             request_id,
@@ -382,6 +396,7 @@ impl Planner<'_> {
         for (number, secret) in key.secrets_mut() {
             *secret = self.reseal(number, secret)?;
         }
+
         // Snapshot files don't record when a key was last used. The next plan adds the attributes.
         let WholeKey {
             record,
@@ -394,9 +409,11 @@ impl Planner<'_> {
             last_uses: _,
             attributes: _,
         } = key;
+
         for (_, version) in &mut versions {
             version.stage = self.to_cluster_stage(version.stage);
         }
+
         let schedule = schedule.map(|Schedule { every, next }| Schedule {
             every,
             next: self.to_cluster_hour(next),
@@ -405,6 +422,7 @@ impl Planner<'_> {
             is_disabled,
             schedule,
         };
+
         let record = match entry.removal {
             None => MergedRecord::Current(record, settings),
             Some((deleted_at, stage)) => MergedRecord::Removed(RemovedKeyRecord {
@@ -421,6 +439,7 @@ impl Planner<'_> {
                 },
             }),
         };
+
         Ok(MergedKey { record, versions })
     }
 
@@ -437,6 +456,7 @@ impl Planner<'_> {
             plan.conflicts.insert(MergeConflict::OtherKey);
             return Ok(false);
         }
+
         self.merge_attributes(entry, Some(own), is_current, plan);
         let key = own.key.id();
         let encrypting = own.key.encrypting_version();
@@ -445,6 +465,7 @@ impl Planner<'_> {
             true => self.cluster.next_version(self.name).unwrap_or_default(),
             false => own.key.versions.last().map_or(0, |(number, _)| *number + 1),
         };
+
         for (number, version) in later_versions(&entry.key) {
             let name = self.name.to_owned();
             let Some(known) = own.key.version(number) else {
@@ -460,6 +481,7 @@ impl Planner<'_> {
                 if !version.sealed.is_empty() {
                     record.sealed = self.reseal(number, &version.sealed)?;
                 }
+
                 let is_appended =
                     own.is_current() && number >= next && !self.cluster.awaits_merge();
                 let op = match is_appended {
@@ -484,11 +506,13 @@ impl Planner<'_> {
                 );
                 continue;
             };
+
             let stages = (version.stage, known.stage);
             if own.is_current() && stages == (VersionStage::Used, VersionStage::Added) {
                 self.push(Op::UseVersion { name, key, number }, None, true, plan);
             }
         }
+
         Ok(true)
     }
 
@@ -506,6 +530,7 @@ impl Planner<'_> {
             return;
         };
         plan.has_unknown_settings |= is_current;
+
         let wanted = attributes.aliases.len();
         attributes
             .aliases
@@ -513,6 +538,7 @@ impl Planner<'_> {
         if attributes.aliases.len() < wanted {
             plan.conflicts.insert(MergeConflict::AliasTaken);
         }
+
         let name = self.name.to_owned();
         let key = own.unwrap_or(entry).key.id();
         if self
@@ -557,6 +583,7 @@ impl Planner<'_> {
     fn has_same_first_version(&self, key: &WholeKey, own: &WholeKey) -> Result<bool, SealError> {
         let first = self.first_value(self.snapshot, key)?;
         let own_first = self.first_value(self.cluster, own)?;
+
         // Erasing the first version replaces its secret but keeps its HMAC key or public key. Two imports of one
         // key from Vault can differ in their creator.
         Ok(first == own_first
@@ -588,6 +615,7 @@ impl Planner<'_> {
                 diverged.push((number, version.clone()));
             }
         }
+
         Ok(diverged)
     }
 

@@ -20,12 +20,14 @@ impl UnusedClientsKey {
     pub(super) fn find(cluster: &State, seals: &RecordSealer) -> Option<Self> {
         let (name, _) = cluster.keys_from("").next()?;
         let key = cluster.named_keys(name).current?;
+
         let one_key = RecordCounts {
             keys: 1,
             ..RecordCounts::default()
         };
         let is_unused =
             cluster.counts() == one_key && key.last_uses.is_empty() && key.attributes.is_none();
+
         let creator = decode_first_version(seals, cluster, name, &key.record)
             .ok()??
             .created_by;

@@ -72,6 +72,7 @@ impl Upload {
     /// [`UploadError`] if the chunk is out of order, differs from earlier data, exceeds a limit or cannot be written.
     pub(super) fn write_chunk(&mut self, offset: u64, piece: &[u8]) -> Result<(), UploadError> {
         self.touched = Instant::now();
+
         let expected = self.bytes;
         let end = offset.saturating_add(piece.len() as u64);
         if offset != expected {
@@ -80,13 +81,16 @@ impl Upload {
                 false => Err(UploadError::OutOfOrder { expected }),
             };
         }
+
         if end > RESTORE_BYTES_MAX {
             return Err(UploadError::TooLarge);
         }
+
         let room = rustix::fs::fstatvfs(&self.file).map_err(io::Error::from)?;
         if free_bytes(&room) < DATA_DISK_RESERVE_BYTES.saturating_add(piece.len() as u64) {
             return Err(UploadError::InsufficientSpace);
         }
+
         // If the write fails partway, a retry overwrites the partial data.
         self.file.write_all_at(piece, offset)?;
         self.bytes = end;

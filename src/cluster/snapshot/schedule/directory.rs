@@ -46,6 +46,7 @@ impl SnapshotDirectory {
         let mut output = self.create(name)?;
         write_snapshot(state, Keyring::clone(&seals.keyring()), &mut output)?;
         output.file.sync_all()?;
+
         // Drop the cached pages, so that the verification reads the disk.
         system::drop_cached_pages(&output.file, 0, None);
         check_read_back(self.open(name, seals)?.0, state)
@@ -59,6 +60,7 @@ impl SnapshotDirectory {
             .create_new(true)
             .mode(0o600)
             .open(self.path.join(name))?;
+
         let is_on_data_disk = file.metadata()?.dev() == fs::metadata(&self.data)?.dev();
         Ok(SpaceCheckingFile {
             file,
@@ -101,6 +103,7 @@ impl SnapshotStorage for SnapshotDirectory {
                 });
             }
         }
+
         Ok(files)
     }
 
@@ -151,6 +154,7 @@ impl Write for SpaceCheckingFile {
                 "less than {reserve} MiB would be left on the disk of the data directory"
             )));
         }
+
         self.file.write(bytes)
     }
 

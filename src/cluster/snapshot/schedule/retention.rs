@@ -147,6 +147,7 @@ impl ClusterSnapshots {
     pub(super) fn list(&self) -> Result<Vec<SnapshotFile>, SnapshotFileError> {
         let stored = self.storage.list(&self.prefix());
         let stored = stored.map_err(|error| self.error(error.into()))?;
+
         let mut files = Vec::from_iter(stored.into_iter().filter_map(|file| {
             Some(SnapshotFile {
                 time: self.time_in_name(&file.name, file.state)?,
@@ -155,6 +156,7 @@ impl ClusterSnapshots {
                 state: file.state,
             })
         }));
+
         files.sort_by(|one, other| other.name.cmp(&one.name));
         Ok(files)
     }
@@ -170,6 +172,7 @@ impl ClusterSnapshots {
     ) -> Result<Option<CleanupFailure>, SnapshotFileError> {
         let older = self.list()?;
         let saved = state.for_snapshot();
+
         let time = jiff::Timestamp::from_second(now).unwrap_or_default();
         let name = format!(
             "{}{}{}",
@@ -180,14 +183,17 @@ impl ClusterSnapshots {
         if older.iter().any(|file| file.name == name) {
             return Ok(None);
         }
+
         let added = self.storage.add(&name, &saved, seals);
         added.map_err(|error| self.error(error))?;
         tracing::debug!(file = %self.storage.path_of(&name), keys = saved.counts().keys, "scheduled snapshot written");
+
         let is_new_file =
             |file: &SnapshotFile| file.name == name && file.state == SnapshotState::Verified;
         if !self.list()?.iter().any(is_new_file) {
             return Err(SnapshotFileError::NotListed(self.storage.to_string(), name));
         }
+
         Ok(self.clean_up(kind, older, state, seals, now))
     }
 
@@ -255,6 +261,7 @@ impl ClusterSnapshots {
                 }
             }
         }
+
         failure
     }
 
@@ -283,6 +290,7 @@ impl ClusterSnapshots {
             ),
             Err(error) => (SnapshotState::Unverified, error.to_string()),
         };
+
         let path = self.storage.path_of(&self.storage.keep(name, kept)?);
         tracing::warn!(file = %path, "this snapshot is kept until you remove it: {reason}");
         Ok(())

@@ -45,6 +45,7 @@ impl MirrorContent {
         let (Some(first), Some(last)) = (numbers.first(), numbers.last()) else {
             return Err(NO_MIRROR);
         };
+
         let mut end = FileEnd::Continued;
         let mut is_same_boot = false;
         for number in *first..=*last {
@@ -52,6 +53,7 @@ impl MirrorContent {
             let bytes = bytes
                 .filter(|_| end == FileEnd::Continued)
                 .ok_or(corrupted)?;
+
             let mut rest = bytes.as_slice();
             end = FileEnd::Open;
             while !rest.is_empty() {
@@ -70,6 +72,7 @@ impl MirrorContent {
                 }
             }
         }
+
         match end {
             FileEnd::Continued => Err(corrupted),
             FileEnd::Open if !is_same_boot => {
@@ -103,6 +106,7 @@ impl MirrorContent {
             let Some(mirrored) = self.entries.get(&parse_index(&key)?) else {
                 continue;
             };
+
             let wrong = if *mirrored == value {
                 replaced
             } else {
@@ -117,6 +121,7 @@ impl MirrorContent {
                 )));
             }
         }
+
         Ok(())
     }
 }

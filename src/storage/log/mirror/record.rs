@@ -89,11 +89,13 @@ impl MirrorRecords {
         let length: usize = content.iter().map(|part| part.len()).sum();
         // The conversion can't fail, because an encoded entry has at most `ENCODED_BYTES_MAX`.
         let length = u32::try_from(length).unwrap_or(u32::MAX);
+
         self.bytes.push(kind);
         self.bytes.extend_from_slice(&length.to_be_bytes());
         for part in content {
             self.bytes.extend_from_slice(part);
         }
+
         let digest = Sha256::digest(&self.bytes[start..]);
         self.bytes.extend_from_slice(&digest[..DIGEST_BYTES]);
     }
@@ -109,6 +111,7 @@ pub(super) fn split_first(bytes: &[u8]) -> Option<(Record<'_>, &[u8])> {
     if Sha256::digest(hashed)[..DIGEST_BYTES] != *digest {
         return None;
     }
+
     let content = &hashed[HEADER_BYTES..];
     let record = match *kind {
         ENTRY => {
