@@ -32,12 +32,14 @@ pub(crate) fn settings(config: &Config) -> Option<AuditLogSettings> {
         Some(cluster) => cluster.name.clone(),
         None => system::kernel_host_name().unwrap_or_else(|| "localhost".to_owned()),
     };
+
     let mut file = audit.file;
     file.neighbor = config
         .cluster
         .as_ref()
         .map(|cluster| cluster.path.clone())
         .filter(|path| is_on_same_device(path, &file.path));
+
     Some(AuditLogSettings {
         mode: audit.mode,
         key: audit.key,
@@ -73,6 +75,7 @@ pub(crate) fn check(
         Err(error) if error.is_transient() => return Ok(Some(error)),
         checked => checked?,
     }
+
     let can_create = |operation, path: &Path| {
         let directory = parent_of(path);
         // Creating a directory also creates its parents.
@@ -85,9 +88,11 @@ pub(crate) fn check(
             source,
         })
     };
+
     if !settings.key.exists() {
         can_create("create", &settings.key)?;
     }
+
     match can_create("write", &settings.file.path) {
         Err(error) if error.is_transient() => Ok(Some(error)),
         checked => Ok(checked.map(|()| None)?),
@@ -107,6 +112,7 @@ pub(crate) fn start(
     watch: impl Fn(&'static str) -> ActorExitGuard,
 ) -> Result<AuditSink, NodeError> {
     let sink = AuditActor::start_with(console, shown, Arc::clone(metrics), watch("audit"));
+
     let trail = match trail {
         Some(mut settings) => {
             let location = LogLocation::lock(&mut settings);
@@ -118,6 +124,7 @@ pub(crate) fn start(
         }
         None => None,
     };
+
     Ok(sink.with_audit_log(trail))
 }
 
@@ -126,6 +133,7 @@ pub(crate) async fn close(audit: &AuditSink) {
     let trail = audit.audit_log();
     let limit = trail.map_or(SHUTDOWN_GRACE, |_| SHUTDOWN_CHANGES_TIMEOUT);
     let drained = tokio::time::timeout(limit, audit.wait_until_drained()).await;
+
     let Some(trail) = trail else { return };
     if drained.is_err() {
         let changes = audit.queue_len();
@@ -134,5 +142,6 @@ pub(crate) async fn close(audit: &AuditSink) {
             "shutting down with changes in flight; their audit records will be missing"
         );
     }
+
     trail.close(SHUTDOWN_GRACE).await;
 }

@@ -72,6 +72,7 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
         let level_age = level_age::read(&storage.handle);
         Ok::<_, OpenError>((storage, level_age))
     });
+
     let opened = opened
         .await
         .map_err(|error| NodeError::Cluster(error.to_string()))?;
@@ -134,8 +135,10 @@ impl RunningCluster {
             snapshots,
             rules,
         } = prepared;
+
         // Bind only. Connections are refused until the socket starts listening.
         let listener = bind(listen)?;
+
         let is_alone = settings
             .founders
             .iter()
@@ -144,6 +147,7 @@ impl RunningCluster {
         let (storage, level_age) =
             retry_while_unavailable(async || open_storage(path.clone()).await, on_wait).await?;
         settings.level_age = level_age;
+
         let state = storage.handle.applied().load().state.clone();
         let used = state.roots().iter().map(|root| RootKeyId(root.key_id));
         let used: Vec<_> = used.collect();
@@ -158,16 +162,20 @@ impl RunningCluster {
             keyring = keyring => keyring?,
             never = handed_back => match never {},
         };
+
         let seals = Arc::new(RecordSealer::new(keyring));
         seals.check(&state).map_err(root_key_error)?;
+
         settings.former_directory = super::startup::former_directory::find_any(&path);
         let awaits_volume = settings.expects_cluster() && state.cluster_id().is_none();
         let keys_elsewhere = external.is_some();
         check_key_location(&state, keys_elsewhere, can_migrate)?;
+
         let founder = Arc::clone(&seals);
         let found = Arc::new(move || founder.bootstrap_op(keys_elsewhere));
         let root_keys = Published::new(ids(&seals.keyring()));
         let can_migrate_seen = Published::new(can_migrate);
+
         let authority_seeds = join_secrets.authority_seeds(&seals.keyring());
         let storage = Box::pin(takeover::take_over_if_prepared(
             storage,
@@ -175,6 +183,7 @@ impl RunningCluster {
             &authority_seeds,
         ))
         .await?;
+
         start_listening(&listener, listen)?;
         let issuer_seed = authority_seeds.first().cloned();
         let parts = RaftNodeParts {
@@ -190,9 +199,11 @@ impl RunningCluster {
         let node = ClusterNode::start(parts, &Handle::current(), watch)
             .await
             .map_err(|error| NodeError::Cluster(error.to_string()))?;
+
         if is_alone && !awaits_volume {
             node.until_bootstrapped().await;
         }
+
         let running = Self {
             snapshots: SnapshotTask::start(
                 node.handle().clone(),
@@ -218,6 +229,7 @@ impl RunningCluster {
             external: Published::new(None),
             rules,
         };
+
         let known = Arc::clone(&running.seals);
         running
             .node
@@ -245,6 +257,7 @@ impl RunningCluster {
                 .watch_clocks_and_round_trips(Timestamp::now),
         ));
         running.monitor_secrets(&join_secrets);
+
         let external = external.map(|external| running.shared_keystore(external));
         running.external.publish(external.clone());
         let known = running.external.clone();
@@ -261,11 +274,13 @@ impl RunningCluster {
                     }
                 }
             });
+
         // Write `node.key` only after installing the request handlers, because other nodes may be waiting for a
         // response.
         running
             .update_node_key_file(&given, &join_secrets, running.seals.keyring())
             .await;
+
         let store = running.store(external, can_migrate);
         Ok((running, store))
     }
@@ -273,6 +288,7 @@ impl RunningCluster {
     /// Starts the periodic checks that a restart would find the root keys and the `join_secrets`.
     fn monitor_secrets(&self, join_secrets: &JoinSecrets) {
         self.kept_root_keys.record_join_secrets(join_secrets.ids());
+
         let monitor = RootKeyMonitor {
             raft: self.raft(),
             source: self.root_key_place.clone(),
@@ -281,6 +297,7 @@ impl RunningCluster {
             results: Arc::clone(&self.kept_root_keys),
         };
         drop(task::spawn(monitor.run()));
+
         drop(task::spawn(join_secrets::monitor(
             self.join_secret_file.clone(),
             Arc::clone(&self.kept_root_keys),
@@ -337,6 +354,7 @@ impl RunningCluster {
         let raft = self.node.handle().clone();
         let revision = policies::follow(raft.clone(), authz.clone(), watch).await?;
         raft.reads().register_policy_progress(revision.clone());
+
         let in_force = EnforcedRevisionTracker::new(raft, revision);
         authorizer.set_policy_source(in_force.clone());
         Ok(PolicyAdmin::new(authorizer.clone(), in_force))

@@ -26,6 +26,7 @@ pub(crate) fn summarize(config: &Config, logins: &Logins) -> ConfigSummary {
         .concat()
     });
     let shared = shared.into_iter().flatten();
+
     ConfigSummary {
         node: cluster
             .map(|cluster| cluster.name.clone())
@@ -44,6 +45,7 @@ pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> 
     let kept = running.shared.clone().into_iter();
     next.shared
         .extend(kept.filter(|(name, _)| name.starts_with("cluster.") || name == "audit"));
+
     let is_audit = |folder: &Folder| folder.kind == FolderFacts::AUDIT;
     next.resources.folders.retain(|folder| !is_audit(folder));
     next.resources.folders.extend(
@@ -54,6 +56,7 @@ pub(crate) fn after_reload(running: &ConfigSummary, mut next: ConfigSummary) -> 
             .filter(|folder| is_audit(folder))
             .cloned(),
     );
+
     next.node.clone_from(&running.node);
     next
 }
@@ -83,6 +86,7 @@ fn login_settings(logins: &Logins) -> Settings {
         [] => "off".to_owned(),
         _ => format!("digest {:016x}", logins.roles_digest()),
     };
+
     vec![
         ("transit.login", roles),
         ("transit.token_secrets", format!("IDs [{}]", ids.join(" "))),
@@ -122,6 +126,7 @@ fn policy_digest(policies: &[PolicyConfig]) -> String {
                 .map(|id| [name, "identity", id.as_str()]),
         );
     }
+
     let mut hash = Sha256::new();
     for text in entries.into_iter().flatten() {
         hash.update(text);

@@ -31,6 +31,7 @@ impl DevCredentials {
     /// [`NodeError`] if the random number generator fails or the certificate can't be created.
     pub fn new(addresses: &[IpAddr]) -> Result<Self, NodeError> {
         let certificate_error = |error: rcgen::Error| NodeError::Certificate(error.to_string());
+
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params
@@ -41,11 +42,14 @@ impl DevCredentials {
             params.subject_alt_names.push(SanType::DnsName(name));
         }
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
         let now = std::time::SystemTime::now();
         params.not_before = now.into();
         params.not_after = (now + LIFETIME).into();
+
         let pair = KeyPair::generate().map_err(certificate_error)?;
         let certificate = params.self_signed(&pair).map_err(certificate_error)?;
+
         Ok(Self {
             api_key: ApiKey::generate()?,
             certificate: certificate.der().clone(),
@@ -64,6 +68,7 @@ pub fn local_addresses(address: SocketAddr) -> Result<Vec<IpAddr>, NodeError> {
     if !address.ip().is_unspecified() {
         return Ok(vec![address.ip()]);
     }
+
     let interfaces = if_addrs::get_if_addrs().map_err(|source| NodeError::System {
         what: "the list of network interfaces",
         source,
@@ -73,12 +78,14 @@ pub fn local_addresses(address: SocketAddr) -> Result<Vec<IpAddr>, NodeError> {
         .map(|interface| interface.ip())
         .collect();
     all.retain(|ip| !is_link_local(ip) && !ip.is_multicast());
+
     let mut addresses: Vec<IpAddr> = all.iter().copied().filter(IpAddr::is_ipv4).collect();
     if addresses.is_empty() {
         addresses = all;
     }
     addresses.sort_by_key(|ip| (*ip != IpAddr::V4(Ipv4Addr::LOCALHOST), *ip));
     addresses.dedup();
+
     if addresses.is_empty() {
         return Err(NodeError::Address(
             "no IPv4 or IPv6 addresses available".to_owned(),

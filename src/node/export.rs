@@ -52,12 +52,14 @@ pub(crate) fn settings(
             export: receiver(traces.export, node)?,
         });
     }
+
     if let Some(metrics) = config.metrics {
         exports.metrics = Some(MetricExportSettings {
             interval: metrics.interval,
             export: receiver(metrics.export, node)?,
         });
     }
+
     Ok(exports)
 }
 
@@ -68,6 +70,7 @@ fn receiver(config: ExportConfig, node: Option<&str>) -> Result<ExportSettings, 
             source,
         })?;
     }
+
     let mut resource = config.resource;
     let mut add = |key: &str, value: &str| {
         if !resource.iter().any(|(known, _)| known == key) {
@@ -78,6 +81,7 @@ fn receiver(config: ExportConfig, node: Option<&str>) -> Result<ExportSettings, 
     if let Some(node) = node {
         add("service.instance.id", node);
     }
+
     Ok(ExportSettings {
         endpoint: config.endpoint,
         protocol: config.protocol,

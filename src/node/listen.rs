@@ -27,6 +27,7 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, NodeError> {
             "address {text}: too many colons in address"
         )));
     }
+
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let ip = match host {
         "" => unspecified(),
@@ -53,6 +54,7 @@ fn listen_port(port: &str) -> Result<u16, NodeError> {
             "listen tcp: address {port}: invalid port"
         )));
     }
+
     service_port(port)
         .ok_or_else(|| NodeError::Address(format!("listen tcp: lookup tcp/{port}: unknown port")))
 }
@@ -64,6 +66,7 @@ fn service_port(name: &str) -> Option<u16> {
     let built_in = known
         .iter()
         .find_map(|(service, port)| (*service == name).then_some(*port));
+
     built_in.or_else(|| {
         services?.lines().find_map(|line| {
             let mut fields = line.split('#').next()?.split_whitespace();

@@ -25,6 +25,7 @@ pub(crate) fn load(config: &Config, root_keys: &[RootKeyId]) -> Result<Logins, N
     let Some(transit) = &config.transit else {
         return Ok(Logins::default());
     };
+
     let mut secrets = Vec::new();
     for path in &transit.token_secrets {
         let invalid = |problem: &str| {
@@ -34,10 +35,12 @@ pub(crate) fn load(config: &Config, root_keys: &[RootKeyId]) -> Result<Logins, N
             );
             NodeError::Login(redact_keys(&text).into_owned())
         };
+
         let lines = read_key_file(path).map_err(|error| invalid(&error))?;
         if lines.is_empty() {
             return Err(invalid("the file has no secret"));
         }
+
         for line in lines {
             let secret =
                 RootKey::parse(line.expose()).map_err(|error| invalid(&error.to_string()))?;
@@ -47,6 +50,7 @@ pub(crate) fn load(config: &Config, root_keys: &[RootKeyId]) -> Result<Logins, N
             secrets.push(secret);
         }
     }
+
     Logins::load(&transit.login, &secrets).map_err(NodeError::Login)
 }
 
@@ -77,11 +81,13 @@ pub(crate) async fn monitor_issuers(routes: Published<RouteSettingsTable>) {
     let mut logged = Vec::new();
     loop {
         routes.load_full().logins.probe().await;
+
         let problems = Vec::from_iter(routes.load().logins.issuer_problems());
         for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
             tracing::warn!("{problem}");
         }
         logged = problems;
+
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
 }

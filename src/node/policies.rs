@@ -39,11 +39,13 @@ pub(crate) fn from_config(config: &Config, started_at: Timestamp) -> Result<Poli
     });
     let policies = PolicySet::new(config.admin.clone(), started_at, policies)?;
     let policies = policies.with_login_roles(logins::roles(config));
+
     if let (None, Some(policy)) = (&config.cluster, policies.missing_login_policies().next()) {
         return Err(NodeError::Login(format!(
             "{policy} is not defined in the section 'policy'"
         )));
     }
+
     Ok(match config.admin.is_key_hash() {
         true => policies,
         false => policies.without_admin(),
@@ -82,6 +84,7 @@ fn log_implied_rights(raft: &RaftHandle) {
     let mut implied =
         implied_rights_warnings(policies.map(|(name, defined)| (&**name, &*defined.policy)));
     implied.sort_unstable();
+
     for text in implied {
         tracing::warn!("{text}");
     }
@@ -109,11 +112,14 @@ pub(crate) async fn follow(
     {
         tracing::warn!(%error, "failed to confirm the cluster policies with a quorum; they may be stale");
     }
+
     let mut changes = raft.local().watch_policies();
     changes.mark_unchanged();
     let mut revision = apply_policy_changes(&raft, &authz, None).await?;
+
     let known = raft.clone();
     drop(task::spawn_blocking(move || log_implied_rights(&known)));
+
     let (in_force, receiver) = watch::channel(revision);
     task::spawn(async move {
         // The loop ends when Raft stops.
@@ -129,6 +135,7 @@ pub(crate) async fn follow(
         }
         watch.disarm();
     });
+
     Ok(receiver)
 }
 
@@ -139,6 +146,7 @@ async fn catch_up(raft: &RaftHandle) -> Result<(), ClusterError> {
         .with_state(|state| state.cluster_id().is_some());
     let deadline = Instant::now() + BARRIER_TIMEOUT;
     let mut view = raft.local().watch_view();
+
     loop {
         match raft.reads().read_barrier().await {
             // Raft has just started and has not loaded its membership yet.
@@ -163,6 +171,7 @@ async fn apply_policy_changes(
     // Use a blocking thread, because there may be many policies.
     let built = task::spawn_blocking(move || replicated_update(&raft, known)).await;
     let (update, revision) = built.map_err(|error| NodeError::Cluster(error.to_string()))?;
+
     send_with_reply(authz, "authorization", |reply| UpdateReplicatedPolicies {
         update,
         reply,

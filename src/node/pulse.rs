@@ -12,6 +12,7 @@ const PULSE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn start() -> Vec<ThreadHeartbeat> {
     let actors = ThreadHeartbeat::start();
     let runtime = ThreadHeartbeat::start();
+
     // The first task runs on the actor thread, the second on any free worker of the runtime.
     actix::spawn(beat(actors.clone()));
     task::spawn(beat(runtime.clone()));

@@ -27,19 +27,23 @@ pub(crate) fn of(config: &Config) -> Resources {
         free_bytes_min: mib_min << 20,
         free_bytes_enough: mib_enough << 20,
     };
+
     // The audit log stops at 24 MiB.
     let audit = config
         .audit
         .as_ref()
         .map(|audit| folder(FolderFacts::AUDIT, parent_of(&audit.file.path), 72, 2048));
+
     let keystore = config
         .keystore
         .directory()
         .map(|path| folder(FolderFacts::KEYSTORE, path, 0, 64));
+
     let snapshots = config.cluster.as_ref().and_then(|cluster| {
         let SnapshotPlace::Directory(path) = &cluster.snapshots.as_ref()?.place else {
             return None;
         };
+
         // On the disk of the data directory, snapshots stop at 256 MiB.
         let mib_min = if is_on_same_device(path, &cluster.path) {
             320
@@ -48,6 +52,7 @@ pub(crate) fn of(config: &Config) -> Resources {
         };
         Some(folder(FolderFacts::SNAPSHOTS, path, mib_min, 1024))
     });
+
     Resources {
         certificates: config.certificate_files.clone(),
         folders: [audit, keystore, snapshots].into_iter().flatten().collect(),
@@ -69,6 +74,7 @@ pub(crate) async fn monitor(
         let Ok(facts) = task::spawn_blocking(move || config.resources.facts(now)).await else {
             return;
         };
+
         let day = now / 86_400;
         let warnings = facts.warnings(now);
         if day != logged_day || warnings.len() > logged_count {
@@ -78,6 +84,7 @@ pub(crate) async fn monitor(
                 tracing::warn!("{warning}");
             }
         }
+
         results.update(|known| *known = facts);
         let _ = tokio::time::timeout(CHECK_INTERVAL, results.until_check_is_requested()).await;
     }

@@ -13,10 +13,12 @@ pub(crate) fn table(config: &Config) -> RouteSettingsTable {
         skip_auth: api.skip_auth,
         timeout: api.timeout,
     });
+
     let transit = config.transit.as_ref().map(|transit| TransitSettings {
         mounts: transit.mounts.clone(),
         requires_certificate: transit.requires_certificate,
     });
+
     let aws = AwsSettings {
         is_enabled: config.aws_kms.is_enabled,
         clients_key: config.aws_kms.clients_key.clone(),
@@ -25,6 +27,7 @@ pub(crate) fn table(config: &Config) -> RouteSettingsTable {
         region: config.aws_kms.region.clone(),
         account: config.aws_kms.account.clone(),
     };
+
     RouteSettingsTable::new(&overrides.collect::<Vec<_>>(), transit, aws)
 }
 
@@ -54,6 +57,7 @@ pub(crate) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis
             cluster.address
         )));
     }
+
     for other in &others {
         listen_address(other)?;
         if config.address.as_ref() == Some(other) {
@@ -62,6 +66,7 @@ pub(crate) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis
             )));
         }
     }
+
     let transit = config.transit.as_ref();
     let transit = transit.and_then(|transit| transit.address.as_ref());
     let with_apis = others.into_iter().map(|address| {

@@ -125,6 +125,7 @@ impl StartupSettings {
     ) -> Vec<&'static str> {
         let cluster = prepared.keystore.store.startup_settings();
         let mut warnings = Vec::new();
+
         if let (Some(running), Some(next)) = (&self.cluster, &cluster)
             && running != next
             && !(is_member && running.is_same_for_member(next))
@@ -133,6 +134,7 @@ impl StartupSettings {
                 "changes to 'cluster', except for 'root_key', 'join_secret' and 'migrate', require a restart",
             );
         }
+
         let configured = configured_address(prepared);
         if self
             .address
@@ -141,9 +143,11 @@ impl StartupSettings {
         {
             warnings.push("changes to 'address' require a restart");
         }
+
         if self.other_addresses != prepared.other_addresses {
             warnings.push("changes to 'transit.address' and 'aws_kms.address' require a restart");
         }
+
         warnings
     }
 }
@@ -178,6 +182,7 @@ impl Node {
     pub async fn reload(&self, prepared: PreparedConfig) -> Result<AppliedReload, NodeError> {
         self.check_certificate(&prepared.tls)?;
         let needs_restart = self.changes_needing_restart(&prepared);
+
         let applied = self.applied.load_full();
         let prints = prepared.keystore.prints;
         let next = self.prepare_keystore(
@@ -185,6 +190,7 @@ impl Node {
             &prepared.predefined_keys,
             &prepared.creator,
         );
+
         let mut replies = Vec::new();
         let mut keystore_error = None;
         // Send all messages before waiting for any reply, so that a slow actor doesn't delay the others.
@@ -202,6 +208,7 @@ impl Node {
             }
             Err(error) => return Err(error),
         }
+
         let PreparedConfig {
             expiry,
             policies,
@@ -214,9 +221,11 @@ impl Node {
             &self.routes.load(),
             &routes,
         ));
+
         // Publish the login roles before the policies, so that the token of a changed role never gets its new policy.
         routes.logins.inherit(&self.routes.load().logins);
         self.routes.publish(routes);
+
         replies.extend([
             send_with_reply(&self.cache_actor, "cache", |reply| ReplaceExpiry {
                 expiry,
@@ -227,6 +236,7 @@ impl Node {
             }),
             send_with_reply(&self.ingress, "ingress", |reply| ReplaceTls { tls, reply }),
         ]);
+
         self.applied.publish(AppliedSettings {
             keystore: prints,
             tls: prepared.tls_settings,
@@ -239,15 +249,18 @@ impl Node {
             .configure(prepared.error_levels, prepared.format);
         self.audit_settings
             .configure(prepared.audit_severity, prepared.format);
+
         for warning in &warnings {
             tracing::warn!("{warning}");
         }
         for change in &needs_restart {
             tracing::warn!("{change}");
         }
+
         for reply in replies {
             reply?.wait().await?;
         }
+
         Ok(AppliedReload {
             keystore_error,
             needs_restart,
@@ -260,12 +273,14 @@ impl Node {
         let cluster = self.cluster.as_ref();
         let is_member = cluster.is_some_and(|cluster| cluster.raft().local().view().is_member());
         let mut changes = self.at_start.changes_needing_restart(prepared, is_member);
+
         let traces = &self.telemetry.traces;
         let metrics = self.metric_export.as_ref();
         changes.extend(prepared.exports.changes_needing_restart(traces, metrics));
         if prepared.audit != self.trail_settings {
             changes.push("changes to 'audit' require a restart");
         }
+
         changes
     }
 
@@ -281,9 +296,11 @@ impl Node {
         keystore
             .ensure_no_keys_lost(&*current, &self.migration, names)
             .await?;
+
         let next = keystore
             .prepare_reload(&self.migration, self.cluster.as_ref())
             .await?;
+
         creator.recorder.connect(self.audit.audit_log());
         match (&self.cluster, &next.secrets) {
             (Some(cluster), Some(secrets)) => {
@@ -297,6 +314,7 @@ impl Node {
             }
             _ => create_predefined_keys(&*next.store, names, creator).await?,
         }
+
         Ok(next)
     }
 
@@ -319,6 +337,7 @@ impl Node {
                 FatalFailure::Actor(died.ok().and_then(|died| *died).unwrap_or("last"))
             }
         };
+
         // Prefer reporting a storage failure, because it makes several components die in no fixed order.
         let storage = self
             .cluster
@@ -332,15 +351,18 @@ impl Node {
     pub async fn shut_down(self) {
         self.draining.begin();
         let has_failed = self.deaths.borrow().is_some() || supervision::has_panicked();
+
         let (reply, drained) = oneshot::channel();
         if self.ingress.try_send(Drain { reply }).is_ok() {
             let limit = SHUTDOWN_GRACE + Duration::from_secs(1);
             let _ = tokio::time::timeout(limit, drained).await;
         }
+
         audit_log::close(&self.audit).await;
         self.migration.stop().await;
         let closed = gateway::actor::close(&self.gateway_actor, &self.gateway);
         let _ = tokio::time::timeout(SHUTDOWN_GRACE, closed).await;
+
         if let Some(restarts) = self.restarts.filter(|_| !has_failed) {
             restarts.record_shutdown().await;
         }
@@ -348,12 +370,14 @@ impl Node {
             cluster.report_key_uses(self.cache.uses()).await;
             cluster.stop().await;
         }
+
         let metric_export = async {
             if let Some(export) = self.metric_export {
                 export.stop().await;
             }
         };
         tokio::join!(self.telemetry.traces.stop(), metric_export);
+
         self.telemetry.audit_console.flush(SHUTDOWN_GRACE);
         self.telemetry.error_log.flush(SHUTDOWN_GRACE);
     }

@@ -29,12 +29,14 @@ pub fn run_system<T>(main: impl Future<Output = T>) -> Result<T, NodeError> {
             what: "the runtime",
             source,
         })?;
+
     let mut runtime = Some(runtime);
     // `with_tokio_rt` calls the closure once, on this thread.
     let system = actix::System::with_tokio_rt(move || match runtime.take() {
         Some(runtime) => runtime,
         None => unreachable!("the runtime is asked for once"),
     });
+
     let outcome = system.block_on(main);
     // Leak the runtime, since the process is about to exit. Dropping it would wait for file operations, which never
     // finish on a hung volume.

@@ -119,6 +119,7 @@ impl FeatureLevelTracker {
             true => FIRST_LEVEL_WAIT,
             false => Duration::ZERO,
         };
+
         self.first_level_deadline
             .get_or_init(|| Instant::now() + wait);
     }
@@ -158,6 +159,7 @@ fn next_level(
     if own.level <= level {
         return None;
     }
+
     let lacks =
         |support: &Option<LevelSupport>| support.is_none_or(|support| support.level <= level);
     let lacking = others.iter().filter(|(_, support)| lacks(support));
@@ -165,12 +167,14 @@ fn next_level(
     if !lacking.is_empty() {
         return Some((level + 1, Some(LevelWaitReason::Members(lacking))));
     }
+
     let all = others
         .iter()
         .filter_map(|(_, support)| *support)
         .chain([own]);
     let next = all.clone().map(|support| support.level).min()?;
     let age = all.map(|support| support.age).min()?;
+
     let waiting = match after {
         None => Some(LevelWaitReason::Order),
         Some(after) if age < after => Some(LevelWaitReason::Time(after - age)),
@@ -246,6 +250,7 @@ impl FeatureLevels {
         if !self.awaits_first_level() {
             return Ok(());
         }
+
         self.reads.read_barrier().await?;
         let raised = async {
             while self.awaits_first_level() {
@@ -285,6 +290,7 @@ impl FeatureLevels {
         if own.level <= level {
             return (level, None);
         }
+
         let others = supported_levels(&self.members.query_members().await);
         let after = match trigger {
             RaiseTrigger::Time => self.tracker.raise_delay(&others),
@@ -308,6 +314,7 @@ impl FeatureLevels {
             (_, Some((next, _))) => next,
             (level, None) => return Ok(level),
         };
+
         self.recovery.check_objections().await?;
         let mut ops = vec![Op::RaiseLevel { level: next }];
         if next >= MEMBER_RECORDS_LEVEL {
@@ -320,6 +327,7 @@ impl FeatureLevels {
                 .filter_map(|(_, status)| status);
             ops.extend(self.local.record_updates(&Vec::from_iter(statuses)));
         }
+
         match self.writes.propose_batch(ops).await {
             Ok(outcomes) if outcomes.first() != Some(&Outcome::Done) => {
                 return Err(ClusterError::NotMember.into());
@@ -328,6 +336,7 @@ impl FeatureLevels {
             Err(ProposeError::Cluster(error)) => return Err(error.into()),
             Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),
         }
+
         Ok(next)
     }
 
@@ -338,11 +347,13 @@ impl FeatureLevels {
         {
             return;
         }
+
         if let (_, Some((_, None))) = self.next_level(RaiseTrigger::Time).await
             && let Err(error) = self.raise_level().await
         {
             tracing::warn!(%error, "failed to raise the feature level of the cluster; will retry");
         }
+
         #[cfg(debug_assertions)]
         self.write_test_level_record().await;
     }
@@ -370,8 +381,10 @@ pub(crate) async fn manage_feature_level(levels: Arc<FeatureLevels>) {
     let began = Instant::now();
     let storage = &levels.local.storage;
     let elections = &levels.elections.campaigns;
+
     loop {
         levels.raise_level_if_due().await;
+
         // Check often at first, because the nodes of a new cluster start at about the same time.
         let pause = match began.elapsed() < LEVEL_INTERVAL || levels.awaits_first_level() {
             true => LEVEL_INTERVAL_AT_FIRST,
@@ -382,6 +395,7 @@ pub(crate) async fn manage_feature_level(levels: Arc<FeatureLevels>) {
             () = storage.until_outdated() => break,
         }
     }
+
     elections.retire().await;
 }
 

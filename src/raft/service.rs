@@ -28,6 +28,7 @@ impl ControlRpc for RaftHandle {
             let applied = self.local().storage.applied().load();
             let is_listed = applied.membership.membership().get_node(&id).is_some();
             let last_log_id = self.local().last_log_id();
+
             NodeDescription {
                 id,
                 member: self.local().settings.member(),

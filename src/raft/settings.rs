@@ -147,6 +147,7 @@ impl Settings {
             install_snapshot_timeout: millis(SNAPSHOT_SEND_TIMEOUT),
             ..openraft::Config::default()
         };
+
         config
             .validate()
             .map(Arc::new)

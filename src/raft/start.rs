@@ -188,10 +188,13 @@ impl ClusterNode {
             handle,
         } = storage;
         let log_reader = log.get_log_reader().await;
+
         let node_id = handle.node_id();
         check_member(&handle, &settings)?;
+
         let tls = ClusterTls::new(node_id, authorities(&authority_seeds)?)?;
         tls.prove_root_keys(&keyring)?;
+
         let moved = moved_members(&handle, &settings);
         let routes = Arc::new(
             DialAddressOverrides::new(&settings.routes, &moved)
@@ -199,6 +202,7 @@ impl ClusterNode {
         );
         let dialer = Dialer::new(tls.clone(), runtime.clone(), routes);
         let dialer = dialer.with_connector(environment.connector);
+
         let contact = Arc::new(QuorumContactTracker::with_clock(environment.boot_clock));
         let log_loss = Arc::new(LogLossTracker::default());
         let network = Network::new(
@@ -207,6 +211,7 @@ impl ClusterNode {
             Arc::clone(&contact),
             Arc::clone(&log_loss),
         );
+
         let was_empty = handle.applied().load().last_applied.is_none();
         let raft = task::spawn_on(runtime, async move {
             Raft::new(node_id, config, network, log, state).await
@@ -214,11 +219,13 @@ impl ClusterNode {
         .await
         .map_err(|error| StartError::Raft(error.to_string()))?
         .map_err(|error| StartError::Raft(error.to_string()))?;
+
         let peers: Arc<dyn PeerClient> = Arc::new(dialer.clone());
         let timing = settings.election_timing();
         let write_delay = handle.write_delay().clone();
         let campaigns =
             CampaignController::new(raft.clone(), Arc::clone(&peers), timing, write_delay);
+
         let figures = Arc::new(RaftStats::new());
         let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
         let refused = Arc::new(LeaderRejectionTracker::new(campaigns.clone()));
@@ -228,6 +235,7 @@ impl ClusterNode {
         if first_view.is_only_voter() {
             campaigns.campaign().await;
         }
+
         let (views, view) = watch::channel(first_view);
         let leadership = leadership_rounds(runtime, raft.clone(), handle.write_delay().clone());
         let retry_policy = LeaderRetryPolicy::new(
@@ -235,6 +243,7 @@ impl ClusterNode {
             campaigns.clone(),
             settings.election_duration_max(),
         );
+
         let copies = Arc::<CacheCatchUpTracker>::default();
         let barriers = BarrierParts {
             retry_policy: retry_policy.clone(),
@@ -246,6 +255,7 @@ impl ClusterNode {
             copies: Arc::clone(&copies),
             refused: Arc::clone(&refused),
         };
+
         let forwarder = Arc::clone(&peers);
         let forward: ForwardFn = Arc::new(move |(id, member), command, timeout| {
             let peers = Arc::clone(&forwarder);
@@ -258,6 +268,7 @@ impl ClusterNode {
             Arc::clone(&figures),
             watch("cluster store"),
         );
+
         let local = Arc::new(LocalNode {
             raft: raft.clone(),
             storage: handle.clone(),
@@ -265,6 +276,7 @@ impl ClusterNode {
             view: view.clone(),
             contact: Arc::clone(&contact),
         });
+
         let members = Members::new(&local, dialer.clone(), can_migrate);
         let elections = Elections::new(
             &local,
@@ -274,6 +286,7 @@ impl ClusterNode {
             proposer.clone(),
         );
         let recovery = Recovery::new(&local, &members, dialer.clone(), Arc::clone(&refused));
+
         let reads = Reads::new(&local, &recovery, leadership, barriers.clone(), copies);
         let writes = Writes::new(
             &local,
@@ -282,9 +295,11 @@ impl ClusterNode {
             retry_policy,
             Arc::clone(&figures),
         );
+
         let records = MemberRecorder::new(&local, &writes, &members);
         let levels = FeatureLevels::new(&local, &members, &elections, &recovery, &reads, &writes);
         let root_keys = RootKeys::new(&local, &members, &reads, tls.clone(), root_keys);
+
         let node = RaftHandle::new(Components {
             old_records: OldRecords::new(&local, &members, &elections, &recovery),
             bootstrapper: Bootstrapper::new(
@@ -304,6 +319,7 @@ impl ClusterNode {
             levels,
             root_keys,
         });
+
         let (stop_serving, stopped) = oneshot::channel::<()>();
 
         let server = NodeServer {
@@ -319,6 +335,7 @@ impl ClusterNode {
             // Stop both on a signal and when the sender is dropped.
             let _ = stopped.await;
         });
+
         let tasks = vec![
             task::spawn_on(
                 runtime,
@@ -357,11 +374,13 @@ impl ClusterNode {
                 transfer_leadership_if_unreachable(node.elections().clone()),
             ),
         ];
+
         let failure = task::spawn_on(runtime, async move {
             let reason = until_failed(&handle, view).await;
             tracing::error!("Raft stopped unexpectedly, shutting down this node: {reason}");
             drop(watch("cluster"));
         });
+
         Ok(Self {
             handle: node,
             tls,
@@ -390,6 +409,7 @@ impl ClusterNode {
                 until_view_changes(&self.handle.local().view, VIEW_INTERVAL).await;
             }
         };
+
         // Ignore a timeout: the node starts anyway, and responds with 503.
         let _ = tokio::time::timeout(PROPOSE_TIMEOUT, bootstrapped).await;
     }
@@ -409,8 +429,10 @@ impl ClusterNode {
         {
             tracing::warn!("shutting down with proposals still in flight");
         }
+
         transfer_leadership(self.handle.elections()).await;
         drop(self.stop_serving.take());
+
         // Stop the failure monitor first, because Raft is about to stop on purpose.
         self.failure.abort();
         match within_stop_timeout(handle.local().raft.shutdown()).await {
@@ -418,9 +440,11 @@ impl ClusterNode {
             Some(Err(error)) => tracing::warn!(%error, "failed to shut down Raft"),
             None => tracing::warn!("timed out shutting down Raft; exiting anyway"),
         }
+
         for task in &self.tasks {
             task.abort();
         }
+
         match within_stop_timeout(handle.local().storage.close()).await {
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::error!("failed to close the Raft storage: {error}"),
@@ -455,6 +479,7 @@ pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec
         let Some(configured) = settings.other_address_of(member) else {
             continue;
         };
+
         tracing::warn!(
             "member {name} has the address {known} in the cluster, but {configured} in \
              `cluster.members`, which is tried if {known} is unreachable; update the cluster with \
@@ -462,6 +487,7 @@ pub(crate) fn moved_members(storage: &StorageHandle, settings: &Settings) -> Vec
         );
         moved.push((known.clone(), configured.clone()));
     }
+
     moved
 }
 
@@ -487,6 +513,7 @@ async fn until_failed(
             None => "the Raft task has ended".to_owned(),
         }
     };
+
     tokio::select! {
         reason = storage.wait_for_failure() => reason.to_string(),
         reason = failed => reason,

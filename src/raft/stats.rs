@@ -47,10 +47,12 @@ impl RaftStats {
     ) -> Option<Member> {
         let terms = now.term.saturating_sub(before.term);
         self.elections.fetch_add(terms, Ordering::Relaxed);
+
         let leader = now.leader.as_ref()?;
         if last_leader.as_ref().is_some_and(|(id, _)| *id == leader.0) {
             return None;
         }
+
         let (_, former) = last_leader.replace(leader.clone())?;
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
         self.former_leaders.record(former.name.clone());

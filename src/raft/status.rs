@@ -48,6 +48,7 @@ impl RaftHandle {
         let stats = self.metrics();
         let view = self.local().view();
         let cluster_id = self.local().with_state(State::cluster_id);
+
         MemberFacts {
             cluster_id: cluster_id.map(|id| id.to_string()).unwrap_or_default(),
             voter: view.voters().any(|voter| voter.id == view.node_id),
@@ -82,6 +83,7 @@ impl RaftHandle {
         let view = self.local().view();
         let counted = &self.writes().figures;
         let voters = view.voters().count();
+
         let others = view
             .members
             .iter()
@@ -91,6 +93,7 @@ impl RaftHandle {
             Some((member.member.name.clone(), lag))
         });
         let site_lags = self.members().site_lags().into_iter();
+
         ClusterStats {
             backups: None,
             role: view.role.as_str(),

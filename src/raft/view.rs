@@ -122,10 +122,12 @@ impl ClusterView {
             is_voter: voters.contains(id),
             matched: matched(id),
         });
+
         let leader = metrics.current_leader.and_then(|id| {
             let member = membership.get_node(&id)?;
             Some((id, member.clone()))
         });
+
         Self {
             node_id: metrics.id,
             role: role(metrics.state),

@@ -33,6 +33,7 @@ pub(crate) async fn follow_metrics(
     // Remember when the metrics arrived. Their durations are relative to that time, and openraft sends no updates while
     // it waits for the disk.
     let mut logged_at = Instant::now();
+
     loop {
         let (mut view, is_current_leader, acknowledged, snapshot) = {
             let metrics = metrics.borrow_and_update();
@@ -44,6 +45,7 @@ pub(crate) async fn follow_metrics(
             )
         };
         purger.purge_before(&raft, snapshot).await;
+
         if is_current_leader {
             match acknowledged {
                 _ if view.is_only_voter() => contact.record_confirmed(Duration::ZERO),
@@ -54,12 +56,14 @@ pub(crate) async fn follow_metrics(
                 None => {}
             }
         }
+
         if contact.take_needs_barrier() {
             let barriers = barriers.clone();
             // Use a separate task, because the barrier waits for the view that is published below. If the barrier
             // fails, the next contact with a quorum triggers another one.
             drop(task::spawn(async move { drop(barriers.next().await) }));
         }
+
         if view.role != Role::Leader && elections.is_leaderless() {
             view.leader = None;
         }
@@ -74,6 +78,7 @@ pub(crate) async fn follow_metrics(
             }
             is_news
         });
+
         // On a timeout, refresh the time-dependent parts of the view. An error means that Raft has stopped.
         match tokio::time::timeout(VIEW_INTERVAL, metrics.changed()).await {
             Ok(Ok(())) => logged_at = Instant::now(),

@@ -31,6 +31,7 @@ impl RunningCluster {
                 && (known.recovery().is_removed() || !known.local().with_state(is_external))
         };
         let cache = KeyCache::with_outdated_check(gateway.clone(), is_outdated);
+
         let records = self.raft_keystore();
         let forgets = cache.clone();
         let uses = Arc::clone(cache.uses());
@@ -43,11 +44,13 @@ impl RunningCluster {
             recorder,
             forget,
         )));
+
         let (followed, index) = watch::channel(0);
         raft.reads().register_key_cache_progress(index);
         let following = follow_changes(raft.clone(), cache.clone(), followed);
         drop(task::spawn(following));
         drop(task::spawn(follow_staleness(raft, gateway)));
+
         cache
     }
 
@@ -73,6 +76,7 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
             )
         })
     };
+
     let mut index = raft.local().applied_index();
     let (mut epoch, mut was_external) = seen();
     let mut revision = raft.local().version_changes().revision();
@@ -81,11 +85,13 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
         if !raft.local().wait_for_applied(index + 1).await {
             return;
         }
+
         index = raft.local().applied_index();
         let versions = raft.local().version_changes();
         let rotated = versions.keys_changed_since(revision);
         revision = versions.revision();
         let (now, is_external) = seen();
+
         // Each deletion in an external keystore releases a claim on the name. The other keys must stay, because the
         // keystore may be unreachable.
         let has_all = |count: usize| {
@@ -97,6 +103,7 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
             }
             _ => cache.gateway().start_new_generation(),
         }
+
         epoch = now;
         was_external = is_external;
     }
@@ -106,11 +113,13 @@ async fn follow_changes(raft: RaftHandle, cache: KeyCache, followed: watch::Send
 /// consecutive calls that have found such a loss.
 fn announce_read_deadline(raft: &RaftHandle, checks: &mut u32) {
     const LOGGED_AFTER: Duration = Duration::from_secs(5);
+
     let warning = raft
         .reads()
         .read_deadline_warning()
         .filter(|_| raft.local().contact_age() > Some(LOGGED_AFTER));
     *checks = warning.as_ref().map_or(0, |_| checks.saturating_add(1));
+
     // Wait for the second check: a leader's first contact with a quorum dates from its start until a read barrier confirms it.
     if let Some(warning) = warning.filter(|_| *checks == 2) {
         tracing::warn!("{warning}; run 'kes cluster diagnose'");
@@ -131,9 +140,11 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
     let mut was_refusing = false;
     let mut renewed_at = Instant::now();
     let mut checks_without_quorum = 0;
+
     loop {
         tokio::time::sleep(STALENESS_INTERVAL).await;
         announce_read_deadline(&raft, &mut checks_without_quorum);
+
         let is_stale = raft.reads().is_stale();
         let is_refusing = raft.recovery().refuses_leader();
         if is_stale
@@ -145,6 +156,7 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
                 "quorum lost for longer than cluster.stale_reads; no longer serving cached keys"
             );
         }
+
         let keys_elsewhere = raft.local().with_state(State::keys_elsewhere);
         let is_old = keys_elsewhere && renewed_at.elapsed() >= kept_at_most;
         let has_begun = !was_stale || (is_refusing && !was_refusing);
@@ -152,6 +164,7 @@ async fn follow_staleness(raft: RaftHandle, gateway: KeystoreHandle) {
             gateway.start_new_generation();
             renewed_at = Instant::now();
         }
+
         was_stale = is_stale;
         was_refusing = is_refusing;
     }

@@ -66,11 +66,13 @@ impl CertificateIssuer {
     ) -> AuthorityPlan {
         let seeds = join_secrets.authority_seeds(keyring);
         let root_key = keyring.preferred().id();
+
         let is_changed = self.current().seed.as_ref() != seeds.first();
         let lacking = match is_changed && join_secrets.prefers_root_key() {
             true => self.members_without(root_key, &[]).await,
             false => Vec::new(),
         };
+
         AuthorityPlan {
             seeds,
             root_key,
@@ -93,6 +95,7 @@ impl CertificateIssuer {
         else {
             return self.use_preferred(&mut current, plan);
         };
+
         seeds.swap(0, position);
         self.authorities.replace(&seeds)?;
         tracing::warn!(
@@ -101,6 +104,7 @@ impl CertificateIssuer {
             plan.root_key,
             plan.lacking.join(", ")
         );
+
         current.postponed = Some(Arc::clone(plan));
         drop(task::spawn(Arc::clone(self).finish(Arc::clone(plan))));
         Ok(())
@@ -113,6 +117,7 @@ impl CertificateIssuer {
                 .current_root()
                 .is_some_and(|root| root.key_id == plan.root_key.0)
         };
+
         let mut lacking = plan.lacking.clone();
         loop {
             tokio::time::sleep(QUERY_INTERVAL).await;
@@ -121,6 +126,7 @@ impl CertificateIssuer {
                 true => Vec::new(),
                 false => self.members_without(plan.root_key, &lacking).await,
             };
+
             let mut current = self.current();
             if !current
                 .postponed
@@ -129,6 +135,7 @@ impl CertificateIssuer {
             {
                 return;
             }
+
             if lacking.is_empty()
                 && let Err(error) = self.use_preferred(&mut current, &plan)
             {
@@ -155,6 +162,7 @@ impl CertificateIssuer {
             Some(loaded) => !loaded.contains(&root_key),
             None => known.contains(&member.name),
         };
+
         let others = self
             .raft
             .root_keys()

@@ -44,6 +44,7 @@ pub(super) async fn watch(
         let newest = Option::as_ref(&scheduled.load())
             .filter(|_| state.awaits_merge())
             .and_then(|known| Some(Path::new(&known.directory).join(&known.files.first()?.name)));
+
         if state.cluster_id().is_some()
             && let Ok(found) = spawn_blocking(move || {
                 inspect(&data, &name, newest, (applied, &state), &seals, &last)
@@ -52,6 +53,7 @@ pub(super) async fn watch(
         {
             published.publish(found);
         }
+
         sleep(PAUSE.max(began.elapsed() * PAUSE_FACTOR)).await;
     }
 }
@@ -73,6 +75,7 @@ fn inspect(
     let unsaved = former_directory::with_data(data)
         .into_iter()
         .filter(|directory| !is_saved(directory));
+
     let compare = |file: &PathBuf| {
         let known = last.snapshots.iter().find(|known| {
             last.applied == applied && known.error.is_none() && Path::new(&known.file) == file
@@ -81,6 +84,7 @@ fn inspect(
             .cloned()
             .unwrap_or_else(|| compare_former_snapshot(file, state, seals))
     };
+
     // A file in a bucket is left out. Only missing keys and errors count, because the file may also be this site's own.
     let scheduled = newest_scheduled
         .filter(|file| file.is_file())
@@ -89,6 +93,7 @@ fn inspect(
             differences: Vec::new(),
             ..compare(&file)
         });
+
     FormerData {
         applied,
         unsaved: unsaved

@@ -39,6 +39,7 @@ impl RunningCluster {
         let raft = self.node.handle().clone();
         raft.root_keys()
             .set_key_share_source(node_key::key_share_handler(holders.clone(), relay));
+
         // The task runs until the runtime shuts down.
         drop(task::spawn(async move {
             let mut quorum_since = None::<Instant>;
@@ -48,6 +49,7 @@ impl RunningCluster {
                     quorum_since = None;
                     continue;
                 }
+
                 let since = quorum_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= KEY_SHARE_RETENTION {
                     holders.drop_spent_shares();
@@ -69,6 +71,7 @@ impl RunningCluster {
         let path = self.path.clone();
         let node = self.node.handle().local().view().node_id;
         let is_of_use = given.have_shares() && !join_secrets.seeds_without_root_key().is_empty();
+
         let kept = task::spawn_blocking(move || match is_of_use {
             true => node_key::write_file(&path, node, &keyring),
             false => {
@@ -95,6 +98,7 @@ pub(super) async fn fetch_root_keys_from_members(
     let Some(kept) = node_key::read(path).filter(|_| !seeds.is_empty()) else {
         return pending().await;
     };
+
     let opened = async {
         start_listening(listener, listen)?;
         let listener = tokio::net::TcpListener::from_std(listener.try_clone()?)?;

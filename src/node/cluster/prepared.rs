@@ -89,6 +89,7 @@ impl PreparedCluster {
         let Some(cluster) = &config.cluster else {
             return Ok(None);
         };
+
         Ok(Some(Self {
             settings: settings(cluster),
             listen: listen_address(&cluster.address)?,
@@ -114,6 +115,7 @@ impl PreparedCluster {
         let Err(wildcard) = self.settings.check_advertised_address() else {
             return Ok(None);
         };
+
         let is_single =
             matches!(&self.settings.founders[..], [(name, _)] if *name == self.settings.name);
         match self.path.join("node.json").try_exists() {
@@ -156,6 +158,7 @@ impl PreparedCluster {
     /// [`NodeError::Cluster`] if there is no root key, or one can't be unwrapped.
     pub(crate) async fn check_root_keys(self) -> Result<(PathBuf, Vec<String>), NodeError> {
         let mut warnings = self.root_keys.check().await?;
+
         // Only warn, because the record lags behind a rotation by some seconds.
         let missing =
             last_active_root_key(&self.path).filter(|id| !self.root_keys.ids().contains(id));
@@ -165,6 +168,7 @@ impl PreparedCluster {
                  It will not start, unless a rotation has just replaced that key"
             )
         }));
+
         Ok((self.path, warnings))
     }
 
@@ -173,6 +177,7 @@ impl PreparedCluster {
         if let Some(external) = &self.external {
             return external.store.describe();
         }
+
         StoreDescription {
             kind: "Cluster",
             location: format!("{} ({})", self.settings.name, self.path.display()),

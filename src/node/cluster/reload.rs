@@ -37,6 +37,7 @@ impl RunningCluster {
             error => error,
         });
         let next = RecordSealer::new(next?);
+
         let raft = self.node.handle();
         let is_external = prepared.external.is_some();
         let can_migrate = prepared.can_migrate;
@@ -51,6 +52,7 @@ impl RunningCluster {
             let _ = raft.reads().read_barrier().await;
         }
         raft.local().with_state(fits)?;
+
         if ids(&known)
             .iter()
             .any(|id| next.keyring().get(*id).is_none())
@@ -60,13 +62,16 @@ impl RunningCluster {
             let stored = raft.local().make_state_durable().await;
             stored.map_err(|error| NodeError::Cluster(error.to_string()))?;
         }
+
         let external = match prepared.external {
             Some(external) => Some(self.prepare_replacement_keystore(external).await?),
             None => None,
         };
+
         let keyring = next.keyring();
         self.update_node_key_file(given, &prepared.join_secrets, keyring)
             .await;
+
         // The following changes stay in effect even if the rest of the reload fails.
         self.root_key_place.publish(given.restart_source());
         self.join_secret_file
@@ -74,6 +79,7 @@ impl RunningCluster {
         self.can_migrate.publish(prepared.can_migrate);
         self.snapshots.set_schedule(prepared.snapshots);
         self.external.publish(external.clone());
+
         let store = self.store(external, prepared.can_migrate);
         let keyring = next.keyring();
         let authorities = self.issuer.plan(&prepared.join_secrets, &keyring).await;
@@ -93,6 +99,7 @@ impl RunningCluster {
         let raft = self.node.handle();
         let loaded = self.seals.keyring();
         let kept = next.keyring();
+
         let is_dropped = |id: &RootKeyId| loaded.get(*id).is_some() && kept.get(*id).is_none();
         let Some(former) = raft
             .root_keys()
@@ -102,6 +109,7 @@ impl RunningCluster {
         else {
             return Ok(());
         };
+
         match raft
             .members()
             .members_unaware_of(Withdrawal::OfRootKey)
@@ -127,21 +135,25 @@ impl RunningCluster {
         let opening = next.opening;
         let must_be_same = !next.allow_missing_keys
             && self.node.handle().local().with_state(State::keys_elsewhere);
+
         let next = self.shared_keystore(next);
         if let Some(current) = &*self.external.load_full()
             && opening == KeystoreOpening::Reload
         {
             next.continue_after(current);
         }
+
         if !must_be_same {
             return Ok(next);
         }
+
         if let Err(problem @ NotShared::Apart { .. }) = next.verify_shared().await {
             return Err(NodeError::Cluster(problem.to_string()));
         }
         if let Some(current) = &*self.external.load_full() {
             ensure_has_keys_of(&**current.store(), next.store(), &names, opening).await?;
         }
+
         Ok(next)
     }
 
@@ -174,6 +186,7 @@ impl RunningCluster {
             .map_err(StartError::from)
             .and_then(|()| self.issuer.apply(&next.authorities))
             .map_err(|error| NodeError::Cluster(error.to_string()))?;
+
         self.seals.replace(&next.seals);
         let ids = ids(&next.seals.keyring());
         self.key_holders.retain(|id| next.with_shares.contains(&id));

@@ -27,6 +27,7 @@ pub(super) fn schedule(config: &SnapshotsConfig) -> Result<SnapshotSchedule, Nod
             })?)
         }
     };
+
     Ok(SnapshotSchedule {
         destination,
         interval: config.interval,
@@ -56,6 +57,7 @@ impl SnapshotTask {
         let overview = Published::new(None);
         let coverage = BackupCoverage::default();
         let former_data = Published::new(FormerData::default());
+
         let comparing = super::former_data::watch(
             raft.clone(),
             Arc::clone(&seals),
@@ -63,6 +65,7 @@ impl SnapshotTask {
             overview.clone(),
             former_data.clone(),
         );
+
         let scheduler = SnapshotScheduler::new(
             raft.clone(),
             seals,
@@ -75,6 +78,7 @@ impl SnapshotTask {
         let task = task::spawn(async {
             tokio::join!(writing, counting, comparing);
         });
+
         Self {
             schedule,
             overview,

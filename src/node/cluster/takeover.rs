@@ -18,6 +18,7 @@ pub(super) async fn take_over_if_prepared(
     let Some(prepared) = PreparedTakeover::read(&path).map_err(failed)? else {
         return Ok(storage);
     };
+
     tracing::warn!("a takeover is prepared; asking the other members whether it is still safe");
     let access = MemberAccess {
         authority_seeds,
@@ -30,8 +31,10 @@ pub(super) async fn take_over_if_prepared(
     else {
         return Ok(storage);
     };
+
     storage.handle.close().await.map_err(failed)?;
     drop(storage);
+
     let original = path.clone();
     let open_copy = move || {
         let copy = DataDirCopy::create(&original).map_err(failed)?;
@@ -39,6 +42,7 @@ pub(super) async fn take_over_if_prepared(
         Ok::<_, NodeError>((copy, storage))
     };
     let (copy, storage) = spawn_blocking(open_copy).await.map_err(failed)??;
+
     recover_node(storage, settings.member(), &survivors, authority_seeds)
         .await
         .map_err(failed)?;
@@ -46,6 +50,7 @@ pub(super) async fn take_over_if_prepared(
         .await
         .map_err(failed)?
         .map_err(failed)?;
+
     tracing::warn!("this node has taken over from the other site");
     Ok(open_storage(path).await?.0)
 }

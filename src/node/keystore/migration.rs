@@ -92,6 +92,7 @@ impl CurrentMigration {
             from.and(to)?;
             return Ok(running);
         }
+
         let from = self.cut_over_to(from, prints).await?;
         ensure_distinct(&*from, &to).await?;
         ensure_pair(&*from, &*to, allows_missing_keys).await?;
@@ -113,6 +114,7 @@ impl CurrentMigration {
         let Some(running) = &*running else {
             return Ok(next);
         };
+
         let is_old = prints.has_same_authoritative_store(&running.prints);
         match (is_old, running.store.is_cut_over()) {
             (true, false) => return Ok(next),
@@ -145,6 +147,7 @@ impl CurrentMigration {
                 ended.store.stop_copying();
             }
         }
+
         let running = migration.map(|store| RunningMigration { store, prints });
         self.0.publish(running);
     }

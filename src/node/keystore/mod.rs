@@ -102,6 +102,7 @@ impl PreparedKeyLocation {
         if matches!(keystore, KeystoreConfig::Cluster) {
             return Ok(Self::Cluster(Box::new(cluster)));
         }
+
         let keystore = UnconnectedKeystore::new(keystore).await?;
         let store = Arc::clone(&keystore.store);
         let connect = move || connect_for_use(keystore.clone(), allow_missing_keys);
@@ -114,6 +115,7 @@ impl PreparedKeyLocation {
             }
             Err(error) => return Err(error),
         };
+
         let external = ExternalKeystore {
             store,
             predefined_keys: names.to_vec(),
@@ -175,9 +177,11 @@ async fn open(
     if connects {
         to.connect().await?;
     }
+
     let Some(from) = migrate_from else {
         return Ok(PreparedKeyLocation::Open(to));
     };
+
     let in_section = |error: NodeError| error.in_section(MIGRATE_FROM);
     let from = UnconnectedKeystore::existing(from)
         .await
@@ -185,6 +189,7 @@ async fn open(
     if connects {
         from.connect().await.map_err(in_section)?;
     }
+
     Ok(PreparedKeyLocation::Migrating { from, to })
 }
 
@@ -210,6 +215,7 @@ async fn connect_pair(
     from.connect()
         .await
         .map_err(|error| error.in_section(MIGRATE_FROM))?;
+
     let problem = Published::new(None);
     let is_old_usable = Published::new(true);
     let shared = (
@@ -227,6 +233,7 @@ async fn connect_pair(
                 Ok::<_, NodeError>(ensure_pair(&*from, &*to.store, allow_missing_keys).await?)
             };
             let checked = checked.await;
+
             if matches!(&checked, Err(error @ NodeError::NotBegun(_)) if !error.is_transient()) {
                 is_old_usable.publish(false);
             }
@@ -234,6 +241,7 @@ async fn connect_pair(
             checked
         }
     };
+
     let old = Arc::clone(&from.store);
     let new = Arc::clone(&to.store);
     match connect().await {
@@ -315,6 +323,7 @@ impl PreparedKeystore {
             }
             PreparedKeyLocation::Unavailable(error) => return Err(*error),
         };
+
         let create = async || create_predefined_keys(&*store, names, creator).await;
         retry_while_unavailable(create, &on_wait).await?;
         Ok(StartedKeystore {
@@ -342,10 +351,12 @@ impl PreparedKeystore {
             // For a cluster, `RunningCluster::prepare_reload` does this check.
             PreparedKeyLocation::Cluster(_) | PreparedKeyLocation::Unavailable(_) => return Ok(()),
         };
+
         // The cut-over of a migration compares all keys anyway.
         if migration.is_in_progress() {
             return Ok(());
         }
+
         match ensure_has_keys_of(current, next, names, self.opening).await {
             Err(problem) if self.allow_missing_keys => {
                 let fact = problem.problem_description();

@@ -50,6 +50,7 @@ pub async fn check(path: &Path, address: Option<&str>) -> Result<Findings, NodeE
         data: config.cluster.as_ref().map(|cluster| cluster.path.clone()),
         audit_log: audit_log::settings(&config).map(|audit| audit.file.path),
     };
+
     let checked = check_config(config, address).await;
     let mut findings = checked.map_err(|error| files.explain(error))?;
     findings.warnings.extend(files.warnings());
@@ -60,10 +61,12 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
     let parts = NonKeystoreConfig::of(&config, &TlsSettings::of(&config), Timestamp::now())?;
     let creator = key_creator(&config);
     let trail = audit_log::settings(&config);
+
     if let Some(address) = address.or(config.address.as_deref()) {
         listen_address(address)?;
     }
     routes::checked_addresses(&config)?;
+
     let mut findings = Findings {
         warnings: parts.warnings,
         ..Findings::default()
@@ -76,12 +79,14 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
     findings
         .warnings
         .extend(crate::resources::of(&config).warnings());
+
     parts.logins.probe().await;
     findings.warnings.extend(parts.logins.issuer_problems());
     let missing = parts.policies.missing_login_policies();
     findings
         .unchecked
         .extend(missing.map(|policy| format!("that the cluster has {policy}")));
+
     export::settings(config.telemetry, None)?;
     let data = match parts.cluster {
         Some(cluster) => {
@@ -95,6 +100,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         }
         None => None,
     };
+
     if let Some(data) = &data {
         check_data_directory(data).map_err(|error| NodeError::Cluster(error.to_string()))?;
         findings.unchecked.push(format!(
@@ -102,6 +108,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
             data.display()
         ));
     }
+
     if let Some(settings) = trail {
         let keys = config.keystore.directory().map(Path::to_owned);
         let created: Vec<PathBuf> = data.into_iter().chain(keys).collect();
@@ -110,6 +117,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
             format!("{problem}; the server would start, and retry until the file is writable")
         }));
     }
+
     let is_migrating = config.migrate.is_some();
     let mut opened = Vec::new();
     let checked = async {
@@ -124,6 +132,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
             &mut findings,
         )
         .await?;
+
         match opened.as_slice() {
             _ if config.allow_missing_keys => {}
             [from, to] => check_pair(&**from, &**to).await?,
@@ -139,15 +148,18 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
         Ok::<_, NodeError>(())
     };
     let checked = checked.await;
+
     for store in opened {
         // Close the keystore to end its login session, if it has one.
         let _ = store.close().await;
     }
+
     if is_migrating {
         findings.unchecked.push(format!(
             "that `keystore` and `{MIGRATE_FROM}` differ, which only a write can prove"
         ));
     }
+
     checked.map(|()| findings)
 }
 
@@ -167,6 +179,7 @@ async fn check_snapshot_destination(destination: SnapshotDestination, findings: 
             listed.err().map(|error| format!("bucket '{url}': {error}"))
         }
     };
+
     let warning = problem.map(|problem| format!("cluster.snapshots: {problem}"));
     findings.warnings.extend(warning);
 }
@@ -198,17 +211,20 @@ async fn check_keystore(
     if matches!(config, KeystoreConfig::Cluster) {
         return Ok(());
     }
+
     if let Some(directory) = config.directory().map(Path::to_owned) {
         let shown = directory.display();
         if let KeystoreConfig::EncryptedFs(fs) = &config {
             EncryptedFsStore::check_master_key(&fs.master_key_path, &fs.master_key_cipher)
                 .map_err(|error| NodeError::OpenStore(error.to_string()))?;
         }
+
         if !directory.exists() && section == MIGRATE_FROM {
             // A missing source directory is an error, because the server doesn't create it for a migration.
             let opened = open::open_existing(config).await.map(drop);
             return opened.map_err(|error| NodeError::OpenStore(format!("{section}: {error}")));
         }
+
         if !directory.exists() {
             check_created_directory(&directory).map_err(|error| {
                 let reason = os_error::reason(&error);
@@ -221,6 +237,7 @@ async fn check_keystore(
             ));
             return Ok(());
         }
+
         let unreadable = unreadable_keys_warning(&directory);
         findings
             .warnings
@@ -231,6 +248,7 @@ async fn check_keystore(
             ));
         }
     }
+
     let store = open::open(config).await?;
     opened.push(Arc::clone(&store));
     check_keystore_access(section, &*store, findings).await?;
@@ -238,6 +256,7 @@ async fn check_keystore(
         let warning = clients_key_warning(&*store, creator).await;
         findings.warnings.extend(warning);
     }
+
     Ok(())
 }
 
@@ -251,6 +270,7 @@ async fn check_keystore_access(
         warn(error.to_string());
         return Ok(());
     }
+
     let Some(name) = KeyName::parse(ABSENT_KEY) else {
         return Ok(());
     };
@@ -260,9 +280,11 @@ async fn check_keystore_access(
             Err(error) => warn(format!("failed to read keys: {error}")),
         }
     }
+
     if let Err(error) = store.sample(1).await {
         warn(format!("failed to list keys: {error}"));
     }
+
     if let Extension::PermissionCheck(service) = store.extension() {
         match service.missing_permissions(name).await {
             Ok(missing) => missing.into_iter().for_each(warn),
@@ -276,5 +298,6 @@ async fn check_keystore_access(
             store.describe()
         ));
     }
+
     Ok(())
 }

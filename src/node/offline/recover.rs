@@ -75,9 +75,11 @@ impl RecoveryPreview {
             |error: &dyn std::fmt::Display| recovery_error(format!("{}: {error}", path.display()));
         let keyring = self.keyring.clone();
         let failed = |error: std::io::Error| named(&os_error::reason(&error));
+
         let file = OutputFile::create(path, PRIVATE, IfExists::Fail).map_err(failed)?;
         let mut output = BufWriter::new(file);
         write_snapshot(&self.state, keyring, &mut output).map_err(|error| named(&error))?;
+
         let file = output.into_inner().map_err(|error| error.into_error());
         file.and_then(OutputFile::finish).map_err(failed)
     }
@@ -103,6 +105,7 @@ pub async fn recover(
     let (place, root_keys, join_secrets, settings) =
         cluster.ok_or_else(missing)?.into_recovery_parts();
     let place = data.map_or(place, Path::to_owned);
+
     let nobody = KeyShareCollector::default();
     let keyring = root_keys
         .keyring(None, &[], &nobody, UnwrapRetry::Once)
@@ -124,6 +127,7 @@ pub async fn recover(
     });
     let (copy, file_damage) = copied.await?;
     let mut damage = Vec::from_iter(file_damage.map(|error| error.to_string()));
+
     let opened = copy.path().to_owned();
     let other_database = copy.renewal_database();
     let access = MemberAccess {
@@ -131,6 +135,7 @@ pub async fn recover(
         settings: &settings,
         connector: None,
     };
+
     let mut prepared = None;
     let recovered = async {
         let open = move || {
@@ -139,16 +144,19 @@ pub async fn recover(
         };
         let (storage, database_damage) = blocking(open).await?;
         damage.extend(database_damage);
+
         let id = storage.handle.node_id();
         let (remains, state) = recover_node(storage, settings.member(), &survivors, &seeds)
             .await
             .map_err(recovery_error)?;
+
         if recovery == RecoveryMode::SingleNode {
             let objection = remains.find_objection(&access).await;
             if let Some(objection) = objection.map_err(recovery_error)? {
                 return Err(recovery_error(explain(&objection, &remains.member.name)));
             }
         }
+
         if let RecoveryMode::Takeover { site, force, .. } = &recovery {
             let checked = remains
                 .prepare_takeover(site.clone(), *force, &access)
@@ -156,12 +164,15 @@ pub async fn recover(
             prepared = Some(checked.map_err(recovery_error)?.map_err(recovery_error)?)
                 .filter(|_| damage.is_empty());
         }
+
         Ok((id, remains, state))
     };
     let recovered = recovered.await;
+
     let other_database = copy.renewal_database().filter(|_| !damage.is_empty());
     damage.extend(other_database.as_deref().map(describe_other_database));
     let written = copy.original_modified_time().map(Timestamp::from);
+
     let is_repeated = recovery == RecoveryMode::SingleNode
         && !copy.has_left_cluster()
         && damage.is_empty()
@@ -169,6 +180,7 @@ pub async fn recover(
             .as_ref()
             .is_ok_and(|(_, remains, state)| remains.others.is_empty() && state.excludes_any());
     let is_final = recovered.is_ok() && !only_reads && !is_repeated;
+
     let ended = blocking(move || match (is_final, prepared) {
         (true, Some(takeover)) => copy
             .prepare(&takeover)
@@ -178,6 +190,7 @@ pub async fn recover(
         (false, _) => copy.discard().map(|()| None).map_err(recovery_error),
     });
     let ended = ended.await;
+
     let (id, remains, state) = recovered?;
     Ok(RecoveryPreview {
         id,

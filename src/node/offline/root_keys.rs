@@ -48,10 +48,12 @@ impl RootKeySettings {
                 services: UnsealServices::new(&[])?,
             });
         };
+
         let cluster = config::load(path)?.cluster;
         let cluster = cluster.ok_or_else(|| {
             NodeError::Cluster("the configuration has no section 'cluster'".to_owned())
         })?;
+
         Ok(Self {
             services: UnsealServices::new(&cluster.unseal)?,
             source: Some(cluster.root_keys),
@@ -72,6 +74,7 @@ impl RootKeySettings {
             (None, Some(source)) => root_key_file::read(source)?,
             (None, None) => Vec::new(),
         };
+
         let mut opened = Vec::with_capacity(lines.len());
         for line in &lines {
             match line {
@@ -80,6 +83,7 @@ impl RootKeySettings {
                 RootKeyLine::InMemory => {}
             }
         }
+
         match opened.is_empty() {
             true => Err(NodeError::Cluster(
                 "cluster.root_key: no root key specified".to_owned(),
@@ -98,6 +102,7 @@ impl RootKeySettings {
             }
             Err(error) => error.to_string(),
         };
+
         if wrapped.shares().is_some() {
             problem += "; to use the key shares, run 'kes cluster root-key combine --out FILE', and name that file in '--key'";
         }
@@ -124,6 +129,7 @@ impl RootKeySettings {
             ));
             Vec::new()
         });
+
         // The node's file comes first, because a kept copy may name shares that have been replaced since.
         let same_key = Vec::from_iter(
             installed
@@ -132,6 +138,7 @@ impl RootKeySettings {
                 .chain([protection]),
         );
         let former_shares = same_key.iter().find_map(|line| line.shares());
+
         let mut wrapped = self.services.wrap(key, chosen).await?;
         if let Some(shares) = new_shares.or(former_shares) {
             wrapped = wrapped.with_shares(shares.clone());
@@ -144,11 +151,13 @@ impl RootKeySettings {
         warnings.extend(service_list(left_out).map(|services| {
             format!("the result leaves out {services}, which cannot open root key {id} from it")
         }));
+
         if new_shares.and(former_shares).is_some() {
             warnings.push(format!(
                 "nodes with the new file reject the former shares of root key {id}, but their holders can still combine them"
             ));
         }
+
         if let Some(current) = installed
             .first()
             .filter(|line| line.shares().is_some() && wrapped.shares().is_none())
@@ -159,6 +168,7 @@ impl RootKeySettings {
                 current.id()
             ));
         }
+
         let own = Vec::from_iter(installed.iter().map(KeyProtection::id).chain([id]));
         warnings.extend(self.services.cycle_warnings(&own));
         Ok((wrapped, warnings))

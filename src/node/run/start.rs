@@ -106,6 +106,7 @@ impl Node {
             data: prepared.keystore.store.data_directory(),
             audit_log: prepared.audit.as_ref().map(|audit| audit.file.path.clone()),
         };
+
         let started = Self::start_components(prepared, address, telemetry, reloader).await;
         started.map_err(|error| files.explain(error))
     }
@@ -123,11 +124,14 @@ impl Node {
             tls: prepared.tls_settings.clone(),
             other_addresses: prepared.other_addresses.clone(),
         });
+
         if let Some(settings) = prepared.exports.traces {
             telemetry.traces.start(settings, &Handle::current())?;
         }
+
         let listener = listen::bind(address)?;
         let address = listen::local_address(&listener)?;
+
         let (death_sender, deaths) = watch::channel(None);
         let watch = move |actor| death_watch(actor, &death_sender);
 
@@ -135,6 +139,7 @@ impl Node {
         let names = &prepared.predefined_keys;
         let creator = &prepared.creator;
         let key_holders = KeyShareCollector::default();
+
         let problem = Published::new(None);
         let is_waiting = Notify::new();
         let blocked = match prepared.keystore.store.standalone_keystore() {
@@ -148,6 +153,7 @@ impl Node {
             problem.publish(Some(error.to_string()));
             is_waiting.notify_one();
         };
+
         let keystore = prepared.keystore;
         let holders = key_holders.clone();
         let starting = keystore.start(&migration, names, creator, holders, watch.clone(), on_wait);
@@ -171,6 +177,7 @@ impl Node {
             summary: Published::new(prepared.summary),
         };
         creator.recorder.connect(common.audit.audit_log());
+
         let tls = Published::new(prepared.tls);
         let StartedKeystore {
             store,
@@ -202,6 +209,7 @@ impl Node {
             let watch = watch("cluster policy");
             policies = Some(cluster.follow_policies(&authz, &authorizer, watch).await?);
         }
+
         if let Some(directory) = store.files().map(|files| files.path().to_owned()) {
             drop(task::spawn(async move {
                 let search = task::spawn_blocking(move || unreadable_keys_warning(&directory));
@@ -210,11 +218,13 @@ impl Node {
                 }
             }));
         }
+
         let gateway = KeystoreHandle::new(store, Handle::current());
         if !has_predefined_keys {
             gateway.create_keys_when_possible(&gateway.store(), names.clone(), creator.clone());
         }
         let gateway_actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
+
         let cache = create_cache(
             gateway.clone(),
             cluster.as_ref(),
@@ -223,6 +233,7 @@ impl Node {
         );
         let cache_actor =
             KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
+
         let (draining, draining_seen) = keswick_api::drain_signal();
         let config_health = prepared.path.map(|path| {
             let raft = cluster.as_ref().map(RunningCluster::raft);
@@ -234,12 +245,14 @@ impl Node {
             )));
             health
         });
+
         let resources = Arc::default();
         drop(task::spawn(crate::resources::monitor(
             common.summary.clone(),
             Arc::clone(&resources),
         )));
         drop(task::spawn(monitor_issuers(common.routes.clone())));
+
         let api = Api::new(keswick_api::Context {
             config_health: config_health.clone(),
             resources,
@@ -256,11 +269,14 @@ impl Node {
 
         let export = |settings| export_metrics(settings, &common, &api);
         let metric_export = prepared.exports.metrics.map(export).transpose()?;
+
         let listeners = bind_other_addresses(listener, &prepared.other_addresses)?;
         let ingress = serve(listeners, api, tls.clone(), watch("ingress"))?;
+
         for warning in &prepared.warnings {
             tracing::warn!("{warning}");
         }
+
         Ok(Self {
             address,
             telemetry: common.telemetry,
@@ -301,6 +317,7 @@ fn create_cache(
     if let Some(cluster) = cluster {
         return cluster.cache(gateway, recorder);
     }
+
     let cache = KeyCache::new(gateway);
     if let Some(memory) = in_memory {
         let uses = Arc::clone(cache.uses());
@@ -310,6 +327,7 @@ fn create_cache(
             memory.run_key_maintenance(uses, recorder, invalidate),
         ));
     }
+
     cache
 }
 
@@ -328,6 +346,7 @@ fn create_metrics(telemetry: &Telemetry, keys: usize) -> Arc<Metrics> {
     let metrics = metrics.with_span_counters(telemetry.traces.counters().clone());
     metrics.set_max_counted_keys(keys);
     let metrics = Arc::new(metrics);
+
     let watched = Arc::clone(&metrics);
     drop(task::spawn(async move { watched.pauses().watch().await }));
     metrics

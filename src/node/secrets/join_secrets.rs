@@ -58,6 +58,7 @@ impl JoinSecrets {
                 ))
             })
         });
+
         Ok(Self {
             entries: entries.collect::<Result<_, _>>()?,
             file: source.file().map(PathBuf::from),
@@ -108,6 +109,7 @@ pub(crate) async fn monitor(
     let mut has_failed_before = false;
     loop {
         tokio::time::sleep(ROOT_KEY_CHECK_INTERVAL).await;
+
         let source = (**file.load()).clone().map(|path| KeySource {
             kind: SharedSecretKind::JoinSecret,
             place: SharedSecretLocation::File(path),
@@ -121,6 +123,7 @@ pub(crate) async fn monitor(
         let Ok(problem) = task::spawn_blocking(check).await else {
             return;
         };
+
         // Report only the second failure, because the file may be in the middle of being rewritten.
         let is_repeated = std::mem::replace(&mut has_failed_before, problem.is_some());
         availability.record_join_secret_problem(problem.filter(|_| is_repeated));

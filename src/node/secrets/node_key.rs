@@ -75,10 +75,12 @@ pub(crate) fn write_file(
         Some(kept) => kept.key,
         None => NodeKey::generate()?,
     };
+
     // Reserve the capacity up front, because reallocating would leave copies of the secrets in memory.
     let mut text = Zeroizing::new(String::with_capacity(256 + keyring.keys().len() * 256));
     text.push_str(key.to_text().expose());
     text.push('\n');
+
     for root_key in keyring.keys() {
         let mark = possession_proof(root_key, node, key.public());
         let mark = URL_SAFE_NO_PAD.encode(mark.as_slice());
@@ -89,6 +91,7 @@ pub(crate) fn write_file(
         );
         text.push('\n');
     }
+
     Ok(replace_file(&path(data), text.as_bytes())?)
 }
 
@@ -107,6 +110,7 @@ pub(crate) fn read(data: &Path) -> Option<NodeKeyFile> {
     let text = Zeroizing::new(std::fs::read_to_string(path(data)).ok()?);
     let mut lines = text.lines();
     let key = NodeKey::parse(lines.next()?).ok()?;
+
     let root_keys = lines.filter_map(|line| {
         let mut words = line.split(' ');
         let id = u64::from_str_radix(words.next()?, 16).ok()?;
@@ -120,6 +124,7 @@ pub(crate) fn read(data: &Path) -> Option<NodeKeyFile> {
             relay: relay.and_then(|relay| ShareTransportKey::from_slice(&Zeroizing::new(relay))),
         })
     });
+
     Some(NodeKeyFile {
         key,
         root_keys: root_keys.collect(),
@@ -143,6 +148,7 @@ pub(crate) async fn request_root_keys(
         Some(relay.clone())
     };
     let shares = key_share_handler(holders.clone(), relay);
+
     tokio::select! {
         never = others.serve_key_shares(listener, shares) => never,
         never = poll_members_for_root_keys(&kept, node, others, holders) => never,
@@ -160,6 +166,7 @@ pub(crate) fn key_share_handler(
     Arc::new(move |member, id| {
         let shares = holders.shares(id);
         let sealed = relay(id)?.seal(&shares)?;
+
         let name = &member.name;
         let address = &member.cluster_address;
         let count = shares.len();
@@ -168,6 +175,7 @@ pub(crate) fn key_share_handler(
         if last.is_none_or(|last| last.elapsed() >= LOG_REPEAT_INTERVAL) {
             tracing::info!("gave {count} shares of root key {id} to member '{name}' ({address})");
         }
+
         Some(sealed)
     })
 }
@@ -186,6 +194,7 @@ async fn poll_members_for_root_keys(
                 continue;
             };
             collect_shares(known, others, holders).await;
+
             let request = RootKeyRequest {
                 root_key: id,
                 public: kept.key.public().to_vec(),
@@ -201,8 +210,10 @@ async fn poll_members_for_root_keys(
                 received.push(key);
             }
         }
+
         // Deliver all root keys together, because startup expects the other keys as soon as it has the first.
         received.iter().for_each(|key| holders.mark_available(key));
+
         tokio::time::sleep(pause).await;
         pause = next_pause(pause, PAUSE_MAX);
     }
@@ -218,6 +229,7 @@ async fn collect_shares(
     let Some(relay) = &known.relay else {
         return;
     };
+
     let mut answers = pin!(others.fetch_key_shares(id));
     while let Some((name, answer)) = answers.next().await {
         for share in relay.open(&answer) {

@@ -66,6 +66,7 @@ impl KeyProtection {
             .map(String::as_str)
             .filter(|name| self.services().all(|known| known != *name));
         let unable = service_list(unable)?;
+
         let id = self.id();
         Some(match self {
             Self::Plain(_) => {
@@ -113,6 +114,7 @@ impl fmt::Display for KeyProtection {
         let shares = self
             .shares()
             .map(|set| format!("{} of its {} key shares", set.threshold(), set.count()));
+
         write!(f, "root key {} ", self.id())?;
         match &Vec::from_iter(services.chain(shares))[..] {
             [] => f.write_str("is stored in plain text, and needs no service or key shares"),

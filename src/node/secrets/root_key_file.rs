@@ -104,6 +104,7 @@ impl RootKeyFile {
                 RootKeyError::Missing
             )));
         }
+
         let parts = Vec::from_iter(texts.iter().flat_map(|text| [text.expose(), "\n"]));
         Ok(Self {
             lines,

@@ -44,6 +44,7 @@ impl RootKeySource {
         let is_pipe = |path: &Path| path.metadata().is_ok_and(|file| file.file_type().is_fifo());
         let read = move || (!source.file().is_some_and(is_pipe)).then(|| read_protections(&source));
         let read = task::spawn_blocking(read).await.ok()??;
+
         let read = read.map_err(|error| match error {
             NodeError::Config(ConfigError::Cluster { problem, .. }) => {
                 let prefix = format!("{}: ", path.display());
@@ -77,12 +78,14 @@ impl RootKeyMonitor {
             let Some((path, found)) = source.read_file().await else {
                 continue;
             };
+
             // After a reload in the meantime, the content may be outdated.
             if let Ok(lines) = &found
                 && Arc::ptr_eq(&source, &self.source.load_full())
             {
                 self.accept_only_shares_of(lines);
             }
+
             let place = path.display().to_string();
             let found = found.map(|lines| ids(&lines));
             self.raft
@@ -114,6 +117,7 @@ impl RootKeyMonitor {
             let keys = read
                 .and_then(|(_, keys)| keys.ok())
                 .unwrap_or_else(|| source.keys.clone());
+
             let is_due = tested.as_ref().is_none_or(|(former, former_keys, due)| {
                 !Arc::ptr_eq(former, &source) || *former_keys != keys || Instant::now() >= *due
             });
@@ -121,6 +125,7 @@ impl RootKeyMonitor {
                 let pause = self.test(&source.services, &keys).await;
                 tested = Some((source, keys, Instant::now() + pause));
             }
+
             sleep(ROOT_KEY_CHECK_INTERVAL).await;
         }
     }
@@ -136,20 +141,24 @@ impl RootKeyMonitor {
             problems.extend(found);
             required.extend(services.required_root_keys(wrapped));
         }
+
         let own = ids(keys);
         for warning in services.cycle_warnings(&own) {
             tracing::warn!("{warning}");
         }
+
         // With several keys, a service may be being replaced.
         if let [key] = keys
             && let Some(problem) = key.unable_services(&services.names())
         {
             tracing::warn!("{problem}; {WRAP_OR_REMOVE_SERVICE}");
         }
+
         required.retain(|id| !own.contains(id));
         self.results
             .record_required_by_services(Vec::from_iter(required));
         self.results.record_unwrap_result(can_start, &problems);
+
         match problems.is_empty() {
             true => UNSEAL_TEST_INTERVAL,
             false => UNSEAL_TEST_INTERVAL_AFTER_FAILURE,

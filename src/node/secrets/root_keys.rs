@@ -63,10 +63,12 @@ impl ConfiguredRootKeys {
     ) -> Result<Keyring, NodeError> {
         let named = self.ids();
         let known = in_memory.map(Keyring::keys).unwrap_or_default();
+
         // Register all keys first, so that their shares can be entered in any order.
         for (wrapped, shares) in self.with_shares() {
             holders.accept_shares_of(wrapped.id(), shares);
         }
+
         let mut keys: Vec<RootKey> = Vec::new();
         for (place, key) in self.keys.iter().enumerate() {
             match key {
@@ -78,6 +80,7 @@ impl ConfiguredRootKeys {
                         keys.push(known.clone());
                         continue;
                     }
+
                     // The first key is always needed, because the other nodes may already authenticate with it.
                     let is_needed = place == 0 || used.is_empty() || used.contains(&wrapped.id());
                     let retry_policy = if is_needed {
@@ -85,6 +88,7 @@ impl ConfiguredRootKeys {
                     } else {
                         UnwrapRetry::Once
                     };
+
                     let opened = match wrapped.shares() {
                         Some(shares) => self.unlock(wrapped, shares, holders, retry_policy).await,
                         None if retry_policy == UnwrapRetry::Once => {
@@ -96,6 +100,7 @@ impl ConfiguredRootKeys {
                             self.services.unwrap_with_retries(wrapped, on_wait).await
                         }
                     };
+
                     match opened {
                         Ok(key) => keys.push(key),
                         Err(error) if is_needed => return Err(error),
@@ -112,6 +117,7 @@ impl ConfiguredRootKeys {
                 }
             }
         }
+
         Keyring::new(keys).map_err(|error| invalid(self.key_path, 1, error))
     }
 
@@ -140,6 +146,7 @@ impl ConfiguredRootKeys {
         if let Some(key) = holders.key(id) {
             return Ok(key);
         }
+
         let has_service = self.services.has_service_for(wrapped);
         let problem = match has_service {
             true => match self.services.unwrap(wrapped).await {
@@ -151,15 +158,18 @@ impl ConfiguredRootKeys {
             },
             false => format!("root key {id}"),
         };
+
         let required = shares.threshold();
         let count = shares.count();
         let problem = format!("{problem} needs {required} of its {count} key shares");
         if retry_policy == UnwrapRetry::Once {
             return Err(NodeError::SharesNeeded(problem));
         }
+
         tracing::warn!(
             "{problem}; the node is sealed until they are entered with 'kes cluster unseal'"
         );
+
         let unwrapped = async {
             match has_service {
                 true => self.services.unwrap_with_retries(wrapped, || {}).await,
@@ -211,6 +221,7 @@ impl ConfiguredRootKeys {
         if self.keys.iter().all(|key| key.id().is_none()) {
             return Err(invalid(self.key_path, 1, RootKeyError::Missing));
         }
+
         let mut warnings = Vec::new();
         for key in &self.keys {
             match key {
@@ -220,6 +231,7 @@ impl ConfiguredRootKeys {
                         return Err(NodeError::Cluster(problems.join("; ")));
                     }
                     warnings.extend(problems);
+
                     let unable = KeyProtection::Wrapped(wrapped.clone()).unable_services(&self.services.names());
                     warnings.extend(unable.map(|problem| format!("{problem}; {WRAP_OR_REMOVE_SERVICE}")));
                 }
@@ -232,6 +244,7 @@ impl ConfiguredRootKeys {
                 _ => {}
             }
         }
+
         warnings.extend(self.services.cycle_warnings(&self.ids()));
         Ok(warnings)
     }

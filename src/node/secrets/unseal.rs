@@ -119,6 +119,7 @@ impl UnsealServices {
             let problem = "`cluster.root_key.unseal` names no service that could wrap root keys";
             return Err(NodeError::Cluster(problem.to_owned()));
         }
+
         let is_chosen = |name: &String| chosen.is_empty() || chosen.contains(name);
         let services = self.all();
         let mut copies = Vec::new();
@@ -130,6 +131,7 @@ impl UnsealServices {
             })?;
             copies.push((name.clone(), wrapped));
         }
+
         Ok(WrappedRootKey::new(key.id(), copies))
     }
 
@@ -147,6 +149,7 @@ impl UnsealServices {
                 None => {}
             }
         }
+
         if problems.is_empty() {
             problems.push(no_service_message(wrapped));
         }
@@ -172,6 +175,7 @@ impl UnsealServices {
             Err(error) if self.has_service_for(wrapped) => error,
             result => return result,
         };
+
         let mut pause = UNSEAL_PAUSE_MIN;
         let mut log = WaitLog::default();
         let mut file = self.config_file.clone();
@@ -179,17 +183,21 @@ impl UnsealServices {
             "{NODE_WAITS}. If no service will unwrap the key again, replace the wrapped key with a plain copy and restart \
              the node"
         );
+
         loop {
             log.record(&error, &consequence);
             on_wait();
+
             sleep(with_jitter(pause, 0.5)).await;
             pause = next_pause(pause, UNSEAL_PAUSE_MAX);
+
             if let Some(file) = &mut file
                 && file.watched.take_change()
             {
                 self.reload(&file.path);
                 log = WaitLog::default();
             }
+
             error = match self.unwrap(wrapped).await {
                 Ok(key) => {
                     tracing::info!("root key {} has been unwrapped", wrapped.id());
@@ -248,6 +256,7 @@ impl UnsealServices {
                 common.retain(|id| ids.contains(id));
                 common
             });
+
         // Holders of key shares can unseal the node without any service.
         common
             .filter(|_| wrapped.shares().is_none())
@@ -269,6 +278,7 @@ impl UnsealServices {
                 None => {}
             }
         }
+
         if !can_open && problems.is_empty() {
             problems.push(format!(
                 "root key {}: {}",
@@ -276,6 +286,7 @@ impl UnsealServices {
                 no_service_message(wrapped)
             ));
         }
+
         (can_open, problems)
     }
 }
@@ -284,6 +295,7 @@ impl UnsealServices {
 async fn wrap_and_verify(service: &dyn WrappingKey, key: &RootKey) -> Result<Vec<u8>, String> {
     let wrapped = service.wrap(key.expose()).await;
     let wrapped = wrapped.map_err(|error| format_service_error(&error))?;
+
     let problem = match service.unwrap(&wrapped).await {
         Ok(unwrapped) if unwrapped.expose() == key.expose() => return Ok(wrapped),
         Ok(_) => "the service returned another key".to_owned(),
@@ -321,6 +333,7 @@ async fn unwrap(
 ) -> Option<Result<RootKey, String>> {
     let unwrapped = service.unwrap(wrapped.ciphertext_for(name)?).await;
     log_out(service).await;
+
     Some(match unwrapped {
         Ok(key) => wrapped
             .verify_unwrapped(key.expose())

@@ -46,6 +46,7 @@ impl WrittenFiles {
         let has_prefix = |name: &OsStr| name.as_encoded_bytes().starts_with(prefix);
         let mut denied = denied_files(parent_of(path), needed, 0).into_iter();
         let first = denied.find(|file| file.file_name().is_some_and(has_prefix))?;
+
         Some(format!(
             "this user cannot write '{}'. If another user has created files of the audit log, run as root: chown {} '{}'*",
             first.display(),
@@ -78,6 +79,7 @@ fn denied_files(directory: &Path, needed: Access, depth: usize) -> Vec<PathBuf> 
             if is_directory && (depth == 0 || entry.file_name() == "lost+found") {
                 continue;
             }
+
             if access(&path, needed).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
             {
                 denied.push(path);
@@ -86,6 +88,7 @@ fn denied_files(directory: &Path, needed: Access, depth: usize) -> Vec<PathBuf> 
             }
         }
     }
+
     denied
 }
 

@@ -37,6 +37,7 @@ pub(crate) fn read(storage: &StorageHandle) -> Duration {
         was_downgraded: storage.was_used_by_older_release(),
         is_initial_member: storage.is_initial_member(),
     };
+
     read_at(&path, SystemTime::now(), directory).unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to record when this node first supported its feature level: {}", path.display());
         Duration::ZERO
@@ -48,15 +49,18 @@ fn read_at(path: &Path, now: SystemTime, directory: DirectoryState) -> Result<Du
     let level_since_creation = format!("{level}{SINCE_CREATION}");
     let stored = std::fs::read_to_string(path).ok();
     let is_since_creation = stored.as_ref() == Some(&level_since_creation);
+
     if (is_since_creation || stored.as_ref() == Some(&level)) && !directory.was_downgraded {
         if is_since_creation && directory.is_initial_member {
             return Ok(Duration::MAX);
         }
+
         // An unknown modification time, or one in the future, only delays raising the level.
         let since = path.metadata().and_then(|file| file.modified());
         let age = since.ok().and_then(|since| now.duration_since(since).ok());
         return Ok(age.unwrap_or_default());
     }
+
     let text = match directory.is_empty && (stored.is_none() || is_since_creation) {
         true => level_since_creation,
         false => level,

@@ -115,6 +115,7 @@ impl NonKeystoreConfig {
         {
             return Err(NodeError::Cluster(refusal.to_owned()));
         }
+
         let tls = tls.load()?;
         let policies = policies::from_config(config, started_at)?;
         for name in &config.keys {
@@ -122,12 +123,14 @@ impl NonKeystoreConfig {
                 return Err(NodeError::PredefinedKeyName(name.clone()));
             }
         }
+
         let mut warnings = config.warnings.clone();
         warnings.extend(system::SERVER_WARNING.map(str::to_owned));
         warnings.extend_from_slice(&config.telemetry.warnings);
         warnings.extend(policies::unmatched_rule_warnings(&policies));
         warnings.extend(skipped_pem_warnings(config));
         warnings.extend(routes::unmatched_path_warnings(config));
+
         if let Some(cluster) = &config.cluster {
             if cluster.migrate {
                 warnings.push(
@@ -136,21 +139,25 @@ impl NonKeystoreConfig {
                         .to_owned(),
                 );
             }
+
             let has_external_keystore = !matches!(config.keystore, KeystoreConfig::Cluster);
             if cluster.decrypts_without_quorum && has_external_keystore && !cluster.migrate {
                 warnings.push(
                     "`cluster.without_quorum` has no effect with an external keystore, whose keys need no quorum".to_owned(),
                 );
             }
+
             warnings.extend(policies::implied_rights_warnings(
                 policies.configured_policies(),
             ));
         }
+
         let cluster = PreparedCluster::load(config)?;
         if let Some(cluster) = &cluster {
             warnings.extend(cluster.check_advertised_address()?);
             warnings.extend(repetition(&cluster.root_keys.protections()));
         }
+
         let root_keys = cluster.as_ref().map(|cluster| cluster.root_keys.ids());
         Ok(Self {
             tls,
@@ -173,6 +180,7 @@ impl PreparedConfig {
         let file = ConfigFile::watch(path);
         let config = config::load(path)?;
         telemetry.configure(error_levels(&config), format(&config));
+
         let prepared = Self::of(config, file, telemetry.started_at, None).await?;
         Ok(Self {
             path: Some(path.to_owned()),
@@ -206,6 +214,7 @@ impl PreparedConfig {
         if let Some(applied) = with_other_ports.and_then(|applied| applied.tls.as_ref()) {
             tls_settings.keep_ports_open(applied);
         }
+
         let error_levels = error_levels(&config);
         let format = format(&config);
         let NonKeystoreConfig {
@@ -215,12 +224,14 @@ impl PreparedConfig {
             logins,
             warnings,
         } = NonKeystoreConfig::of(&config, &tls_settings, started_at)?;
+
         let summary = config_summary::summarize(&config, &logins);
         let mut routes = routes::table(&config);
         routes.logins = logins;
         let creator = key_creator(&config);
         let prints = StoreFingerprints::of(&config);
         let audit = audit_log::settings(&config);
+
         let has_snapshots = config
             .cluster
             .as_ref()
@@ -229,6 +240,7 @@ impl PreparedConfig {
         let metric_keys = config.telemetry.metric_keys;
         let allow_missing_keys = config.allow_missing_keys;
         let exports = export::settings(config.telemetry, node_name)?;
+
         let opening = match applied {
             None => KeystoreOpening::Start,
             Some(applied) if applied.keystore.has_same_authoritative_store(&prints) => {
@@ -236,6 +248,7 @@ impl PreparedConfig {
             }
             Some(_) => KeystoreOpening::Replacement,
         };
+
         let store = PreparedKeyLocation::open(
             cluster.map(|cluster| cluster.with_config_file(file)),
             config.keystore,
@@ -250,12 +263,14 @@ impl PreparedConfig {
             }
             store => store?,
         };
+
         let keystore = PreparedKeystore {
             store,
             prints,
             opening,
             allow_missing_keys,
         };
+
         Ok(Self {
             admin: config.admin.to_string(),
             error_levels,
@@ -301,6 +316,7 @@ impl PreparedConfig {
         let telemetry = telemetry_from_environment(&process_variable)?;
         let store = InMemoryKeyStore::new(KeyLifecycleSettings::default())
             .map_err(|error| NodeError::OpenStore(error.to_string()))?;
+
         Ok(Self {
             address: None,
             in_memory: Some(store.clone()),
@@ -357,6 +373,7 @@ fn skipped_pem_warnings(config: &Config) -> Vec<String> {
             .chain(logins::files(config))
             .chain([config.tls.key.clone()]),
     );
+
     let files = paths.iter().flat_map(|path| pem::files_at(path));
     files
         .filter_map(|(file, content)| {

@@ -47,6 +47,7 @@ pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc
     let mut last: Option<FileCheck> = None;
     loop {
         let _ = tokio::time::timeout(CHECK_INTERVAL, health.until_check_is_requested()).await;
+
         let path = path.clone();
         let check = move || {
             last.take_if(FileCheck::is_current)
@@ -56,6 +57,7 @@ pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc
         let Ok(check) = task::spawn_blocking(check).await else {
             return;
         };
+
         let problem = check.problem.map(str::to_owned);
         let used = raft.as_ref().map(used_root_keys).unwrap_or_default();
         let problem = problem.or_else(|| check.unavailable_root_key(&used));
@@ -64,6 +66,7 @@ pub(crate) async fn monitor(path: PathBuf, raft: Option<RaftHandle>, health: Arc
             facts.restart_problem = problem;
             facts.cluster_id = check.cluster_id.clone();
         });
+
         last = Some(check);
     }
 }
@@ -100,6 +103,7 @@ impl FileCheck {
         if !self.watch(vec![path.to_owned()]) {
             return Ok(());
         }
+
         let config = config::load(path).map_err(|_| INVALID_CONFIG)?;
         self.cluster_id = config
             .cluster
@@ -107,16 +111,20 @@ impl FileCheck {
             .and_then(|cluster| Some(cluster.id?.to_string()));
         policies::from_config(&config, Timestamp::now()).map_err(|_| INVALID_CONFIG)?;
         routes::checked_addresses(&config).map_err(|_| INVALID_CONFIG)?;
+
         if !self.watch(named_files(&config)) {
             return Ok(());
         }
+
         let tls = TlsSettings::of(&config).load();
         tls.map_err(|_| "the file of 'tls.key', 'tls.cert' or 'tls.ca' is missing or invalid")?;
+
         if let KeystoreConfig::EncryptedFs(fs) = &config.keystore {
             let key =
                 EncryptedFsStore::check_master_key(&fs.master_key_path, &fs.master_key_cipher);
             key.map_err(|_| "the master key of the keystore is missing or invalid")?;
         }
+
         if let Some(cluster) = &config.cluster {
             let keys = read_protections(&cluster.root_keys);
             self.root_keys = Some(keys.map_err(|_| "'cluster.root_key' is missing or invalid")?);
@@ -129,6 +137,7 @@ impl FileCheck {
                 .map_err(|_| "'cluster.join_secret' is missing or invalid")?
                 .ids();
         }
+
         let logins = logins::load(
             &config,
             &Vec::from_iter(self.root_keys.iter().flatten().map(KeyProtection::id)),
@@ -150,6 +159,7 @@ impl FileCheck {
                 "root key {missing} is missing from 'cluster.root_key'"
             ));
         }
+
         let mut needed = configured
             .iter()
             .filter(|key| used.contains(&key.id()))
@@ -195,6 +205,7 @@ fn named_files(config: &Config) -> Vec<PathBuf> {
     if let KeystoreConfig::EncryptedFs(fs) = &config.keystore {
         files.push(fs.master_key_path.clone());
     }
+
     let secrets = config
         .cluster
         .iter()
@@ -204,5 +215,6 @@ fn named_files(config: &Config) -> Vec<PathBuf> {
             files.push(file.clone());
         }
     }
+
     files
 }

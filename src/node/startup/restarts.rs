@@ -32,6 +32,7 @@ impl RestartRecord {
             if !history.crashed {
                 history.after_shutdown.push(now);
             }
+
             history
                 .times
                 .drain(..history.times.len().saturating_sub(RESTARTS_MAX));
@@ -40,6 +41,7 @@ impl RestartRecord {
                 .retain(|at| history.times.contains(at));
             history
         });
+
         let record = Self {
             path,
             history: history.unwrap_or_default(),
@@ -49,6 +51,7 @@ impl RestartRecord {
                 "the previous run of this node ended without a shutdown: it was killed, failed or lost power"
             );
         }
+
         record.write(true).await;
         record
     }
@@ -64,6 +67,7 @@ impl RestartRecord {
             crashed,
             ..self.history.clone()
         };
+
         let write =
             task::spawn_blocking(move || std::fs::write(path, serde_json::to_vec(&history)?));
         // Ignore errors: the storage reports a full or failing disk.

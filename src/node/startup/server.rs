@@ -67,6 +67,7 @@ impl StartupServer {
             what: "the listening socket",
             source,
         })?;
+
         let authorizer = Authorizer::new(Published::new(policies.clone()));
         let (store, key_holders): (Arc<dyn KeyStore>, _) = match blocked {
             BlockedStartup::Cluster(holders) => {
@@ -76,12 +77,14 @@ impl StartupServer {
             }
             BlockedStartup::Keystore(store) => (store, None),
         };
+
         let gateway = KeystoreHandle::new(store, Handle::current());
         let (draining, draining_seen) = keswick_api::drain_signal();
         let api = Api::new(keswick_api::Context {
             key_holders,
             ..context(authorizer, KeyCache::new(gateway), draining_seen)
         });
+
         Ok(Self {
             ingress: serve(listener.into(), api, tls, watch)?,
             draining,

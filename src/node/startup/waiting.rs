@@ -78,6 +78,7 @@ where
     let problem = Published::new(Some(error.to_string()));
     let store = Arc::new(ConnectingKeyStore::new(store, problem.clone()));
     let in_use = Arc::downgrade(&store);
+
     drop(task::spawn(async move {
         let mut log = WaitLog::default();
         loop {
@@ -89,6 +90,7 @@ where
             if in_use.strong_count() == 0 {
                 return;
             }
+
             let Err(next) = connect().await else {
                 problem.publish(None);
                 return tracing::info!("the keystore is available now");
@@ -97,5 +99,6 @@ where
             error = next;
         }
     }));
+
     store
 }

@@ -27,11 +27,13 @@ pub(crate) async fn monitor_disk_space(elections: Arc<Elections>) {
             Err(DbError::Closed) => return,
             Err(error) => tracing::warn!(%error, "failed to check free disk space"),
         }
+
         let is_due = tried.is_none_or(|tried| tried.elapsed() >= DISK_FULL_TRANSFER_PAUSE);
         if elections.local.is_disk_full() && is_due && elections.local.view().is_leader() {
             tried = Some(Instant::now());
             yield_leadership(&elections).await;
         }
+
         tokio::time::sleep(DISK_SPACE_INTERVAL).await;
     }
 }
@@ -40,6 +42,7 @@ pub(crate) async fn monitor_disk_space(elections: Arc<Elections>) {
 async fn yield_leadership(elections: &Elections) {
     let transferee = choose_transferee(elections, elections.local.view().voters()).await;
     let Some(transferee) = transferee else { return };
+
     tracing::warn!(
         "disk space low, transferring leadership to {}",
         transferee.member.name

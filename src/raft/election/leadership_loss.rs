@@ -24,6 +24,7 @@ pub(crate) async fn until_leadership_lost(
             None if now > term => return,
             _ => {}
         }
+
         if metrics.changed().await.is_err() {
             return;
         }

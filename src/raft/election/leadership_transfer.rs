@@ -26,6 +26,7 @@ pub(crate) async fn transfer_leadership(elections: &Elections) {
     if !view.is_leader() || view.voters().count() < 2 {
         return;
     }
+
     match choose_transferee(elections, view.voters()).await {
         Some(transferee) => transfer_leadership_to(elections, &transferee).await,
         None => tracing::info!("leadership is not transferred: no other voter can lead"),
@@ -42,6 +43,7 @@ pub(crate) async fn give_up_leadership(elections: &Elections, voters: &[MemberVi
     let Some(transferee) = transferee else {
         return false;
     };
+
     if elections.local.view().is_leader() {
         transfer_leadership_to(elections, &transferee).await;
         elections.local.raft.runtime_config().heartbeat(true);
@@ -81,6 +83,7 @@ async fn choose_voter(
         is_suitable(&answer, level).then(|| voter.clone())
     });
     let mut asked: FuturesUnordered<_> = asked.collect();
+
     let mut best: Option<MemberView> = None;
     while let Some(able) = asked.next().await {
         let longest = [best, able].into_iter().flatten();
@@ -90,6 +93,7 @@ async fn choose_voter(
             break;
         }
     }
+
     best
 }
 
@@ -104,11 +108,13 @@ pub(crate) async fn transfer_leadership_to(elections: &Elections, transferee: &M
     // entry in flight may never be committed.
     let _paused = tokio::time::timeout(TRANSFER_STEP_TIMEOUT, elections.proposer.pause()).await;
     until_caught_up(elections, transferee).await;
+
     elections.local.raft.runtime_config().heartbeat(false);
     if !release_voters(elections, transferee).await {
         // The voters won't vote for another node until this leader's lease has expired.
         tokio::time::sleep(elections.local.settings.old_leader_lease() + LEASE_MARGIN).await;
     }
+
     let asked =
         elections
             .dialer
@@ -143,6 +149,7 @@ async fn release_voters(elections: &Elections, transferee: &MemberView) -> bool 
         asked.await.is_ok().then_some(voter.id)
     });
     let free: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+
     let is_majority = 2 * (free.len() + 1) > view.voters().count();
     is_majority
         && free.contains(&transferee.id)

@@ -52,6 +52,7 @@ impl LogLossTracker {
         if !view.is_leader() || !view.members.iter().any(forgets) {
             return Vec::new();
         }
+
         let others = view.voters().filter(|member| member.id != view.node_id);
         let have_all = others.filter(|member| !forgets(member) && member.matched >= Some(last));
         let have_all: Vec<_> = have_all.cloned().collect();
@@ -69,6 +70,7 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
         log_loss.found.notified().await;
         let last = elections.local.view().last_log_index;
         let term = elections.local.view().term;
+
         while elections.local.view().is_leader() && elections.local.view().term == term {
             if elections.local.view().is_only_voter() {
                 // No other member can lead, so this node becomes the leader of a new term.
@@ -77,6 +79,7 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
                 }
                 tokio::time::sleep(LOG_LOSS_TRANSFER_PAUSE).await;
             }
+
             let transferees = log_loss.transfer_candidates(&elections.local.view(), last);
             if let Some(transferee) = choose_transferee(&elections, transferees.iter()).await {
                 tracing::info!(
@@ -89,6 +92,7 @@ pub(crate) async fn transfer_leadership_on_log_loss(elections: Arc<Elections>) {
                 // Pause, so that a disk that keeps losing entries doesn't cause constant elections.
                 tokio::time::sleep(LOG_LOSS_TRANSFER_PAUSE).await;
             }
+
             tokio::time::sleep(VIEW_INTERVAL).await;
         }
     }

@@ -62,6 +62,7 @@ impl Electorate {
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let others = voters.iter().filter(|id| **id != metrics.id);
         let others = others.filter_map(|id| Some((*id, membership.get_node(id)?.clone())));
+
         voters.contains(&metrics.id).then(|| Self {
             own: metrics.id,
             others: others.collect(),
@@ -93,16 +94,19 @@ impl Electorate {
         let mut granted = BTreeSet::from([self.own]);
         let mut reached = granted.clone();
         let mut answering = granted.clone();
+
         let asked = self.others.iter().map(|(id, member)| async move {
             let answer = peers.pre_vote(*id, member, last_log_id, timeout).await;
             (*id, answer)
         });
         let mut answers: FuturesUnordered<_> = asked.collect();
+
         loop {
             let is_reached = refusals >= REFUSALS_MAX || self.is_majority(&reached);
             if self.is_majority(&granted) && is_reached {
                 return PreVoteOutcome::Won;
             }
+
             // Once a majority has responded, don't wait the whole timeout for voters that may be down.
             if deadline.is_none() && self.is_majority(&answering) {
                 deadline = Some(began + lease.max(began.elapsed() * 4));
@@ -114,6 +118,7 @@ impl Electorate {
                     .flatten(),
                 None => answers.next().await,
             };
+
             let Some((id, answer)) = next else {
                 return self.failure_outcome(&answering);
             };
@@ -126,6 +131,7 @@ impl Electorate {
                 }
                 Err(_) => continue,
             };
+
             answering.insert(id);
             if answer.is_granted {
                 granted.insert(id);
@@ -140,6 +146,7 @@ impl Electorate {
         if self.is_majority(answering) {
             return PreVoteOutcome::Refused;
         }
+
         let silent = self.others.iter().filter(|(id, _)| !answering.contains(id));
         let mut missing = Vec::from_iter(silent.map(|(_, member)| member.name.clone()));
         missing.sort();

@@ -25,6 +25,7 @@ pub(crate) async fn transfer_leadership_if_unreachable(elections: Arc<Elections>
         tokio::time::sleep(CHECK_INTERVAL).await;
         let blocked = blocked_voters(&elections).await;
         failures = if blocked.is_empty() { 0 } else { failures + 1 };
+
         if failures >= FAILURES_MAX {
             let names = Vec::from_iter(blocked.iter().map(|voter| &*voter.member.name));
             tracing::warn!(
@@ -49,6 +50,7 @@ async fn blocked_voters(elections: &Elections) -> Vec<MemberView> {
             .request_call_back((voter.id, &voter.member), CHECK_INTERVAL);
         Some((voter, check.await.ok()?))
     });
+
     let responses = join_all(checks).await.into_iter().flatten();
     let (connected, blocked): (Vec<_>, Vec<_>) = responses.partition(|(_, error)| error.is_none());
     match 2 * (connected.len() + 1) > view.voters().count() {

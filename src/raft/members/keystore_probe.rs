@@ -63,6 +63,7 @@ impl Members {
         if !view.is_member() {
             return None;
         }
+
         let members = view.members.iter();
         let asked = members
             .filter(|member| member.id != view.node_id)

@@ -142,12 +142,14 @@ impl Members {
             view.other_members()
                 .map(|member| self.probe_member(member, wall_clock)),
         );
+
         let mut times = vec![wall_clock().seconds];
         while !MembersTime::of(&times, view.members.len()).has_majority
             && let Some(probe) = probes.next().await
         {
             times.extend(probe.map(|probe| probe.member_time));
         }
+
         MembersTime::of(&times, view.members.len())
     }
 
@@ -156,15 +158,18 @@ impl Members {
         let mut differing = BTreeSet::new();
         loop {
             sleep(PROBE_INTERVAL).await;
+
             let view = self.local.view();
             let probes = view
                 .other_members()
                 .map(|member| self.probe_member(member, wall_clock));
             let probes = Vec::from_iter(join_all(probes).await.into_iter().flatten());
+
             differing.retain(|name: &String| view.member(name).is_some());
             for probe in &probes {
                 probe.log_clock_change(&mut differing);
             }
+
             let round_trips = &self.round_trips;
             round_trips.publish(round_trips.load().after(&probes));
             let pauses = &self.reported_pauses;
@@ -187,6 +192,7 @@ impl Members {
             DESCRIBE_TIMEOUT,
         );
         let report = report.await?;
+
         let probe = Probe {
             member_time: report.time?,
             paused_seconds: report.paused_seconds,

@@ -58,6 +58,7 @@ impl LocalNode {
             let record = member_record(member.id, &member.member, settings);
             (state.member_record(member.id) != Some(&record)).then_some(Op::PutMember { record })
         });
+
         let sites = statuses
             .iter()
             .map(|status| (status.id, status.site.as_str()));
@@ -73,6 +74,7 @@ impl LocalNode {
         let reported = reported.chain([(view.node_id, self.settings.site.as_str())]);
         labels.extend(reported.map(|(node, site)| (node, site.to_owned())));
         labels.retain(|_, site| is_valid_name(site));
+
         let change = (labels != state.sites().labels).then_some(SiteChange::SetLabels(labels))?;
         Some(Op::ChangeSites { change })
     }
@@ -116,6 +118,7 @@ impl MemberRecorder {
                 .is_none()
         });
         former_since.retain(|node, _| former.iter().any(|record| record.node == *node));
+
         let mut ops = self.local.record_updates(statuses);
         for &MemberRecord {
             node, stale_reads, ..
@@ -126,6 +129,7 @@ impl MemberRecorder {
                 ops.push(Op::ExpireMember { node });
             }
         }
+
         if self.local.view().is_leader() {
             self.write(ops).await;
             join_all(
@@ -162,6 +166,7 @@ impl MemberRecorder {
             .writes
             .propose_as_leader(proposals, PROPOSE_TIMEOUT)
             .await?;
+
         match committed.outcomes.first() {
             Some(Outcome::Rejected(rejection)) => Err(ProposeError::Rejected(*rejection)),
             _ => Ok(()),
@@ -176,6 +181,7 @@ impl MemberRecorder {
         else {
             return;
         };
+
         // Call the address, not the member: a former member that was recovered alone must not exclude this node.
         let status = self
             .members

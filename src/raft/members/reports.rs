@@ -51,6 +51,7 @@ impl Members {
             Either::Right((status, report)) => report.await.ok_or(status),
         };
         let report = report.or_else(|status| status.into_status().map(partial_report));
+
         SurveyedMember {
             name: member.member.name.clone(),
             address: member.member.cluster_address.clone(),
@@ -72,6 +73,7 @@ fn partial_report(status: NodeDescription) -> NodeReport {
     if status.is_disk_full {
         not_ready.insert(Phase::DiskFull.as_str().to_owned(), String::new());
     }
+
     NodeReport {
         name: status.member.name,
         version: status.version,

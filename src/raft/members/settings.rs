@@ -80,6 +80,7 @@ impl Members {
             .named_settings()
             .into_iter()
             .map(|(_, settings)| settings.keep_deleted_hours);
+
         recorded.chain(reported).max().unwrap_or_default()
     }
 
@@ -121,6 +122,7 @@ impl Members {
             self.local.settings().shared(),
         );
         let all = [vec![own], self.named_settings()].concat();
+
         let describe = |setting: &str, hours: fn(&MemberSettings) -> u32, effect: &str| {
             let values = all
                 .iter()
@@ -133,6 +135,7 @@ impl Members {
                 )
             })
         };
+
         let differences = [
             describe(
                 "keep_deleted",
@@ -145,6 +148,7 @@ impl Members {
                 "a new key gets the schedule of the node that creates it",
             ),
         ];
+
         let text = Vec::from_iter(differences.into_iter().flatten()).join(". ");
         (!text.is_empty())
             .then(|| format!("{text}. Give all members the same setting, and restart them"))
@@ -157,6 +161,7 @@ impl Members {
         reports
             .lock()
             .retain(|id, _| view.members.iter().any(|member| member.id == *id));
+
         let queries = view.other_members().map(|member| async {
             let status = self
                 .dialer
@@ -177,11 +182,13 @@ pub(crate) async fn watch_members(members: Arc<Members>, records: Arc<MemberReco
         let statuses = members.query_settings().await;
         members.record_site_progress(applied);
         records.update(&statuses, &mut former_since).await;
+
         let difference = members.settings_difference();
         if let Some(text) = difference.as_ref().filter(|_| difference != logged) {
             tracing::warn!("the members have different settings: {text}");
         }
         logged = difference;
+
         let view = members.local.view();
         let has_all = view
             .other_members()

@@ -20,6 +20,7 @@ impl Members {
         if self.local.contact_age().is_none_or(|age| age > silence_max) {
             return BTreeMap::new();
         }
+
         let own = self.local.applied_index();
         let missing = self.missing_entries.load();
         let lags = self.site_progress().into_iter().map(|(site, applied)| {
@@ -53,6 +54,7 @@ impl Members {
     fn site_progress(&self) -> BTreeMap<String, Option<u64>> {
         let view = self.local.view();
         let state = self.local.state();
+
         let mut progress = BTreeMap::new();
         for member in view.other_members() {
             let site = state.sites().labels.get(&member.id);
@@ -65,6 +67,7 @@ impl Members {
                 *newest = applied.max(*newest);
             }
         }
+
         progress
     }
 }

@@ -78,6 +78,7 @@ impl MemberResponse {
                 Err(error) => error.to_string(),
             };
         }
+
         Self::Absent(reason)
     }
 
@@ -186,6 +187,7 @@ impl Members {
                 Err(reason) => unreachable.push((member.id, reason)),
             }
         }
+
         (reachable, unreachable)
     }
 
@@ -197,6 +199,7 @@ impl Members {
             let cannot_migrate = |answer: &NodeDescription| !answer.can_migrate;
             answer.as_ref().map_or(counts_unreachable, cannot_migrate)
         });
+
         let own = (!**self.can_migrate.load()).then(|| self.local.settings().name.clone());
         let others = others.map(|(member, _)| member.member.name);
         own.into_iter().chain(others).collect()

@@ -21,6 +21,7 @@ impl Members {
             .iter()
             .filter(|member| member.id != view.node_id);
         let all = others.map(|member| self.until_applied_by(member, index));
+
         let confirmed =
             tokio::time::timeout(PROPAGATION_TIMEOUT, futures_util::future::join_all(all)).await;
         confirmed.is_ok_and(|confirmed| !confirmed.contains(&false))
@@ -51,12 +52,14 @@ impl Members {
             .members
             .iter()
             .filter(|member| member.id != view.node_id);
+
         let behind = others.map(|member| async move {
             let mut responds = false;
             let confirmed = self.until_confirmed_by(member, index, &mut responds);
             let confirmed = tokio::time::timeout(PROPAGATION_TIMEOUT, confirmed).await;
             confirmed.is_err().then(|| (member.clone(), responds))
         });
+
         let behind = futures_util::future::join_all(behind).await;
         behind.into_iter().flatten().collect()
     }

@@ -85,12 +85,14 @@ impl Members {
                 unaware.push(member.member.name);
             }
         }
+
         // A former member can still encrypt with a key, but never needs a root key to catch up.
         if matches!(withdrawal, Withdrawal::OfKey(_)) {
             let former = self.local.serving_former_members().into_iter();
             let former = former.filter(|record| !self.is_harmless(withdrawal, record.node, false));
             unaware.extend(former.map(|record| format!("{} (a former member)", record.name)));
         }
+
         unaware
     }
 
@@ -101,6 +103,7 @@ impl Members {
         // A member that responds may be in contact with the leader without applying its log.
         let stale_reads = self.stale_reads_of(node).filter(|_| !responds);
         let before = stale_reads.and_then(|time| self.checkpoints.before(with_margin(time)));
+
         match withdrawal {
             Withdrawal::OfKey(name) => {
                 let applied = report

@@ -159,6 +159,7 @@ impl WaitRounds {
     /// Counts a round that ended with `reason`, and returns whether to report that reason now.
     fn count(&mut self, reason: &BootstrapWaitReason, now: Instant) -> bool {
         use BootstrapWaitReason::{ClusterExists, ForFounders};
+
         let is_repeated = match (&self.last, reason) {
             // A cluster still exists when its members respond late, and it doesn't matter which of them responds.
             (Some((ClusterExists { .. }, at)), ForFounders(_))
@@ -169,12 +170,14 @@ impl WaitRounds {
             (Some((ClusterExists { .. }, _)), ClusterExists { .. }) => true,
             (last, _) => last.as_ref().is_some_and(|(last, _)| last == reason),
         };
+
         match self.last {
             // Messages of the bootstrapping node end the pause early, so several rounds can pass within milliseconds.
             Some((_, at)) if is_repeated && now - at < BOOTSTRAP_PAUSE => return false,
             _ if is_repeated => self.for_this_reason += 1,
             _ => self.for_this_reason = 1,
         }
+
         self.total += 1;
         self.last = Some((reason.clone(), now));
         self.for_this_reason == reason.rounds_until_report(self.for_this_reason == self.total)
@@ -242,6 +245,7 @@ impl Bootstrapper {
         if is_initialized(&self.local.raft).await? {
             return Err(exists());
         }
+
         let own = (self.local.storage.node_id(), &settings.member());
         let answers = query_founders(settings, own, &self.root_keys.loaded, &self.peers).await;
         let members = match decide(settings, own.0, &answers, BootstrapTrigger::Command) {
@@ -251,11 +255,13 @@ impl Bootstrapper {
             }
             Step::Wait(reason) => return Err(MembershipError::Conflict(reason.to_string())),
         };
+
         match self.local.raft.initialize(members).await {
             Ok(()) => {}
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Err(exists()),
             Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),
         }
+
         let bootstrapped = async {
             while self.local.with_state(|state| state.cluster_id().is_none()) {
                 until_view_changes(&self.local.view, VIEW_INTERVAL).await;
@@ -263,6 +269,7 @@ impl Bootstrapper {
         };
         let bootstrapped = tokio::time::timeout(PROPOSE_TIMEOUT, bootstrapped).await;
         bootstrapped.map_err(|_| ClusterError::TimedOut)?;
+
         // Raise the level now, because the snapshot file that the operator restores next may need it.
         self.levels.tracker.record_bootstrap();
         self.levels.raise_level_if_due().await;
@@ -298,8 +305,10 @@ pub(crate) async fn until_member(
                 }
             }
         }
+
         until_changed(raft, BOOTSTRAP_PAUSE).await;
     }
+
     Ok(())
 }
 
@@ -354,6 +363,7 @@ async fn query_founders(
             };
             return (name.clone(), address.clone(), Ok(own));
         }
+
         let answer = peers.describe(address, DESCRIBE_TIMEOUT).await;
         let answer = answer.map_err(|error| match error {
             // Omit "the leader cannot be reached" from the message, because there is no leader yet.
@@ -362,6 +372,7 @@ async fn query_founders(
         });
         (name.clone(), address.clone(), answer)
     });
+
     futures_util::future::join_all(asked).await
 }
 
@@ -373,6 +384,7 @@ fn decide(
 ) -> Step {
     let name = settings.name.clone();
     let address = settings.cluster_address.clone();
+
     // An existing cluster takes precedence, even if other initial members don't respond.
     let exists = answers
         .iter()
@@ -384,9 +396,11 @@ fn decide(
             address,
         });
     }
+
     if !answers.iter().any(|(founder, _, _)| *founder == name) {
         return Step::Wait(BootstrapWaitReason::NotAFounder { name, address });
     }
+
     if let Some(directory) = settings
         .former_directory
         .as_ref()
@@ -399,12 +413,14 @@ fn decide(
             address,
         });
     }
+
     let expects = answers
         .iter()
         .find(|(_, _, answer)| answer.as_ref().is_ok_and(|answer| answer.expects_cluster));
     if let Some((member, _, _)) = expects.filter(|_| trigger == BootstrapTrigger::Start) {
         return Step::Wait(BootstrapWaitReason::ClusterExpected(member.clone()));
     }
+
     let missing = answers.iter().filter_map(|(name, _, answer)| {
         let reason = answer.as_ref().err()?;
         Some(UnreachableFounder {
@@ -416,6 +432,7 @@ fn decide(
     if !missing.is_empty() {
         return Step::Wait(BootstrapWaitReason::ForFounders(missing));
     }
+
     let mut members = BTreeMap::new();
     for (wanted, address, answer) in answers {
         let Ok(answer) = answer else { continue };
@@ -433,6 +450,7 @@ fn decide(
         }
         members.insert(answer.id, answer.member.clone());
     }
+
     // Two names for the same node would make the cluster smaller than configured.
     if members.len() != answers.len() || !members.contains_key(&own_id) {
         let all = answers.iter().map(|(name, _, _)| UnreachableFounder {
@@ -441,9 +459,11 @@ fn decide(
         });
         return Step::Wait(BootstrapWaitReason::ForFounders(all.collect()));
     }
+
     if let Some(waiting) = find_root_key_mismatch(own_id, answers) {
         return Step::Wait(waiting);
     }
+
     match answers.iter().map(|(founder, _, _)| founder).min() {
         Some(first) if *first == name || trigger == BootstrapTrigger::Command => {
             Step::Bootstrap(members)
@@ -464,6 +484,7 @@ fn find_root_key_mismatch(
         .filter_map(|(_, _, answer)| answer.as_ref().ok());
     let own = answers.clone().find(|answer| answer.id == own_id)?;
     let key = *own.root_keys.first()?;
+
     let lacks = |answer: &&NodeDescription| {
         !answer.root_keys.is_empty() && !answer.root_keys.contains(&key)
     };

@@ -33,6 +33,7 @@ pub(crate) async fn join_or_bootstrap_cluster(
             .bootstrap_wait
             .publish(Some(waiting.to_string()));
     };
+
     let raft = &bootstrapper.local.raft;
     let settings = &bootstrapper.local.settings;
     let root_keys = &bootstrapper.root_keys.loaded;
@@ -43,10 +44,12 @@ pub(crate) async fn join_or_bootstrap_cluster(
         tracing::error!("{error}");
         return;
     }
+
     if bootstrapper.local.view().is_only_voter() && !bootstrapper.local.view().is_leader() {
         // Campaign immediately, since there is no other voter. A failure shows up in the view.
         bootstrapper.elections.campaigns.campaign().await;
     }
+
     loop {
         if let Some(id) = bootstrapper.local.with_state(|state| state.cluster_id()) {
             if was_empty && bootstrapper.local.storage.is_initial_member() {
@@ -56,6 +59,7 @@ pub(crate) async fn join_or_bootstrap_cluster(
                      they never found another cluster if their volumes are not mounted"
                 );
             }
+
             bootstrapper.levels.tracker.record_cluster_known();
             if let Some(configured) = settings.cluster_id.filter(|configured| *configured != id) {
                 // Only warn: restoring a snapshot file changes the ID, and must not prevent the next start.
@@ -67,6 +71,7 @@ pub(crate) async fn join_or_bootstrap_cluster(
             }
             return;
         }
+
         if bootstrapper.local.view().is_leader() {
             propose_bootstrap(&bootstrapper, &bootstrap_op).await;
         }
@@ -79,6 +84,7 @@ async fn propose_bootstrap(bootstrapper: &Bootstrapper, bootstrap_op: &Bootstrap
         Ok(op) => op,
         Err(error) => return tracing::error!("failed to bootstrap the cluster: {error}"),
     };
+
     match bootstrapper.writes.propose(op).await {
         Ok(_) => {
             bootstrapper.levels.tracker.record_bootstrap();

@@ -89,12 +89,14 @@ impl Membership {
                     // address.
                     address.clone_into(&mut member.cluster_address);
                 }
+
                 let dialer = &self.dialer;
                 let leader = (id, &member);
                 let limit = MEMBERSHIP_TIMEOUT;
                 dialer.admit(leader, name, address, as_voter, limit).await?
             }
         };
+
         self.until_applied_locally(log_id).await;
         Ok(())
     }
@@ -114,6 +116,7 @@ impl Membership {
                     .await?
             }
         };
+
         self.until_applied_locally(log_id).await;
         Ok(())
     }
@@ -158,6 +161,7 @@ impl Membership {
                     .await?
             }
         };
+
         // A removed node receives no more log entries, so it can't wait for its own removal.
         if removal.name != self.local.settings().name {
             self.until_applied_locally(log_id).await;
@@ -212,6 +216,7 @@ impl Membership {
                 "the node at {address} is named '{found}', expected '{name}'"
             )));
         }
+
         self.check_level(&described)?;
         let is_migrating = self
             .local
@@ -222,6 +227,7 @@ impl Membership {
                  `cluster.migrate: true`, reload it, and try again"
             )));
         }
+
         let can_join = described.can_join(self.local.with_state(|state| state.cluster_id()));
         let member = Member {
             cluster_address: address.to_owned(),
@@ -229,12 +235,14 @@ impl Membership {
         };
         let id = described.id;
         let view = self.local.view();
+
         // A new member must also be able to dial the current members.
         let others = view.members.iter().filter(|_| view.member(name).is_none());
         for member in others.map(|known| &known.member).chain([&member]) {
             check_address(&member.name, &member.cluster_address)
                 .map_err(|error| MembershipError::Conflict(error.to_string()))?;
         }
+
         match view.member(name) {
             // The node is already a member: it has moved, or an interrupted admission is being resumed.
             Some(known) if known.id == id && known.member != member => {
@@ -260,6 +268,7 @@ impl Membership {
             None if as_voter => self.check_root_keys(name, &described.root_keys)?,
             None => {}
         }
+
         let mut log_id = self.add_learner(id, member.clone()).await?;
         self.records
             .record_new_member(id, &member, described.settings, &described.site)
@@ -278,6 +287,7 @@ impl Membership {
         let Some(learner) = view.members.iter().find(|member| member.id == id) else {
             return Ok(());
         };
+
         let Member {
             name,
             cluster_address,
@@ -298,6 +308,7 @@ impl Membership {
             let mut used = state.roots().iter().map(|root| RootKeyId(root.key_id));
             used.rfind(is_missing)
         });
+
         match missing {
             None => Ok(()),
             Some(id) => Err(MembershipError::Conflict(format!(
@@ -313,6 +324,7 @@ impl Membership {
         if described.support.level >= level {
             return Ok(());
         }
+
         let required =
             MinimumRelease::of(level).map_or_else(String::new, |needed| needed.to_string());
         let version = match described.version.as_str() {
@@ -334,6 +346,7 @@ impl Membership {
             member.name,
             member.cluster_address
         );
+
         let turn = self.lock_membership().await?;
         let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
         self.change(turn, moved, true).await
@@ -341,6 +354,7 @@ impl Membership {
 
     async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
         self.check_own_membership()?;
+
         // The last argument makes openraft wait until the learner has caught up.
         let added = self.local.raft.add_learner(id, member, true);
         let added = tokio::select! {
@@ -348,6 +362,7 @@ impl Membership {
             added = tokio::time::timeout(MEMBERSHIP_TIMEOUT, added) => added,
             () = until_leadership_lost(self.local.raft.metrics()) => return Err(self.no_majority_error(ClusterError::NotLeader).await),
         };
+
         match added {
             Ok(Ok(response)) => Ok(response.log_id),
             Ok(Err(error)) => Err(membership_error(error)),
@@ -364,6 +379,7 @@ impl Membership {
             let wanted = VoterChange::Voter(id);
             self.check_majority(&voters, wanted).await?;
         }
+
         let added = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
         let log_id = self.change(turn, added, true).await?;
         if is_news {
@@ -403,9 +419,11 @@ impl Membership {
                 "this node is no longer a member: member '{name}' is another node"
             )));
         }
+
         if !removal.force {
             self.recovery.check_objections().await?;
         }
+
         self.announce_removal(member.id).await?;
         let ids = BTreeSet::from([member.id]);
         let mut voters = self.voters();
@@ -415,6 +433,7 @@ impl Membership {
             self.dismiss(&member).await;
             return Ok(log_id);
         }
+
         if voters.is_empty() {
             return Err(last_voter_error());
         }
@@ -422,6 +441,7 @@ impl Membership {
             self.check_majority(&voters, VoterChange::Without(name))
                 .await?;
         }
+
         if member.id == self.local.storage.node_id() {
             match self.transfer_to_one_of(&voters).await? {
                 Some((id, leader)) => {
@@ -438,6 +458,7 @@ impl Membership {
                 None => return Err(self.no_majority_error(ClusterError::NoQuorum).await),
             }
         }
+
         let removed = ChangeMembers::RemoveVoters(ids);
         let log_id = self.change(turn, removed, false).await?;
         self.dismiss(&member).await;
@@ -498,6 +519,7 @@ impl Membership {
         keeps_removed: bool,
     ) -> Result<LogId, MembershipError> {
         self.check_own_membership()?;
+
         let raft = self.local.raft.clone();
         // Spawn a task, so that the change completes even if the caller is cancelled. A half-finished change would
         // leave the cluster needing majorities of both the old and the new voters.
@@ -514,6 +536,7 @@ impl Membership {
                 () = deposed => Err(ClusterError::TimedOut.into()),
             }
         });
+
         match tokio::time::timeout(MEMBERSHIP_TIMEOUT, changed).await {
             Ok(Ok(answer)) => answer.map(|response| response.log_id),
             Ok(Err(aborted)) => Err(ClusterError::Stopped(aborted.to_string()).into()),
@@ -527,6 +550,7 @@ impl Membership {
         if silent.is_empty() {
             return ClusterError::TimedOut.into();
         }
+
         MembershipError::Conflict(format!(
             "{what} is still in progress, and completes once enough voters are available; start \
              {silent}"

@@ -45,12 +45,14 @@ pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
                 tracing::warn!(%error, "failed to complete a membership change; will retry");
             }
         }
+
         membership.promote_future_voters().await;
         if let Ok(Err(_ended)) =
             tokio::time::timeout(JOINT_CONFIG_CHECK_INTERVAL, view.changed()).await
         {
             return;
         }
+
         // Limit the rate of checks, because the view changes with every log entry.
         tokio::time::sleep(JOINT_CONFIG_CHECK_INTERVAL).await;
     }

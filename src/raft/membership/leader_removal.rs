@@ -45,8 +45,10 @@ impl Membership {
             } else if let Some(leader) = view.leader.clone().filter(|(id, _)| *id != view.node_id) {
                 return Ok(Some(leader));
             }
+
             tokio::time::sleep(VIEW_INTERVAL).await;
         }
+
         Err(ClusterError::NoLeader)
     }
 }

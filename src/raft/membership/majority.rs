@@ -74,6 +74,7 @@ impl Membership {
                 return Err(self.no_majority_error(error).await);
             }
         }
+
         let newest = self.local.applied_index();
         loop {
             let asked = self.members.query_members().await;
@@ -88,6 +89,7 @@ impl Membership {
                 absence: None,
             };
             let all: Vec<Voter> = asked.chain([own]).collect();
+
             match decide(&all, voters, wanted) {
                 Err(_) if Instant::now() < deadline => {
                     retry::until_view_changes(&self.local.view, FORWARD_RETRY_PAUSE).await;
@@ -104,6 +106,7 @@ impl Membership {
         if outage <= self.local.settings.election_duration_max() {
             return false;
         }
+
         let responses = self.members.query_members().await.into_iter();
         let silent = responses.filter(|(member, status)| member.is_voter && status.is_none());
         2 * silent.count() >= self.local.view().voters().count()
@@ -115,6 +118,7 @@ impl Membership {
         if silent.is_empty() {
             return error.into();
         }
+
         MembershipError::Unreachable(format!(
             "{error}; start {silent} with the existing data directory. Until then nothing can be \
              changed, not even the members. If the data directory is lost, see 'A lost majority' in \
@@ -159,6 +163,7 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> 
             ));
         }
     }
+
     let needed = voters.len() / 2 + 1;
     let left = all.iter().filter(|voter| voters.contains(&voter.id));
     let missing: Vec<(&str, UnavailableReason)> = left
@@ -170,6 +175,7 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> 
     if present >= needed {
         return Ok(());
     }
+
     let reasons = missing.iter().map(|(name, absence)| {
         let absence = absence.as_str();
         format!("{name} {absence}")
@@ -177,6 +183,7 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> 
     let reasons = reasons.collect::<Vec<_>>().join(", ");
     let names: Vec<&str> = missing.iter().map(|(name, _)| *name).collect();
     let names = names.join(", ");
+
     let what = match wanted {
         VoterChange::Without(name) => format!("without {name}"),
         VoterChange::Voter(_) => "after this change".to_owned(),

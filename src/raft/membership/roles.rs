@@ -36,6 +36,7 @@ impl Membership {
                     .await?
             }
         };
+
         self.until_applied_locally(log_id).await;
         Ok(())
     }
@@ -67,11 +68,13 @@ impl Membership {
                 "'{name}' is the leader; first run 'kes cluster transfer-leadership' with another voter"
             )));
         }
+
         let mut voters = self.voters();
         if voters.remove(&member.id) {
             self.check_majority(&voters, VoterChange::Learner(name))
                 .await?;
         }
+
         self.announce(SiteChange::AnnounceDemotion(member.id))
             .await?;
         self.change(turn, ChangeMembers::ReplaceAllVoters(voters), true)
@@ -82,10 +85,12 @@ impl Membership {
     pub(crate) async fn transfer_as_leader(&self, name: &str) -> Result<(), MembershipError> {
         let _turn = self.lock_membership().await?;
         self.reads.read_index_as_leader().await?;
+
         let member = self.member(name)?;
         if member.id == self.local.storage.node_id() {
             return Ok(());
         }
+
         if !self.voters().contains(&member.id) {
             return Err(MembershipError::Conflict(format!(
                 "'{name}' is a learner; first run 'kes cluster promote {name}'"
@@ -99,6 +104,7 @@ impl Membership {
                 "'{name}' is not responding, or not ready; see 'kes cluster status'"
             )));
         }
+
         match self
             .transfer_to_one_of(&BTreeSet::from([member.id]))
             .await?
@@ -131,6 +137,7 @@ impl Membership {
                 "the demotion of a member is still in progress; try again in a few seconds";
             return Err(MembershipError::Conflict(reason.to_owned()));
         }
+
         let is_listed = |state: &State| {
             state.sites().demoted.contains(&node) || state.sites().future_voters.contains(&node)
         };
@@ -161,6 +168,7 @@ impl Membership {
         if waiting().is_empty() {
             return;
         }
+
         let level = self.local.with_state(State::level);
         let applied = self.local.applied_index();
         let statuses = self.members.query_members().await.into_iter();
@@ -168,6 +176,7 @@ impl Membership {
         let ready =
             statuses.filter(|status| status.can_lead(level) && status.applied >= Some(applied));
         let ready = BTreeSet::from_iter(ready.map(|status| status.id));
+
         let Ok(turn) = Arc::clone(&self.change_lock).try_lock_owned() else {
             return;
         };
@@ -175,6 +184,7 @@ impl Membership {
         if promoted.is_empty() || !self.voters().contains(&self.local.storage.node_id()) {
             return;
         }
+
         tracing::info!("promoting the learners of this site after its takeover");
         if let Err(error) = self
             .change(turn, ChangeMembers::AddVoterIds(promoted), true)
@@ -197,6 +207,7 @@ impl Membership {
         if self.local.with_state(State::level) < SITES_LEVEL {
             self.reads.read_barrier().await?;
         }
+
         match self.local.with_state(State::level) {
             SITES_LEVEL.. => Ok(()),
             level => Err(MembershipError::Conflict(format!(

@@ -77,6 +77,7 @@ impl Membership {
                     tracing::debug!(%error, "failed to correct the address of member '{name}'; will retry");
                 }
             }
+
             tokio::time::sleep(CORRECTION_INTERVAL).await;
         }
     }

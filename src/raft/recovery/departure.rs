@@ -43,6 +43,7 @@ impl Recovery {
             self.record_removal("it has committed its own removal");
             return false;
         }
+
         let peers = &self.dialer;
         peers
             .notify_removal(member.id, &member.member, DESCRIBE_TIMEOUT)
@@ -70,6 +71,7 @@ impl Recovery {
             self.record_removal("a majority of the other members does not list it");
             return;
         }
+
         // All voters that this node knows may have been replaced by its learners.
         let view = self.local.view();
         let is_listed = view.members.iter().any(|member| member.id == view.node_id);
@@ -77,6 +79,7 @@ impl Recovery {
             .members
             .iter()
             .filter(|member| is_listed && !member.is_voter && member.id != view.node_id);
+
         let responses = others.map(|member| self.knows_of_removal(member));
         if join_all(responses).await.contains(&true) {
             self.record_removal("a member with a quorum and a newer log does not list it");
@@ -90,6 +93,7 @@ impl Recovery {
         let status = peers
             .describe_member(other.id, &other.member, DESCRIBE_TIMEOUT)
             .await;
+
         // Ask in this order: a member that lags doesn't list a node that has just joined either.
         status.is_ok_and(|status| status.has_quorum && status.applied > last)
             && matches!(
@@ -126,6 +130,7 @@ impl Recovery {
             else {
                 return;
             };
+
             if failures.allow(FAILURE_LOG_INTERVAL) {
                 tracing::error!(%error, "failed to store whether this node has left the cluster; will retry");
             }
@@ -142,6 +147,7 @@ impl Recovery {
                 peers.read_index(voter.id, &voter.member, READ_INDEX_TIMEOUT)
             })
             .collect();
+
         let voters = responses.len();
         let mut denials = 0;
         while let Some(response) = responses.next().await {
@@ -159,6 +165,7 @@ impl Recovery {
 pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
     let silence_max = recovery.local.settings().election_timeout_max();
     let has_contact_within = |time| recovery.local.contact_age().is_some_and(|age| age < time);
+
     loop {
         while !recovery.is_removed() {
             let found =
@@ -167,13 +174,16 @@ pub(crate) async fn watch_removal(recovery: Arc<Recovery>) {
                 recovery.detect_removal().await;
             }
         }
+
         recovery.store_departure(Departure::Removed, true).await;
+
         // Ignore the leader's last messages, which may still be in flight.
         tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
         let removed_at = Instant::now();
         while !has_contact_within(removed_at.elapsed()) {
             tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
         }
+
         recovery.is_removed.store(false, Ordering::Relaxed);
         recovery.store_departure(Departure::Removed, false).await;
     }
@@ -201,10 +211,12 @@ pub(crate) async fn watch_leader_rejection(recovery: Arc<Recovery>) {
                 .store_departure(Departure::RejectedLeader, true)
                 .await;
         }
+
         let rejected_at = Instant::now();
         while recovery.refuses_leader() || !has_contact_within(rejected_at.elapsed()) {
             tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
         }
+
         recovery.has_rejected_leader.store(false, Ordering::Relaxed);
         recovery
             .store_departure(Departure::RejectedLeader, false)

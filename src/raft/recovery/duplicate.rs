@@ -124,6 +124,7 @@ impl Recovery {
         let mut others =
             BTreeSet::from_iter(excluded.map(|record| (&record.name, &record.address)));
         others.extend(founders.map(|(name, address)| (name, address)));
+
         let asked = others.into_iter().map(|(name, address)| async move {
             let excludes = |node| self.local.with_state(|state| state.excludes(node));
             let dialer = &self.dialer;
@@ -132,6 +133,7 @@ impl Recovery {
                 duplicates.record(name);
             }
         });
+
         let (members, _) = tokio::join!(self.members.query_members(), join_all(asked));
         for (_, answer) in members {
             for name in answer.into_iter().flat_map(|answer| answer.duplicates) {
@@ -149,6 +151,7 @@ pub(crate) async fn watch_for_duplicates(recovery: Arc<Recovery>) {
             recovery.detect_duplicates().await;
         }
         recovery.duplicates.is_checked.send_replace(true);
+
         let found = recovery.duplicate_cluster_error();
         match &found {
             Some(duplicate) if !was_found => tracing::error!("{duplicate}"),
@@ -160,6 +163,7 @@ pub(crate) async fn watch_for_duplicates(recovery: Arc<Recovery>) {
             _ => {}
         }
         was_found = found.is_some();
+
         tokio::time::sleep(DUPLICATE_INTERVAL).await;
     }
 }

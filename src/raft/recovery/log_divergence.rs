@@ -81,6 +81,7 @@ impl LeaderRejectionTracker {
         if refusal.as_ref().is_some_and(|refusal| refusal.vote == vote) {
             return;
         }
+
         let mut new = Refusal {
             vote,
             leader,
@@ -90,6 +91,7 @@ impl LeaderRejectionTracker {
         new.log_rejection();
         *refusal = Some(new);
         drop(refusal);
+
         self.is_refused.store(true, Ordering::Release);
         self.elections.set_campaign_ban(true);
         self.rejection_began.notify_one();
@@ -103,6 +105,7 @@ impl LeaderRejectionTracker {
              delete its data directory until it is certain that no key is missing. For the next \
              steps see 'An excluded node' in repair/recovery.md"
         );
+
         self.is_excluded.store(true, Ordering::Release);
         self.is_refused.store(true, Ordering::Release);
         self.elections.retire().await;
@@ -119,6 +122,7 @@ impl LeaderRejectionTracker {
         if !self.is_refused() || self.is_excluded() {
             return;
         }
+
         let mut refusal = self.refusal();
         if refusal
             .as_ref()
@@ -126,10 +130,12 @@ impl LeaderRejectionTracker {
         {
             return;
         }
+
         *refusal = None;
         drop(refusal);
         self.is_refused.store(false, Ordering::Release);
         self.elections.set_campaign_ban(false);
+
         tracing::warn!(
             "this node follows a leader again: the leader has all entries that were committed on \
              this node"
@@ -149,6 +155,7 @@ impl LeaderRejectionTracker {
         if self.is_excluded() {
             return Err(ClusterError::Excluded);
         }
+
         match &mut *self.refusal() {
             Some(refusal) if refusal.vote == *vote => {
                 if refusal.logged_at.elapsed() >= LOG_INTERVAL {
@@ -178,6 +185,7 @@ impl LeaderRejectionTracker {
         if self.is_excluded() {
             return Err(ClusterError::Excluded);
         }
+
         match &*self.refusal() {
             Some(refusal) => Err(refusal.error()),
             None => Ok(()),

@@ -91,6 +91,7 @@ impl Recovery {
         if let Some(ClusterError::Duplicated(names)) = self.duplicate_cluster_error() {
             return Err(MemberObjection::Duplicated(names));
         }
+
         self.members
             .survey_members()
             .await

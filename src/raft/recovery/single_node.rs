@@ -158,8 +158,10 @@ impl StoredClusterInfo {
         let applied = handle.applied().load_full();
         let known = applied.membership.membership().clone();
         let known = last_membership(log).await?.unwrap_or(known);
+
         let last = log.get_log_state().await?.last_log_id;
         let last = last.ok_or(RecoveryError::NotMember)?;
+
         let is_better = |stored: &&Member| {
             stored.name != configured.name || is_wildcard(&configured.cluster_address)
         };
@@ -168,11 +170,13 @@ impl StoredClusterInfo {
             .filter(is_better)
             .cloned()
             .unwrap_or(configured);
+
         let voters: BTreeSet<NodeId> = known.voter_ids().collect();
         let others = known.nodes().filter(|(id, _)| **id != node);
         let others = others.map(|(id, member)| (*id, member.clone(), voters.contains(id)));
         let mut others: Vec<_> = others.collect();
         others.sort_by(|(_, one, _), (_, other, _)| one.name.cmp(&other.name));
+
         Ok(Self {
             node,
             member,
@@ -196,11 +200,13 @@ impl StoredClusterInfo {
         if let Some(objection) = survey.objection() {
             return Ok(Some(RecoveryObjection::Member(objection)));
         }
+
         let voters = survey.present().filter(|(member, _)| member.is_voter);
         let voters: BTreeSet<_> = voters.map(|(voter, _)| voter.member.name.clone()).collect();
         if 2 * voters.len() > self.voters {
             return Ok(Some(RecoveryObjection::Majority(Vec::from_iter(voters))));
         }
+
         let mut present = survey.present();
         let newer = present.find(|(_, status)| status.applied > Some(self.last.index));
         let newer = newer.map(|(newer, _)| RecoveryObjection::NewerData(newer.member.name.clone()));
@@ -219,6 +225,7 @@ impl StoredClusterInfo {
         if let Some(connector) = &access.connector {
             dialer = dialer.with_connector(Arc::clone(connector));
         }
+
         let others = self.others.iter().map(|(id, member, is_voter)| MemberView {
             id: *id,
             member: member.clone(),
@@ -230,6 +237,7 @@ impl StoredClusterInfo {
             Some(other)
         });
         let members = Vec::from_iter(others.chain(moved));
+
         let probes = members.iter().map(|other| {
             dialer.is_running(other.id, &other.member.cluster_address, DESCRIBE_TIMEOUT)
         });
@@ -237,6 +245,7 @@ impl StoredClusterInfo {
             MemberSurvey::run(&dialer, members.clone(), attempts),
             join_all(probes)
         );
+
         let mut rejecting = Vec::new();
         for ((other, response), is_running) in survey.responses.iter().zip(running) {
             if let MemberResponse::Absent(reason) = response
@@ -249,6 +258,7 @@ impl StoredClusterInfo {
                 });
             }
         }
+
         Ok((survey, rejecting))
     }
 }
@@ -289,6 +299,7 @@ pub async fn recover_node(
     let vote = log.read_vote().await?.unwrap_or_default();
     let term = vote.leader_id.term.max(last.leader_id.term) + 1;
     log.save_vote(&Vote::new(term, node)).await?;
+
     let learners = remains
         .others
         .iter()
@@ -312,6 +323,7 @@ pub async fn recover_node(
     );
     let raft = Raft::new(node, Arc::new(config()), network, log, state).await;
     let raft = raft.map_err(recovery_error)?;
+
     let led = lead_and_exclude_others(&raft, &handle, &remains, survivors, until);
     let led = tokio::select! {
         led = led => led,
@@ -321,6 +333,7 @@ pub async fn recover_node(
         }
     };
     let state = handle.applied().load().state.clone();
+
     // Shut down Raft and close the storage even after an error. Report the first error.
     let ended = raft.shutdown().await.map_err(recovery_error);
     let closed = handle
@@ -345,6 +358,7 @@ async fn last_membership(
     let mut next = state
         .last_purged_log_id
         .map_or(0, |purged| purged.index + 1);
+
     let mut found = None;
     while next < end {
         let entries = reader.limited_get_log_entries(next, end).await?;
@@ -356,6 +370,7 @@ async fn last_membership(
             }
         }
     }
+
     Ok(found)
 }
 
@@ -379,11 +394,13 @@ async fn lead_and_exclude_others(
     let applied = raft.wait(Some(RECOVERY_TIMEOUT));
     let applied = applied.applied_index_at_least(Some(until + 1), "all log entries are applied");
     applied.await.map_err(recovery_error)?;
+
     let mut lost = remains.others.clone();
     lost.retain(|(id, _, _)| !survivors.includes(*id));
     if lost.is_empty() {
         return Ok(());
     }
+
     let nodes = lost.iter().map(|(id, _, _)| *id).collect();
     let takeover = match survivors {
         Survivors::Alone => None,
@@ -394,10 +411,12 @@ async fn lead_and_exclude_others(
             },
         }),
     };
+
     // Raise the level no further than necessary, so that an upgrade in progress can still be rolled back.
     let level = EXCLUSION_LEVEL;
     let raise =
         (storage.applied().load().state.level() < level).then_some(Op::RaiseLevel { level });
+
     let state = storage.applied().load().state.clone();
     // Store the latest addresses, at which `super::duplicate` looks for a second cluster.
     let others = lost
@@ -414,6 +433,7 @@ async fn lead_and_exclude_others(
             keep_deleted_hours: 0,
         },
     });
+
     for op in Vec::from_iter(
         takeover
             .into_iter()
@@ -430,5 +450,6 @@ async fn lead_and_exclude_others(
             return Err(recovery_error("too many nodes to exclude from the cluster"));
         }
     }
+
     Ok(())
 }

@@ -93,6 +93,7 @@ impl StoredClusterInfo {
         // A member needs some seconds to miss its leader. The check at the start waits for that.
         objections
             .retain(|objection| !force && !matches!(objection, TakeoverObjection::HasLeader(_)));
+
         let prepared = PreparedTakeover {
             node: self.node,
             last: self.last,
@@ -112,6 +113,7 @@ impl StoredClusterInfo {
             Excluded, HasLeader, HasMajority, Member, NewerData, OtherSiteResponds, Rejecting,
             Silent,
         };
+
         let (survey, rejecting) = self.survey(access, TAKEOVER_ATTEMPTS).await?;
         let mut found = Vec::from_iter(survey.objection().map(|objection| match objection {
             MemberObjection::Excludes(name) => (Excluded(name), "excluded".to_owned()),
@@ -121,6 +123,7 @@ impl StoredClusterInfo {
             let identifier = format!("silent {}", member.name);
             found.push((Rejecting(member), identifier));
         }
+
         let lost_voters = self
             .others
             .iter()
@@ -128,6 +131,7 @@ impl StoredClusterInfo {
         if 2 * lost_voters.count() < self.voters {
             found.push((HasMajority, "majority".to_owned()));
         }
+
         let mut present = Vec::from_iter(survey.present());
         present.sort_by_key(|(other, status)| {
             (
@@ -146,6 +150,7 @@ impl StoredClusterInfo {
             };
             found.push((objection(name.clone()), format!("responds {name} {term}")));
         }
+
         for (id, member, _) in &self.others {
             if site.contains(id) && present.iter().all(|(other, _)| other.id != *id) {
                 found.push((
@@ -154,6 +159,7 @@ impl StoredClusterInfo {
                 ));
             }
         }
+
         Ok(found)
     }
 
@@ -176,6 +182,7 @@ impl StoredClusterInfo {
             if found.is_empty() {
                 return Ok(None);
             }
+
             let may_pass = |objection: &TakeoverObjection| {
                 objection.is_missing_response()
                     || matches!(objection, TakeoverObjection::HasLeader(_))
@@ -186,6 +193,7 @@ impl StoredClusterInfo {
             {
                 return Ok(Some(objection));
             }
+
             tokio::time::sleep(CHECK_PAUSE).await;
         }
     }
@@ -205,6 +213,7 @@ pub async fn confirm_takeover(
     let stored =
         StoredClusterInfo::read(&mut storage.log, &storage.handle, access.settings.member())
             .await?;
+
     if (stored.node, stored.last) != (prepared.node, prepared.last) {
         tracing::warn!(
             "the log has changed since a takeover was prepared, so this node starts as it is"
@@ -217,6 +226,7 @@ pub async fn confirm_takeover(
     } else {
         return Ok(Some(Survivors::Site(prepared.site)));
     }
+
     PreparedTakeover::remove(storage.handle.directory())
         .map_err(|error| RecoveryError::Failed(error.to_string()))?;
     Ok(None)

@@ -84,6 +84,7 @@ impl Proposer {
             span: Span::current(),
             reply,
         };
+
         match self.actor.try_send(propose) {
             Ok(()) => Ok(replied),
             Err(actix::prelude::SendError::Full(_)) => Err(ClusterError::Overloaded),
@@ -150,6 +151,7 @@ impl RaftStoreActor {
             figures,
             watch,
         };
+
         Proposer {
             actor: actor.start(),
             log_turn,
@@ -166,11 +168,13 @@ impl RaftStoreActor {
             context.cancel_future(gathering.timer);
             self.gathering = None;
         }
+
         while self.entries_in_flight < ENTRIES_IN_FLIGHT_MAX && !self.waiting.is_empty() {
             self.send(context);
         }
         let waiting = &self.figures.waiting;
         waiting.store(self.proposals_waiting, Ordering::Relaxed);
+
         if self.entries_in_flight == 0
             && self.waiting.is_empty()
             && let Some(reply) = self.stopping.take()
@@ -230,6 +234,7 @@ impl RaftStoreActor {
         let is_lost =
             |waiter: &Propose| waiter.leader.as_ref().is_some_and(|(id, _)| *id == leader);
         let (lost, others): (VecDeque<_>, VecDeque<_>) = waiting.partition(is_lost);
+
         for waiter in lost {
             self.proposals_waiting -= waiter.proposals.len();
             // Ignore the error: the caller has stopped waiting.
@@ -247,6 +252,7 @@ impl RaftStoreActor {
         let span = first.span.clone();
         let mut until = first.until;
         let leader_id = leader.as_ref().map(|(id, _)| *id);
+
         let mut proposals = Vec::new();
         let mut replies = Vec::new();
         let mut bytes = 0;
@@ -259,6 +265,7 @@ impl RaftStoreActor {
             if is_full && !replies.is_empty() {
                 break;
             }
+
             let Some(waiter) = self.waiting.pop_front() else {
                 break;
             };
@@ -268,11 +275,13 @@ impl RaftStoreActor {
             replies.push((waiter.proposals.len(), waiter.reply));
             proposals.extend(waiter.proposals);
         }
+
         self.entries_in_flight += 1;
         let count = proposals.len();
         let started = Instant::now();
         let raft = self.raft.clone();
         let command = Command { proposals };
+
         let write = match leader {
             Some(leader) => {
                 let id = leader.0;
@@ -289,6 +298,7 @@ impl RaftStoreActor {
                 })
             }
         };
+
         let sent = write.into_actor(self);
         context.spawn(sent.map(move |written, actor, context| {
             if let (Some(leader), Err(ProposeError::Cluster(error))) = (leader_id, &written) {
@@ -325,6 +335,7 @@ async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterE
         // openraft never responds if a Raft snapshot has replaced the entry. Only the new leader knows the outcome.
         () = deposed => return Err(ClusterError::NotLeader),
     };
+
     match written {
         Ok(response) => {
             let Reply(outcomes) = response.data;
@@ -358,6 +369,7 @@ fn distribute(
             return;
         }
     };
+
     for (count, reply) in replies {
         let share: Vec<Outcome> = outcomes.by_ref().take(count).collect();
         let answer = if share.len() == count {
@@ -401,6 +413,7 @@ impl Handler<Propose> for RaftStoreActor {
             let _ = message.reply.send(Err(error.into()));
             return;
         }
+
         self.proposals_waiting += count;
         self.waiting.push_back(message);
         self.pump(context);

@@ -105,6 +105,7 @@ impl BarrierParts {
         let deadline = Instant::now() + BARRIER_TIMEOUT;
         let began = self.contact.now();
         let applied = self.storage.applied().load().index();
+
         let read_index = loop {
             match self.read_index().await {
                 Ok(read_index) => break read_index,
@@ -112,10 +113,12 @@ impl BarrierParts {
             }
         };
         self.retry_policy.reset_failures();
+
         if let Some(log_id) = read_index {
             check_leader_not_behind(applied, log_id.index)?;
             until_applied(&self.storage, log_id.index, deadline).await?;
         }
+
         self.until_confirmed(deadline).await?;
         self.confirm_contact(began);
         Ok(())
@@ -130,10 +133,12 @@ impl BarrierParts {
         if self.contact.is_continuous() {
             return;
         }
+
         let (index, revision) = {
             let applied = self.storage.applied().load();
             (applied.index(), applied.policies.revision())
         };
+
         let contact = Arc::clone(&self.contact);
         let copies = Arc::clone(&self.copies);
         drop(task::spawn(async move {
@@ -152,6 +157,7 @@ impl BarrierParts {
             }
             tokio::time::sleep(CONFIRM_PAUSE).await;
         }
+
         self.refused.check()
     }
 
@@ -187,6 +193,7 @@ pub(crate) fn check_leader_not_behind(applied: u64, committed: u64) -> Result<()
     if committed >= applied {
         return Ok(());
     }
+
     Err(ClusterError::Contradicted(format!(
         "this node has applied log entry {applied}, but the leader has committed only the entries up to \
          {committed}: the data directory of one of the two nodes is an older copy; see 'An old disk' in \

@@ -110,6 +110,7 @@ impl Writes {
             .propose_until_applied(proposals)
             .instrument(child_span!("raft.propose"))
             .await;
+
         let figures = &self.figures;
         let times = match result {
             Ok(_) => &figures.decided,
@@ -127,6 +128,7 @@ impl Writes {
         self.recovery.until_duplicates_are_known().await;
         // Check on followers too: with a full disk, a follower couldn't apply what the leader commits.
         self.check_writable(&proposals)?;
+
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let applied = self.local.applied_index();
         loop {
@@ -142,6 +144,7 @@ impl Writes {
                 }
                 None => Err(self.local.no_leader_error().into()),
             };
+
             let error = match written {
                 Ok(committed) => {
                     self.retry_policy.reset_failures();
@@ -156,6 +159,7 @@ impl Writes {
                 Err(ProposeError::Cluster(error)) => error,
                 Err(other) => return Err(other),
             };
+
             self.retry_policy.wait_before_retry(error, deadline).await?;
         }
     }
@@ -189,6 +193,7 @@ impl Writes {
         timeout: Duration,
     ) -> Result<CommittedBatch, ProposeError> {
         self.check_writable(&proposals)?;
+
         // Trace only the first proposal, since all of them go into the same entry.
         if let (Some(place), Some(first)) = (current_trace_context(), proposals.first()) {
             self.local
@@ -196,6 +201,7 @@ impl Writes {
                 .traced_proposals()
                 .register(first.request_id, place);
         }
+
         let committed = self.write(proposals, None, timeout).await?;
         // The fsync of this entry may have been the first to notice the loss.
         self.check_directory()?;

@@ -73,6 +73,7 @@ impl Reads {
         if self.local.with_state(State::level) < MEMBER_RECORDS_LEVEL {
             return configured;
         }
+
         let recorded = self
             .local
             .recorded_stale_reads(self.local.storage.node_id());
@@ -111,6 +112,7 @@ impl Reads {
         if self.recovery.is_removed() {
             return Err(ClusterError::NotMember);
         }
+
         self.recovery.until_duplicates_are_known().await;
         match tokio::time::timeout(BARRIER_TIMEOUT, self.barriers.next()).await {
             Ok(answer) => answer,
@@ -147,6 +149,7 @@ impl Reads {
         let Some(mut followed) = self.copies.keys.get().cloned() else {
             return true;
         };
+
         let current = followed.wait_for(|followed| *followed >= index);
         matches!(
             tokio::time::timeout(PROPAGATION_TIMEOUT, current).await,

@@ -62,6 +62,7 @@ impl LeaderRetryPolicy {
                 self.reset_failures();
                 return Err(ClusterError::LostQuorum(turnout));
             }
+
             // `NoQuorum` means that the leader was reached. It steps down by itself if the quorum doesn't return.
             let is_reached = matches!(error, ClusterError::NoQuorum);
             let term = self.0.view.borrow().term;
@@ -70,6 +71,7 @@ impl LeaderRetryPolicy {
                 return Err(error);
             }
         }
+
         match wait_if_retryable(&self.0.view, &error, deadline).await {
             true => Ok(()),
             false => Err(error),
@@ -107,6 +109,7 @@ impl LeaderOutageTracker {
             let is_back = failing.silence > MEMBER_SILENCE_MAX && silence < since;
             failing.term == term && since <= 2 * PROPOSE_TIMEOUT && !is_back
         };
+
         let first = self.0.filter(is_same).map_or(now, |failing| failing.first);
         self.0 = Some(FailureStreak {
             term,
@@ -114,6 +117,7 @@ impl LeaderOutageTracker {
             last: now,
             silence,
         });
+
         now.duration_since(first) > PROPOSE_TIMEOUT
     }
 }
@@ -146,6 +150,7 @@ pub(crate) async fn until_view_changes(
             std::future::pending::<()>().await;
         }
     };
+
     // Ignore a timeout: the caller retries in either case.
     let _ = tokio::time::timeout(at_most, changed).await;
 }

@@ -74,6 +74,7 @@ impl ReadsWithoutQuorum {
             && !recovery.is_removed()
             && !recovery.refuses_leader()
             && !recovery.has_rejected_leader();
+
         match is_isolated {
             true => local
                 .storage
@@ -92,6 +93,7 @@ impl ReadsWithoutQuorum {
         if applied.last_applied != Some(reached) {
             return None;
         }
+
         let mut state = UnconfirmedState::new(applied.state.clone());
         let mut is_readable = true;
         while reached.index < last.index {
@@ -100,6 +102,7 @@ impl ReadsWithoutQuorum {
             if entries.first()?.log_id.index != reached.index + 1 {
                 return None;
             }
+
             for entry in entries {
                 reached = entry.log_id;
                 match entry.payload {
@@ -111,6 +114,7 @@ impl ReadsWithoutQuorum {
                 }
             }
         }
+
         let state = (is_readable && state.is_usable()).then(|| Arc::new(state));
         (reached == last).then_some(LogInspection { position, state })
     }
@@ -121,6 +125,7 @@ pub(crate) async fn inspect_log_without_quorum(reads: Arc<ReadsWithoutQuorum>, m
     if !reads.local.settings.decrypts_without_quorum {
         return;
     }
+
     let mut inspected = None;
     loop {
         let wanted = reads.position_if_isolated();
@@ -138,9 +143,11 @@ pub(crate) async fn inspect_log_without_quorum(reads: Arc<ReadsWithoutQuorum>, m
                      rights until it has contact again"
                 );
             }
+
             inspected = inspection.as_ref().map(|inspection| inspection.position);
             reads.inspection.publish(inspection);
         }
+
         tokio::time::sleep(VIEW_INTERVAL).await;
     }
 }

@@ -126,6 +126,7 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
     let mut told = String::new();
     let mut has_removed = false;
     let mut pause_after_failure = OLD_RECORDS_PAUSE;
+
     loop {
         let storage = &old_records.local.storage;
         let outcome = match old_records
@@ -158,6 +159,7 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
             }
             OldRecordLocation::InDatabase => Ok(()),
         };
+
         let pause = match outcome {
             Ok(()) => OLD_RECORDS_INTERVAL,
             Err(CleanupError::Ended | CleanupError::Renewal(RenewalError::Db(DbError::Closed))) => {
@@ -171,6 +173,7 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
                     );
                     told = reason;
                 }
+
                 match kept {
                     CleanupError::Left(_) => OLD_RECORDS_PAUSE,
                     // Back off, because each attempt writes a copy of the database.
@@ -181,6 +184,7 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
                 }
             }
         };
+
         // Add jitter, so that two nodes that started at the same time don't collide again.
         tokio::time::sleep(pause + random_up_to(pause)).await;
     }
@@ -199,11 +203,13 @@ async fn try_remove_old_records(
     if !can_pause_safely(&others) || others.iter().any(|other| other.renews_database) {
         return Ok(false);
     }
+
     let is_anybody_before = others.iter().any(|other| other.has_old_records);
     if old_records.local.view().is_leader() && is_anybody_before && *turns_left > 0 {
         *turns_left -= 1;
         return Ok(false);
     }
+
     let renewed = rewrite_database(old_records).await;
     if renewed.is_err() {
         let storage = old_records.local.storage.clone();
@@ -292,17 +298,20 @@ async fn rewrite_database(old_records: &OldRecords) -> Result<(), CleanupError> 
     let deadline = Instant::now() + OLD_RECORDS_TIMEOUT;
     // Try to keep the last entry. With it, the node can still detect a leader whose log diverges.
     let mut entries_left = 1;
+
     loop {
         if let Err(kept) = prepare(old_records, entries_left, deadline).await {
             // Drop it on a blocking thread, because this closes a database.
             clean_up(old_records, move || drop(renewal)).await;
             return Err(kept);
         }
+
         match renewal.finish().await? {
             None => return Ok(()),
             // Even the last entry contains an old record, which can happen after a node was unreachable.
             Some(unfinished) => renewal = unfinished,
         }
+
         entries_left = 0;
         tokio::time::sleep(VIEW_INTERVAL).await;
     }
@@ -322,16 +331,20 @@ async fn prepare(
         }
         tokio::time::sleep(VIEW_INTERVAL).await;
     }
+
     yield_leadership(old_records).await;
+
     let raft = &old_records.local.raft;
     let mut metrics = raft.metrics();
     let applied = metrics.borrow().last_applied;
     let end = next_index(applied).saturating_sub(entries_left);
+
     while Instant::now() < deadline {
         let (snapshot, purged) = {
             let metrics = metrics.borrow_and_update();
             (metrics.snapshot, metrics.purged)
         };
+
         // Triggering again is harmless, because openraft ignores it while the operation is in progress.
         let asked = match end.checked_sub(1) {
             _ if snapshot < applied => raft.trigger().snapshot().await,
@@ -339,12 +352,14 @@ async fn prepare(
             _ => return Ok(()),
         };
         asked.map_err(|_| CleanupError::Ended)?;
+
         // Don't wait for just any update of the metrics, because the trigger itself causes one.
         let progressed = metrics.wait_for(|now| (now.snapshot, now.purged) != (snapshot, purged));
         if let Ok(Err(_ended)) = tokio::time::timeout(VIEW_INTERVAL, progressed).await {
             return Err(CleanupError::Ended);
         }
     }
+
     Err(CleanupError::Late)
 }
 
@@ -358,9 +373,11 @@ async fn yield_leadership(old_records: &OldRecords) {
     if !view.is_leader() || view.voters().count() < 2 {
         return;
     }
+
     transfer_leadership(&old_records.elections).await;
     // Re-enable heartbeats in case the transfer failed and this node is still the leader.
     old_records.local.raft.runtime_config().heartbeat(true);
+
     let mut views = old_records.local.watch_view();
     let follows = views.wait_for(|view| view.leader.is_some() && !view.is_leader());
     // Ignore a timeout: the other nodes elect a new leader if this one is silent for too long.

@@ -72,12 +72,14 @@ impl RootKeys {
                 tracing::warn!("refused root key {id} to {who}");
             }
         };
+
         let Some(member) = applied.membership.membership().get_node(&node) else {
             refuse(&format!(
                 "node {node:016x}, which is not a member of the cluster"
             ));
             return Ok(None);
         };
+
         let name = &member.name;
         let address = &member.cluster_address;
         let answerer = self.root_key.get();
@@ -94,6 +96,7 @@ impl RootKeys {
                  had it"
             )),
         }
+
         Ok(answer)
     }
 
@@ -127,9 +130,11 @@ impl SealedNodePeerClient {
         let applied = storage.applied().load();
         let members = applied.membership.membership().nodes();
         let members = members.filter(|(id, _)| **id != own);
+
         let tls = ClusterTls::new(own, authorities(authority_seeds)?)?;
         let moved = moved_members(storage, settings);
         let routes = Arc::new(DialAddressOverrides::new(&settings.routes, &moved));
+
         Ok(Self {
             dialer: Dialer::new(tls.clone(), Handle::current(), routes),
             tls,

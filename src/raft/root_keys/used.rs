@@ -96,6 +96,7 @@ impl UsedRootKeys {
         let Some(cluster_id) = state.cluster_id() else {
             return;
         };
+
         let mut is_unreadable = self
             .is_unreadable
             .lock()
@@ -116,6 +117,7 @@ impl UsedRootKeys {
                 }
             }
         }
+
         let mut used = known.clone();
         if used.cluster_id != cluster_id.to_string() {
             used = UsedRootKeysFile {
@@ -123,6 +125,7 @@ impl UsedRootKeys {
                 ids: Vec::new(),
             };
         }
+
         for root in state.roots() {
             let id = RootKeyId(root.key_id);
             used.ids.retain(|known| *known != id);
@@ -130,6 +133,7 @@ impl UsedRootKeys {
         }
         let surplus = used.ids.len().saturating_sub(USED_ROOT_KEYS_MAX);
         used.ids.drain(..surplus);
+
         if used != known
             && !*is_unreadable
             && let Err(error) = replace_file(&self.path, used.to_text().as_bytes())
@@ -139,6 +143,7 @@ impl UsedRootKeys {
                  restart: {error}"
             );
         }
+
         self.used.publish(used);
     }
 }
@@ -157,6 +162,7 @@ impl RootKeys {
             used.record_from_state(&root_keys.local.state());
             Ok(())
         };
+
         let jobs = self.local.storage.blocking();
         // Ignore the error: the runtime is shutting down.
         let _ = jobs.run("record the root keys", record).await;
@@ -169,6 +175,7 @@ impl RootKeys {
             loaded: Some(self.loaded.load().to_vec()),
             used: self.used_root_keys.ids(),
         };
+
         let others = self.members.query_members().await.into_iter();
         let others = others.map(|(member, answer)| {
             let (loaded, used) = answer
@@ -180,6 +187,7 @@ impl RootKeys {
                 used: used.unwrap_or_default(),
             }
         });
+
         std::iter::once(own).chain(others).collect()
     }
 }

@@ -82,6 +82,7 @@ impl RejectionLogLimit {
             self.left_out += 1;
             return None;
         }
+
         self.logged_at.insert(address, now);
         Some(std::mem::take(&mut self.left_out))
     }
@@ -153,6 +154,7 @@ impl Acceptor {
         {
             oldest.abort();
         }
+
         let parts = self.parts.clone();
         let handshake = async move { (address, parts.perform_handshake(tcp).await) };
         self.order.push_back(self.handshakes.spawn(handshake));
@@ -170,6 +172,7 @@ impl Acceptor {
         {
             return tracing::debug!(%address, "a connection on the cluster port ended during the handshake");
         }
+
         if let Some(untold) = self.rejections.record(address.ip(), Instant::now()) {
             tracing::warn!(%address, untold, "rejected a connection on the cluster port: {refused}");
         }
@@ -180,16 +183,19 @@ impl HandshakeContext {
     async fn perform_handshake(self, tcp: TcpStream) -> Result<NodeStream, AcceptError> {
         // Disable Nagle's algorithm, because messages are small and the sender waits for each.
         tcp.set_nodelay(true).map_err(AcceptError::Handshake)?;
+
         let accepting = TlsAcceptor::from(self.tls.server_config()).accept(tcp);
         let stream = match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, accepting).await {
             Ok(accepted) => accepted.map_err(AcceptError::Handshake)?,
             Err(_elapsed) => return Err(AcceptError::Late),
         };
+
         let connection = stream.get_ref().1;
         if !speaks_h2(connection) {
             return Err(AcceptError::OtherProtocol);
         }
         let peer = self.tls.peer_of(connection, false)?;
+
         let place = Arc::clone(&self.places).try_acquire_owned();
         let place = place.map_err(|_| AcceptError::TooMany)?;
         let cut = self.until_cut(peer.authority);
@@ -205,6 +211,7 @@ impl HandshakeContext {
             }
             tokio::time::sleep(DISTRUST_GRACE).await;
         };
+
         tokio::select! {
             () = distrusted => {}
             _ = self.is_cut.wait_for(|is_cut| *is_cut) => {}

@@ -91,6 +91,7 @@ pub(super) fn member_from(node: proto::NodeMember) -> Result<(NodeId, Member), C
         cluster_address: member.cluster_address,
         api_address: member.api_address,
     };
+
     let texts = [&member.name, &member.cluster_address, &member.api_address];
     let fits = texts.iter().all(|text| text.len() <= MEMBER_TEXT_BYTES_MAX);
     match node.node_id != 0 && fits {
@@ -124,6 +125,7 @@ fn membership_from(
     if nodes.len() > CLUSTER_NODES_MAX || sets.len() > 2 || sets.is_empty() != nodes.is_empty() {
         return Err(invalid());
     }
+
     let count = nodes.len();
     let nodes = nodes.into_iter().map(member_from);
     let nodes: BTreeMap<NodeId, Member> = nodes.collect::<Result<_, _>>()?;
@@ -131,6 +133,7 @@ fn membership_from(
     if nodes.len() != count {
         return Err(invalid());
     }
+
     let sets = sets.into_iter().map(|set| voters_from(&set, &nodes));
     let sets: Vec<_> = sets.collect::<Option<_>>().ok_or_else(invalid)?;
     Ok(Membership::new(sets, nodes))
@@ -169,11 +172,13 @@ fn stored_membership_from(
 
 fn entry_to(entry: &Entry) -> Result<proto::Entry, ConvertError> {
     use proto::entry::Payload;
+
     let payload = match &entry.payload {
         EntryPayload::Blank => Payload::Blank(proto::Blank {}),
         EntryPayload::Normal(command) => Payload::Command(Bytes::from(command.encode()?)),
         EntryPayload::Membership(membership) => Payload::Membership(membership_to(membership)),
     };
+
     Ok(proto::Entry {
         log_id: Some(log_id_to(&entry.log_id)),
         payload: Some(payload),
@@ -182,9 +187,11 @@ fn entry_to(entry: &Entry) -> Result<proto::Entry, ConvertError> {
 
 fn entry_from(entry: proto::Entry) -> Result<Entry, ConvertError> {
     use proto::entry::Payload;
+
     let log_id = entry
         .log_id
         .ok_or(ConvertError::Missing("the log position of an entry"))?;
+
     let payload = match entry
         .payload
         .ok_or(ConvertError::Missing("an entry's payload"))?
@@ -196,6 +203,7 @@ fn entry_from(entry: proto::Entry) -> Result<Entry, ConvertError> {
         }
         Payload::Membership(membership) => EntryPayload::Membership(membership_from(membership)?),
     };
+
     Ok(Entry {
         log_id: log_id_from(log_id),
         payload,
@@ -261,6 +269,7 @@ pub(super) fn append_request_to(
         }
         entries.push(entry);
     }
+
     Ok(proto::AppendEntriesRequest {
         vote: Some(vote_to(&request.vote)),
         prev_log_id: request.prev_log_id.as_ref().map(log_id_to),
@@ -284,6 +293,7 @@ pub(super) fn append_request_from(
         }
         entries.push(entry);
     }
+
     Ok(AppendEntriesRequest {
         vote: checked_vote_from(request.vote, true)?,
         prev_log_id,
@@ -323,6 +333,7 @@ pub(super) fn append_response_to(
     response: &AppendEntriesResponse<NodeId>,
 ) -> proto::AppendEntriesResponse {
     use proto::append_entries_response::{Outcome, PartialSuccess};
+
     let outcome = match response {
         AppendEntriesResponse::Success => Outcome::Success(proto::Blank {}),
         AppendEntriesResponse::PartialSuccess(matching) => {
@@ -332,6 +343,7 @@ pub(super) fn append_response_to(
         AppendEntriesResponse::Conflict => Outcome::Conflict(proto::Blank {}),
         AppendEntriesResponse::HigherVote(vote) => Outcome::HigherVote(vote_to(vote)),
     };
+
     proto::AppendEntriesResponse {
         outcome: Some(outcome),
     }
@@ -389,6 +401,7 @@ pub(super) fn snapshot_header_from(
     if header.snapshot_id.len() > MEMBER_TEXT_BYTES_MAX {
         return Err(ConvertError::Invalid("the id of the snapshot"));
     }
+
     let last_log_id = header
         .last_log_id
         .ok_or(ConvertError::Missing("the log position of the snapshot"))?;
@@ -397,6 +410,7 @@ pub(super) fn snapshot_header_from(
         last_membership: stored_membership_from(membership)?,
         snapshot_id: header.snapshot_id,
     };
+
     let leaders = header.leaders.into_iter().map(log_id_from).collect();
     Ok(DecodedSnapshotHeader {
         vote: checked_vote_from(header.vote, true)?,

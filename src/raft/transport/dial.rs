@@ -134,10 +134,12 @@ impl Dialer {
         if let Some(links) = known.get(&node).filter(|links| links.address == address) {
             return Arc::clone(links);
         }
+
         // Bound the map, which would otherwise keep former members forever.
         if known.len() > 2 * CLUSTER_NODES_MAX {
             known.clear();
         }
+
         let route = self.route(Some(node), address);
         let links = Arc::new(NodeLinks {
             node,
@@ -198,11 +200,13 @@ impl Dialer {
             // Leave time for the response.
             timeout_ms: u32::try_from((timeout * 2 / 3).as_millis()).unwrap_or(u32::MAX),
         };
+
         let call = self.control(node, timeout, |mut client| async move {
             client
                 .call_back(request_with_timeout(request, timeout))
                 .await
         });
+
         match call.await {
             Ok(response) => Ok(Some(response.error).filter(|error| !error.is_empty())),
             Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => Ok(None),
@@ -224,6 +228,7 @@ impl Dialer {
             address: address.to_owned(),
             as_voter,
         };
+
         let call = self.control(leader, timeout, |mut client| async move {
             client.admit(request_with_timeout(request, timeout)).await
         });
@@ -289,6 +294,7 @@ impl Dialer {
             force: removal.force,
             node_id: removal.id,
         };
+
         let call = self.control(leader, timeout, |mut client| async move {
             client.remove(request_with_timeout(request, timeout)).await
         });

@@ -38,6 +38,7 @@ impl Dialer {
         let request = proto::RequestKeySharesRequest {
             root_key_id: root_key.0.to_vec().into(),
         };
+
         let links = self.links(node.0, node.1);
         let call = links.calls.call(timeout, timeout, |channel| async move {
             let mut client = KeyShareServiceClient::new(channel);
@@ -45,6 +46,7 @@ impl Dialer {
                 .request_key_shares(request_with_timeout(request, timeout))
                 .await
         });
+
         let shares = call.await.ok()?.shares;
         (!shares.is_empty()).then(|| shares.to_vec())
     }
@@ -85,6 +87,7 @@ impl SealedServer {
             service: KeyShareServiceServer::new(self),
             others: SealedFallback,
         };
+
         let served = builder().serve_with_incoming(services, incoming);
         if let Err(error) = served.await {
             tracing::error!("cluster listener failed: {error}");
@@ -125,6 +128,7 @@ fn handle_shares_request(
     let member = member
         .ok_or(ClusterError::NotMember)
         .map_err(error_status)?;
+
     let id = request.get_ref().root_key_id[..].try_into().ok();
     let shares = id.and_then(|id| shares(member, RootKeyId(id)));
     Ok(Response::new(proto::RequestKeySharesResponse {

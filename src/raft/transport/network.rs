@@ -177,6 +177,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         if self.peers.len() > 2 * CLUSTER_NODES_MAX {
             self.peers.clear();
         }
+
         NodeClient {
             first_vote: self.first_vote.clone(),
             contact: Arc::clone(&self.contact),
@@ -208,12 +209,14 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let _barrier_token = self
             .count_barrier_call(&request)
             .map_err(RPCError::Unreachable)?;
+
         let is_lagging = self.peer_state().lagging_under == Some(request.vote);
         let acknowledged = self.peer_state().last_acknowledged(&request.vote);
         if !is_lagging && let Err(error) = self.search.check(&request, acknowledged) {
             // Unlike `Unreachable`, this error makes openraft choose the next entries without a pause.
             return Err(RPCError::Network(NetworkError::new(&error)));
         }
+
         if !is_lagging && let Some(shorter) = without_committed_entries(&request) {
             match self.send_entries(&shorter, &option).await? {
                 AppendEntriesResponse::Conflict => {
@@ -222,6 +225,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
                 answer => return Ok(answer),
             }
         }
+
         self.send_entries(&request, &option).await
     }
 
@@ -233,6 +237,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let started = Instant::now();
         // Stop waiting for objections before the candidate starts its next election.
         let deadline = started + FIRST_VOTE_TIMEOUT.min(option.hard_ttl() / 2);
+
         let message = self.request(convert::vote_request_to(&request), call_timeout(&option));
         let call = self.call(RPCTypes::Vote, &option, |mut client| async move {
             client.request_vote(message).await
@@ -245,12 +250,15 @@ impl RaftNetwork<TypeConfig> for NodeClient {
                 return Err(error);
             }
         };
+
         let unconfirmed = answer.unconfirmed;
         let committed = answer.committed.map(convert::log_id_from);
         let mut answer = convert::vote_response_from(answer).map_err(invalid_response_error)?;
+
         if answer.vote_granted {
             self.write_delay.record(started.elapsed());
             self.first_vote.record_response(asked, false);
+
             let applied = self.applied.load_full();
             let voters = applied.membership.membership().voter_ids().count();
             let others = voters.saturating_sub(1);
@@ -263,6 +271,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
                 false => Err(RPCError::Unreachable(Unreachable::new(&VoteOverruledError))),
             };
         }
+
         let has_led = answer.vote.committed && answer.vote.leader_id == asked.leader_id;
         let knows_more = committed > request.last_log_id;
         self.first_vote
@@ -273,6 +282,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
                 self.name
             );
         }
+
         if has_led {
             // This node was already leader in this term, but its disk has lost the record of that. Force a later term.
             answer.vote = Vote::new(asked.leader_id.term + 1, self.links.node);
@@ -295,6 +305,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
         let leaders = last.map_or_else(LeaderHistory::default, |last| {
             self.history.leaders_up_to(last)
         });
+
         let call = self.links.snapshots.call(limit, limit, |channel| async {
             let parts = snapshot::parts(self.blocking.clone(), &vote, &snapshot, &leaders);
             let parts = ReceiverStream::new(parts);
@@ -306,6 +317,7 @@ impl RaftNetwork<TypeConfig> for NodeClient {
             answer = call => answer,
             closed = cancel => return Err(closed.into()),
         };
+
         let answer = answer.map_err(|error| Unreachable::new(&error))?;
         let answered = convert::vote_from(answer.vote).map_err(|error| Unreachable::new(&error))?;
         let answered = match answered > vote {
@@ -342,6 +354,7 @@ impl NodeClient {
         // Count the member as silent until it responds, because openraft may cancel this future first.
         self.record_silence(request.vote, true);
         let known = self.peer_state().last_acknowledged(&request.vote);
+
         let before = request.prev_log_id;
         let marks = before.map_or_else(Vec::new, |before| self.history.fingerprints_up_to(before));
         let message = convert::append_request_to(request, marks, APPEND_BYTES_MAX);
@@ -349,22 +362,26 @@ impl NodeClient {
         message.quorum_age_ms = self.overdue_quorum_age_ms(request.vote);
         let sent = message.entries.len();
         let mut message = self.request(message, call_timeout(option));
+
         let entries = request.entries.get(..sent).unwrap_or_default();
         let traced = self.traced.contexts_of(entries);
         let spans = ReplicationSpans::begin(traced, &self.name, self.links.address());
         spans.inject_trace_contexts(message.metadata_mut());
+
         let call = self.call(RPCTypes::AppendEntries, option, |mut client| async move {
             client.append_entries(message).await
         });
         let started = Instant::now();
         let called = call.await;
         drop(spans);
+
         if called.is_ok() {
             self.record_silence(request.vote, false);
             if sent > 0 {
                 self.write_delay.record(started.elapsed());
             }
         }
+
         let answer =
             validate_append_response(request, sent, called?).map_err(invalid_response_error)?;
         let answer = self.replace_own_vote_in_response(answer);
@@ -378,6 +395,7 @@ impl NodeClient {
             }
             Err(forgotten) => return Err(RPCError::Unreachable(Unreachable::new(&forgotten))),
         };
+
         match is_higher_vote_too_early(request, &answer) {
             true => Err(RPCError::Unreachable(Unreachable::new(&HigherVoteError))),
             false => Ok(answer),
@@ -393,6 +411,7 @@ impl NodeClient {
         if std::mem::replace(&mut self.is_used, true) || !request.entries.is_empty() {
             return Ok(None);
         }
+
         let token = &self.peer_state().barrier_token;
         match Arc::strong_count(token) > BARRIER_CALLS_MAX {
             true => Err(Unreachable::new(&TooManyBarriersError)),
@@ -407,6 +426,7 @@ impl NodeClient {
         let first_call = &mut self.peer_state().first_call;
         first_call.take_if(|(known, _)| *known != vote);
         let (_, since) = first_call.get_or_insert_with(|| (vote, Instant::now()));
+
         let age = self
             .contact
             .age()
@@ -462,6 +482,7 @@ impl NodeClient {
             }
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
+
         let mut memory = self.peer_state();
         if let Some(known) = matching.max(memory.last_acknowledged(&request.vote)) {
             memory.acknowledged = Some((request.vote, known));
@@ -514,6 +535,7 @@ impl NodeClient {
             .links
             .calls
             .call(option.soft_ttl(), call_timeout(option), rpc);
+
         called.await.map_err(|error| match error {
             CallError::TimedOut(timeout) => RPCError::Timeout(Timeout {
                 action,
@@ -540,6 +562,7 @@ impl NodeClient {
             .peer_state()
             .silence
             .record(vote, is_silent, Instant::now());
+
         let name = &self.name;
         match news {
             Some(SilenceEvent::Silent(time)) => {

@@ -32,6 +32,7 @@ impl Dialer {
             keys: keys.collect(),
             is_empty: probe.is_empty,
         };
+
         let deadline = Instant::now() + timeout;
         let call = |request| {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -41,6 +42,7 @@ impl Dialer {
                     .await
             })
         };
+
         let answer = match call(request.clone()).await {
             // Retry once, because the connection may date from before a restart of the node.
             Err(CallError::Failed(status)) if status.code() != Code::Unimplemented => {
@@ -48,6 +50,7 @@ impl Dialer {
             }
             answer => answer,
         };
+
         match answer {
             Ok(answer) => match answer.answer() {
                 Answer::Same => KeystoreProbeResult::Same,

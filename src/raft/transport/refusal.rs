@@ -63,6 +63,7 @@ pub(crate) fn error_status(error: ClusterError) -> Status {
         ClusterError::Duplicated(_) => (Code::FailedPrecondition, Kind::Duplicated),
         ClusterError::Outdated(_) | ClusterError::Stopped(_) => (Code::Unavailable, Kind::Stopped),
     };
+
     let text = match error {
         ClusterError::DiskFull(names)
         | ClusterError::DirectoryLost(names)
@@ -70,6 +71,7 @@ pub(crate) fn error_status(error: ClusterError) -> Status {
         ClusterError::Stopped(reason) => reason,
         error => error.to_string(),
     };
+
     refusal_status(code, kind, text)
 }
 
@@ -146,6 +148,7 @@ pub(super) fn cluster_error(error: &CallError) -> ClusterError {
     let Some((kind, text)) = refusal_of(status) else {
         return ClusterError::LeaderUnreachable(status.message().to_owned());
     };
+
     match kind {
         Kind::NoLeader => ClusterError::NoLeader,
         Kind::NoQuorum => ClusterError::NoQuorum,

@@ -25,11 +25,13 @@ impl Dialer {
             node_key: request.public.clone().into(),
             mark: request.mark.clone().into(),
         };
+
         let call = self.control(node, timeout, move |mut client| async move {
             client
                 .request_root_key(request_with_timeout(request, timeout))
                 .await
         });
+
         let sealed = call.await.ok()?.root_key;
         (!sealed.is_empty()).then(|| sealed.to_vec())
     }

@@ -123,6 +123,7 @@ impl NodeServer {
         let control = ControlServiceServer::new(self)
             .max_decoding_message_size(CLUSTER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(CLUSTER_MESSAGE_BYTES_MAX);
+
         // The last service also responds to unknown calls, with the status "unimplemented".
         let services = ServiceRouter {
             service: raft,
@@ -131,6 +132,7 @@ impl NodeServer {
                 others: control,
             },
         };
+
         listener
             .serve(Services::new(services), tls, Box::pin(stop))
             .await;
@@ -172,6 +174,7 @@ impl NodeServer {
                 _ => {}
             }
         }
+
         Ok(peer)
     }
 
@@ -206,9 +209,11 @@ impl NodeServer {
         let Some(first_dropped) = self.first_entry_without_space(&request.entries) else {
             return self.raft.append_entries(request).await.map_err(stopped);
         };
+
         request.entries.truncate(first_dropped);
         let last_kept = request.entries.last().map(|entry| entry.log_id);
         let before = last_kept.or(request.prev_log_id);
+
         let response = self.raft.append_entries(request).await;
         match response.map_err(stopped)? {
             // A partial success needs a previous log ID, and there is none at the start of the log. Return an error
@@ -231,6 +236,7 @@ impl NodeServer {
         if !self.storage.is_nearly_full() {
             return None;
         }
+
         // A new leader also sends entries that this node already has.
         let last_index = self.raft.metrics().borrow().last_log_index;
         entries.iter().position(|entry| {
@@ -249,6 +255,7 @@ impl NodeServer {
         let vote = &request.vote;
         let entries = &request.entries;
         self.refused.check_leader(vote).map_err(error_status)?;
+
         let history = self.storage.history();
         match history.compare(vote, request.prev_log_id, marks, entries) {
             Ok(has_all) => {
@@ -269,6 +276,7 @@ impl NodeServer {
             let member = metrics.membership_config.membership().get_node(&leader);
             member.map_or_else(|| format!("{leader:016x}"), |member| member.name.clone())
         };
+
         self.refused.refuse(*vote, name, found);
         match self.refused.check_leader(vote) {
             Err(error) => error_status(error),
@@ -304,6 +312,7 @@ pub(super) fn caller<T>(
     if !tls.trusts(peer.authority) {
         return Err(wrong_sender());
     }
+
     match storage.applied().load().state.excludes(peer.node) {
         true => Err(error_status(ClusterError::Excluded)),
         false => Ok(peer.node),

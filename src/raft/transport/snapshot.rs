@@ -52,6 +52,7 @@ async fn read_parts(
 ) -> Option<()> {
     let put = |part| send.send(InstallSnapshotRequest { part: Some(part) });
     put(Part::Header(header)).await.ok()?;
+
     let mut digest = Sha256::new();
     let mut offset = 0_u64;
     while offset < file.bytes() {
@@ -67,9 +68,11 @@ async fn read_parts(
                 return None;
             }
         };
+
         offset += u64::try_from(chunk.len()).ok()?;
         put(Part::Chunk(chunk)).await.ok()?;
     }
+
     let digest = Bytes::copy_from_slice(&digest.finalize());
     put(Part::Trailer(SnapshotTrailer { digest })).await.ok()
 }
@@ -85,6 +88,7 @@ fn read_chunk(
     if file.read_at(offset, &mut chunk)? < chunk.len() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
+
     digest.update(&chunk);
     Ok((Bytes::from(chunk), digest))
 }
@@ -111,14 +115,17 @@ pub(super) async fn receive(
     };
     let header = convert::snapshot_header_from(header)?;
     check(&header.vote)?;
+
     let bytes = header.image_bytes;
     if bytes > SNAPSHOT_BYTES_MAX {
         return Err(ConvertError::Invalid("the length of the snapshot").into());
     }
+
     let receiving = storage.clone();
     let mut file = blocking(storage, move || receiving.receive_snapshot()).await?;
     let mut digest = Sha256::new();
     let mut received = 0_u64;
+
     loop {
         match next(parts).await? {
             Part::Chunk(chunk) => {
@@ -127,6 +134,7 @@ pub(super) async fn receive(
                 if received > bytes || chunk.len() > SNAPSHOT_CHUNK_BYTES {
                     return Err(ConvertError::Invalid("the length of the snapshot").into());
                 }
+
                 digest.update(&chunk);
                 file = blocking(storage, move || file.append(&chunk).map(|()| file)).await?;
             }
@@ -167,6 +175,7 @@ async fn verify_snapshot(
         }
     });
     let (file, fits) = verified.await??;
+
     let snapshot = RaftSnapshot {
         meta: header.meta,
         snapshot: Box::new(file),

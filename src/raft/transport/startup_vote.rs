@@ -46,6 +46,7 @@ impl VoteResponseTracker {
             if answers.vote.leader_id.term > vote.leader_id.term {
                 return;
             }
+
             if answers.vote != vote {
                 *answers = VoteResponses {
                     vote,
@@ -73,12 +74,14 @@ impl VoteResponseTracker {
             let answers = *self.answers.borrow();
             return answers.vote != vote || !answers.is_overruled;
         }
+
         let mut answers = self.answers.subscribe();
         let is_known = |answers: &VoteResponses| {
             answers.vote != vote || answers.is_overruled || answers.count >= others
         };
         // Ignore a timeout: voters that haven't responded by then count as unreachable.
         let _ = tokio::time::timeout_at(deadline, answers.wait_for(is_known)).await;
+
         let answers = *answers.borrow();
         answers.vote == vote && !answers.is_overruled
     }

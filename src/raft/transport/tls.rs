@@ -134,6 +134,7 @@ impl ClusterTls {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let proof_keys = ProofKeys::default();
         let current = TlsGeneration::new(node, &authorities, proof_keys, &clock, &provider, 1)?;
+
         Ok(Self(Arc::new(Shared {
             node,
             clock,
@@ -160,6 +161,7 @@ impl ClusterTls {
         let authorities: Vec<_> = authorities.into_iter().map(Arc::new).collect();
         let mut held = self.lock_authorities();
         self.publish(&authorities, None)?;
+
         let preferred = |list: &[Arc<Authority>]| list.first().map(|authority| authority.id());
         if let Some(id) = preferred(&authorities)
             && preferred(&held) != Some(id)
@@ -170,6 +172,7 @@ impl ClusterTls {
                 id.short()
             );
         }
+
         *held = authorities;
         Ok(())
     }
@@ -216,6 +219,7 @@ impl ClusterTls {
         if now.as_secs().abs_diff(issued_at.as_secs()) < RENEWAL_AGE.as_secs() {
             return Ok(false);
         }
+
         self.publish(&held, None)?;
         Ok(true)
     }
@@ -243,6 +247,7 @@ impl ClusterTls {
         let shared = &self.0;
         let current = self.0.current.load_full();
         let keys = keys.unwrap_or_else(|| current.proof_keys.clone());
+
         let clock = &shared.clock;
         let provider = &shared.provider;
         let generation = current.generation + 1;
@@ -291,6 +296,7 @@ impl ClusterTls {
         let clock = Arc::clone(&shared.clock);
         let verifier = PeerCertificateVerifier::new(Arc::clone(&current.trust), expected);
         let shown: Arc<dyn ResolvesClientCert> = current.shown.clone();
+
         let mut config = ClientConfig::builder_with_details(Arc::clone(&shared.provider), clock)
             .with_protocol_versions(&[&version::TLS13])?
             .dangerous()
@@ -299,6 +305,7 @@ impl ClusterTls {
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
+
         Ok((Arc::new(config), current.presented()))
     }
 
@@ -318,6 +325,7 @@ impl ClusterTls {
         let (own, others) = certificates
             .split_first()
             .ok_or(PeerCertificateError::NoCertificate)?;
+
         let now = self.now().map_err(|_| webpki::Error::BadDerTime)?;
         let trust = Arc::clone(&self.0.current.load().trust);
         trust.verify(own, others, shown_by, now)
@@ -348,6 +356,7 @@ impl TlsGeneration {
             ("cluster_node", expiry(shown.0.end_entity_cert()?)),
             ("cluster_authority", expiry(preferred.certificate())),
         ];
+
         let trust = Arc::new(TrustedAuthorities::new(authorities));
         let verifier = PeerCertificateVerifier::new(Arc::clone(&trust), None);
         let resolver: Arc<dyn ResolvesServerCert> = shown.clone();
@@ -359,6 +368,7 @@ impl TlsGeneration {
         server.alpn_protocols = vec![ALPN_H2.to_vec()];
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
+
         Ok(Self {
             generation,
             own: Peer {

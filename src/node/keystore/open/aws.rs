@@ -22,6 +22,7 @@ pub(super) fn bucket(url: &S3Url, store: S3Config) -> Result<S3Bucket, RestOpenE
     if !store.ca.is_empty() {
         settings.ca = Some(store.ca.into());
     }
+
     S3Bucket::new(settings, &url.bucket, &url.folder)
 }
 
@@ -31,14 +32,17 @@ pub(super) fn settings(config: AwsConfig) -> AwsSettings {
         secret_key: config.secret_key,
         session_token: config.session_token,
     };
+
     // Use the same variable as the AWS tools.
     let ca = env_variable("AWS_CA_BUNDLE");
+
     // The credentials agent of a container or pod may start later than this server.
     let agents = [
         "AWS_CONTAINER_CREDENTIALS_FULL_URI",
         "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     ];
     let has_agent = agents.iter().any(|name| env_variable(name).is_some());
+
     AwsSettings {
         endpoint: config.endpoint,
         region: config.region,

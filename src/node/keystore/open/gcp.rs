@@ -15,11 +15,13 @@ pub(super) fn settings(config: GcpConfig) -> GcpSettings {
         private_key_id: config.private_key_id,
         private_key: config.private_key,
     };
+
     // Look for credentials where the Google Cloud tools do.
     let folder = match env_variable("CLOUDSDK_CONFIG") {
         Some(folder) => Some(PathBuf::from(folder)),
         None => env_variable("HOME").map(|home| PathBuf::from(home).join(".config/gcloud")),
     };
+
     GcpSettings {
         project_id: config.project_id,
         endpoint: config.endpoint,

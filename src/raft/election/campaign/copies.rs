@@ -37,6 +37,7 @@ impl MemberCopies {
         if copies.len() >= CLUSTER_NODES_MAX && !copies.contains_key(&(node, process)) {
             copies.pop_first();
         }
+
         let new = || MemberCopy {
             name: member.name.clone(),
             first_seen: now,
@@ -45,6 +46,7 @@ impl MemberCopies {
         };
         let copy = copies.entry((node, process)).or_insert_with(new);
         copy.last_seen = now;
+
         if now - copy.first_seen >= REPORT_DELAY && !std::mem::replace(&mut copy.is_reported, true)
         {
             tracing::warn!(

@@ -41,6 +41,7 @@ impl CampaignController {
             let leader = current.current_leader;
             let leader = leader.filter(|id| is_voter && *id != current.id);
             let leader = leader.and_then(|id| Some((id, members.get_node(&id)?)));
+
             let watch = async {
                 let Some((id, member)) = leader else {
                     return std::future::pending().await;
@@ -52,6 +53,7 @@ impl CampaignController {
                 });
                 self.0.exit_noticed.notify_one();
             };
+
             tokio::select! {
                 biased;
                 changed = metrics.changed() => {
@@ -93,6 +95,7 @@ impl CampaignController {
         if Instant::now() < turn {
             return ElectionStep::Wait(turn - Instant::now());
         }
+
         match self.campaign_after_pre_vote(electorate, vote, 0).await {
             // Don't count the refusal: the voters may not have noticed the exit yet, or may run an older release.
             ElectionStep::Refused => {

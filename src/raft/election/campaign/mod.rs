@@ -164,6 +164,7 @@ impl CampaignController {
         let lease = self.0.timing.lease;
         // Cap the time that is counted for one pre-vote. A longer interval means that the process was suspended.
         let longest = pre_vote_timeout(lease) + lease * 2;
+
         let mut alone = self.quorum_loss();
         let (time, last) = alone
             .as_ref()
@@ -251,9 +252,11 @@ impl CampaignController {
         let mut refusals = 0;
         let mut led_since = None;
         let mut last_vote = None;
+
         loop {
             #[cfg(debug_assertions)]
             super::planted_panic::panic_if_triggered();
+
             let metrics = self.0.raft.metrics().borrow().clone();
             if last_vote
                 .replace(metrics.vote)
@@ -262,6 +265,7 @@ impl CampaignController {
                 // An election is in progress, and with slow disks its winner stays silent for a while.
                 self.pause(self.0.write_delay.extra_timeout());
             }
+
             let pause = match self.next(&metrics, refusals, &mut led_since).await {
                 ElectionStep::Wait(time) => {
                     refusals = 0;
@@ -276,6 +280,7 @@ impl CampaignController {
                 // time.
                 ElectionStep::Stands => lease + random_up_to(lease),
             };
+
             let due = Instant::now() + pause;
             // Ignore the error: a timeout is the usual end of the pause.
             let _ = tokio::time::timeout_at(due, self.0.exit_noticed.notified()).await;
@@ -295,6 +300,7 @@ impl CampaignController {
             lease,
             election_timeout,
         } = self.0.timing;
+
         if metrics.state == ServerState::Leader {
             let since = *led_since.get_or_insert_with(Instant::now);
             self.record_quorum();
@@ -302,22 +308,26 @@ impl CampaignController {
             return ElectionStep::Wait(lease);
         }
         *led_since = None;
+
         let electorate = Electorate::new(metrics);
         let electorate = electorate.filter(|_| !self.is_retired());
         let Some(electorate) = electorate else {
             return ElectionStep::Wait(lease);
         };
+
         let now = Instant::now();
         if let Some(until) = *self.paused_until()
             && until > now
         {
             return ElectionStep::Wait((until - now).min(lease));
         }
+
         let election_timeout = election_timeout + self.0.write_delay.extra_timeout();
         let silence = self.time_since_leader_contact();
         if self.0.is_barred.load(Ordering::SeqCst) && silence < election_timeout {
             return ElectionStep::Wait(lease);
         }
+
         if silence < lease {
             let exit = *self.leader_exit();
             if let Some(exit) = exit {
@@ -325,15 +335,18 @@ impl CampaignController {
                     .replace_exited_leader(exit, &electorate, metrics.vote)
                     .await;
             }
+
             self.record_quorum();
             // Add jitter, so that the nodes don't all campaign at the same time.
             return ElectionStep::Wait(lease - silence + random_up_to(lease / 4));
         }
+
         let election_timeout = election_timeout + random_up_to(lease);
         if silence < election_timeout && !self.is_leader_down(metrics).await {
             let left = election_timeout.saturating_sub(self.time_since_leader_contact());
             return ElectionStep::Wait(left.min(lease * 3));
         }
+
         self.campaign_after_pre_vote(&electorate, metrics.vote, refusals)
             .await
     }
@@ -350,6 +363,7 @@ impl CampaignController {
         if !self.is_election_due(vote).await {
             return ElectionStep::Wait(lease / 4);
         }
+
         let began = Instant::now();
         let last_log_id = self.0.raft.data_metrics().borrow().last_log;
         let outcome = electorate
@@ -363,10 +377,12 @@ impl CampaignController {
             tracing::debug!("no contact with a leader, and no majority would vote for this node");
             return ElectionStep::Refused;
         }
+
         // Over slow links, another election can begin or end during the pre-vote.
         if !self.is_election_due(vote).await {
             return ElectionStep::Wait(lease / 4);
         }
+
         match self.0.heard.age() {
             _ if self.has_leader_exited(vote) => {
                 tracing::info!("starting an election: the leader refuses connections");
@@ -377,6 +393,7 @@ impl CampaignController {
             ),
             _ => tracing::debug!("no contact with a leader, starting an election"),
         }
+
         self.campaign().await;
         // Wait until the vote is stored, because the requests are only sent afterwards.
         self.stored_vote().await;
@@ -394,6 +411,7 @@ impl CampaignController {
             let reason = "this node cannot lead: it does not serve";
             return Err(ClusterError::Stopped(reason.to_owned()));
         }
+
         self.pause_for_election();
         let elected = self.0.raft.trigger().elect().await;
         elected.map_err(|error| ClusterError::Stopped(error.to_string()))
@@ -408,6 +426,7 @@ impl CampaignController {
         if self.is_retired() {
             return;
         }
+
         let now = u64::try_from(Timestamp::now().seconds).unwrap_or(0);
         let is_first =
             !self.0.has_campaigned.swap(true, Ordering::SeqCst) && self.0.heard.age().is_none();
@@ -433,6 +452,7 @@ impl CampaignController {
         let Some((id, member)) = leader else {
             return true;
         };
+
         let asked = Instant::now();
         let limit = self.0.timing.lease;
         match self.0.peers.describe(&member.cluster_address, limit).await {
@@ -450,6 +470,7 @@ impl CampaignController {
         let unanswered = metrics.millis_since_quorum_ack.map(Duration::from_millis);
         let unanswered = unanswered.unwrap_or(Duration::MAX).min(since.elapsed());
         let limit = LEADER_QUORUM_TIMEOUT + self.0.write_delay.extra_timeout();
+
         let reason = match self.is_retired() {
             true => "this node does not serve",
             false if is_alone || unanswered < limit => return,
@@ -458,6 +479,7 @@ impl CampaignController {
             }
             false => "no response from a majority of the voters",
         };
+
         tracing::warn!("stepping down as leader: {reason}");
         if let Err(error) = self.forget_leader().await {
             tracing::warn!(%error, "failed to step down as leader");

@@ -35,6 +35,7 @@ impl CampaignController {
     ) -> Result<VoteResponse<NodeId>, ClusterError> {
         let _in_progress = self.begin_call().await;
         self.forget_exited_leader().await?;
+
         let response = self.0.raft.vote(request).await;
         let response = response.map_err(|error| ClusterError::Stopped(error.to_string()))?;
         if response.vote_granted {
@@ -42,6 +43,7 @@ impl CampaignController {
             self.record_quorum();
             self.pause_for_election();
         }
+
         Ok(response)
     }
 
@@ -71,6 +73,7 @@ impl CampaignController {
                 can_reach: false,
             };
         }
+
         self.give_way_to_candidate();
         let can_reach = self
             .call_back(candidate, process, REACH_CANDIDATE_TIMEOUT)
@@ -107,6 +110,7 @@ impl CampaignController {
         let former = gave_way_at
             .unwrap_or_else(PoisonError::into_inner)
             .replace(vote);
+
         if former != Some(vote) {
             self.pause(self.0.write_delay.extra_timeout() / 2);
         }
@@ -128,6 +132,7 @@ impl CampaignController {
             .membership()
             .get_node(&node)
             .ok_or(ClusterError::NotMember)?;
+
         let status = self.0.peers.describe_member(node, member, timeout).await?;
         match caller.zip(status.process_id) {
             Some((caller, original)) if caller != original => {

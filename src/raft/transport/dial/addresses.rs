@@ -19,6 +19,7 @@ pub(super) async fn connect_to_any(
     let mut addresses = addresses.into_iter();
     let mut attempts = FuturesUnordered::new();
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+
     loop {
         let next = addresses.next();
         attempts.extend(next.map(TcpStream::connect));

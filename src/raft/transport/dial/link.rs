@@ -102,6 +102,7 @@ impl Link {
             left.min(connect_timeout / 2)
         });
         let opened = tokio::time::timeout(wait_limit, attempt).await;
+
         // Check again, because the trusted CAs may have changed during the wait.
         let former = former.filter(|former| former.connection.is_usable(&self.route.tls));
         let connection = match (opened, former) {
@@ -110,6 +111,7 @@ impl Link {
             (Ok(Err(error)), None) => return Err(CallError::Unreachable(error.to_string())),
             (Err(_elapsed), None) => return Err(not_connected(connect_timeout)),
         };
+
         let answer = call_over(connection.channel, deadline, timeout, rpc).await;
         if answer.as_ref().is_err_and(is_exclusion) {
             self.is_excluded.send_replace(true);
@@ -142,8 +144,10 @@ impl Link {
         // Ignore poisoning: no operation leaves the value half-updated.
         let mut known = known.unwrap_or_else(PoisonError::into_inner);
         let known = &mut *known;
+
         let is_usable = |former: &OldConnection| former.connection.is_usable(tls);
         known.former = known.former.take().filter(is_usable);
+
         match known.last.as_ref().and_then(Shared::peek).cloned() {
             None => {}
             Some(Ok(connection)) if connection.is_current(tls) => {
@@ -168,6 +172,7 @@ impl Link {
                 known.last = None;
             }
         }
+
         let attempt = known.last.get_or_insert_with(|| self.start_attempt());
         (attempt.clone(), known.former.clone())
     }
@@ -178,9 +183,11 @@ impl Link {
         let route = self.route.clone();
         let pause = Arc::clone(&self.pause);
         let failures = Arc::clone(&self.failures);
+
         let task = task::spawn_unsupervised_on(&self.runtime, async move {
             let begin_at = lock(&pause).next(Instant::now());
             tokio::time::sleep_until(begin_at).await;
+
             let opened = route.open().await;
             match &opened {
                 Ok(_) => {
@@ -197,6 +204,7 @@ impl Link {
             }
             opened.map_err(Arc::new)
         });
+
         task.map(|done| done.unwrap_or_else(|_| Err(Arc::new(DialError::CircuitOpen))))
             .boxed()
             .shared()

@@ -22,6 +22,7 @@ impl DialBackoff {
         if opened_at.is_some_and(|opened_at| now - opened_at > CLUSTER_REDIAL_PAUSE_MAX) {
             self.attempts = 0;
         }
+
         let doublings = self.attempts.checked_sub(1);
         self.attempts = self.attempts.saturating_add(1);
         match doublings {

@@ -77,6 +77,7 @@ impl PeerClient for Dialer {
             },
             timeout,
         );
+
         let call = self.control((node, member), timeout, |mut client| async move {
             client.report(request).await
         });
@@ -98,6 +99,7 @@ impl PeerClient for Dialer {
             let span = call_span("Propose", &member.name, &member.cluster_address);
             let mut request = request_with_timeout(request, timeout);
             inject_trace_context(&span, request.metadata_mut());
+
             let call = self.control((leader, member), timeout, |mut client| async move {
                 client.propose(request).await
             });
@@ -106,6 +108,7 @@ impl PeerClient for Dialer {
                 span.record("otel.status_code", "ERROR");
                 cluster_error(&error)
             })?;
+
             let Reply(outcomes) = codec::decode(&answer.reply)?;
             let log_id = answer.log_id.map(convert::log_id_from);
             let garbled =
@@ -149,9 +152,11 @@ impl PeerClient for Dialer {
                 },
                 timeout,
             );
+
             let call = self.control((node, member), timeout, |mut client| async move {
                 client.pre_vote(request).await
             });
+
             match call.await {
                 Ok(answer) => Ok(PreVoteReply {
                     is_granted: answer.granted,
@@ -278,6 +283,7 @@ impl Dialer {
             Ok(connection) if excludes(connection.peer.node) => connection,
             _ => return false,
         };
+
         let request = proto::DescribeRequest {
             recovered_as: own_name.to_owned(),
         };
@@ -328,8 +334,10 @@ fn description(
     let clean_epoch = answer.clean_epoch;
     let renews_database = answer.renews_database;
     let duplicates = answer.duplicates;
+
     let node = answer.node.ok_or_else(|| garbled("empty response"))?;
     let (id, member) = convert::member_from(node).map_err(|error| garbled(&error.to_string()))?;
+
     match id == proven {
         true => Ok(NodeDescription {
             id,

@@ -54,16 +54,19 @@ async fn connect(
     let tcp = connect_to_any(addresses).await.map_err(failed)?;
     // Disable Nagle's algorithm, because messages are small and the sender waits for each.
     tcp.set_nodelay(true).map_err(failed)?;
+
     let (config, issued) = tls.client_config(expected)?;
     let stream = TlsConnector::from(config)
         .connect(placeholder_server_name(), tcp)
         .await
         .map_err(|error| DialError::Handshake(address.to_owned(), error))?;
+
     let connection = stream.get_ref().1;
     if !speaks_h2(connection) {
         return Err(DialError::OtherProtocol(address.to_owned()));
     }
     let peer = tls.peer_of(connection, true)?;
+
     let stream = DialedStream {
         tls: stream,
         is_open: watch::Sender::new(true),
@@ -82,6 +85,7 @@ async fn channel_over(stream: DialedStream) -> Result<transport::Channel, transp
         let stream = stream.take();
         std::future::ready(stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
     });
+
     Endpoint::from_static(ORIGIN)
         .buffer_size(BUFFERED_CALLS)
         .initial_stream_window_size(CLUSTER_STREAM_WINDOW_BYTES)

@@ -38,6 +38,7 @@ impl SearchInterrupter {
         if !continues_step || self.interrupted_at == acknowledged {
             return Ok(());
         }
+
         self.interrupted_at = acknowledged;
         Err(SearchInterruptedError)
     }
@@ -62,9 +63,11 @@ pub(super) fn without_committed_entries(
     if !begins_with_old_committed_entry(request) {
         return None;
     }
+
     let committed =
         all_but_last.partition_point(|entry| Some(entry.log_id) <= request.leader_commit);
     let last_committed = all_but_last[..committed].last()?;
+
     let one_call = convert::append_request_to(request, Vec::new(), APPEND_BYTES_MAX).ok()?;
     (one_call.entries.len() < request.entries.len()).then(|| AppendEntriesRequest {
         vote: request.vote,

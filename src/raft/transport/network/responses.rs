@@ -30,6 +30,7 @@ pub(super) fn validate_append_response(
     let before = request.prev_log_id;
     let last = request.entries.iter().take(sent).next_back();
     let last = last.map(|entry| entry.log_id).or(before);
+
     match convert::append_response_from(answer)? {
         AppendEntriesResponse::Success if sent < request.entries.len() => {
             Ok(AppendEntriesResponse::PartialSuccess(last))

@@ -40,6 +40,7 @@ impl SilenceTracker {
             let told = silent.filter(|silent| silent.is_logged)?;
             return Some(SilenceEvent::Back(now - told.since));
         }
+
         let silent = self.0.insert(silent.unwrap_or(SilencePeriod {
             vote,
             since: now,
@@ -49,6 +50,7 @@ impl SilenceTracker {
         if silent.is_logged || time < MEMBER_SILENCE_MAX {
             return None;
         }
+
         silent.is_logged = true;
         Some(SilenceEvent::Silent(time))
     }

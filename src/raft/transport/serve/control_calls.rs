@@ -26,18 +26,21 @@ impl ControlService for NodeServer {
         request: Request<proto::DescribeRequest>,
     ) -> Result<Response<proto::DescribeResponse>, Status> {
         use proto::describe_response::State;
+
         let caller = self.caller(&request);
         let recovered_as = &request.get_ref().recovered_as;
         if caller.as_ref().is_err_and(excludes_caller) && is_valid_name(recovered_as) {
             self.control.record_duplicate(recovered_as);
         }
         caller?;
+
         let description = self.control.describe().await;
         let settings = description.settings;
         let state = match description.is_fresh {
             true => State::Fresh,
             false => State::Member,
         };
+
         Ok(Response::new(proto::DescribeResponse {
             node: Some(convert::member_to(description.id, &description.member)),
             state: state.into(),
@@ -86,6 +89,7 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::ReportResponse>, Status> {
         let peer = self.peer(&request)?;
         self.ensure_member(peer.node)?;
+
         let scope = match request.get_ref().scope() {
             Scope::Unspecified => ReportScope::Clock,
             Scope::Facts => ReportScope::Facts,
@@ -95,6 +99,7 @@ impl ControlService for NodeServer {
             // A join secret alone must not reveal this node's settings and log.
             self.ensure_may_change_policies(&peer)?;
         }
+
         let report = self.control.report(scope);
         let json = report.and_then(|report| serde_json::to_vec(&report).ok());
         Ok(Response::new(proto::ReportResponse {
@@ -108,6 +113,7 @@ impl ControlService for NodeServer {
     ) -> Result<Response<proto::ProposeResponse>, Status> {
         let peer = self.peer(&request)?;
         self.ensure_member(peer.node)?;
+
         let span = server_span(&request, "Propose");
         let request = request.into_inner();
         let command = match LoggedCommand::decode(&request.command) {
@@ -119,9 +125,11 @@ impl ControlService for NodeServer {
             }
             Err(error) => return Err(convert::ConvertError::from(error).into()),
         };
+
         if command.changes_policies() {
             self.ensure_may_change_policies(&peer)?;
         }
+
         let timeout = Duration::from_millis(request.timeout_ms.into()).min(PROPOSE_TIMEOUT);
         let answered = async {
             let committed = self.control.propose(command, timeout).await?;
@@ -131,6 +139,7 @@ impl ControlService for NodeServer {
                 log_id: Some(convert::log_id_to(&committed.log_id)),
             })
         };
+
         let answer = with_time_limit(PROPOSE_TIMEOUT, answered);
         let answer = answer.instrument(span.clone()).await;
         answer.inspect_err(|_| {
@@ -160,6 +169,7 @@ impl ControlService for NodeServer {
         let request = request.into_inner();
         let name = request.name;
         let address = request.address;
+
         let answered = async {
             let log_id = self.control.admit(name, address, request.as_voter).await?;
             let log_id = Some(convert::log_id_to(&log_id));
@@ -218,6 +228,7 @@ impl ControlService for NodeServer {
         if request.node_id != Some(caller) {
             self.ensure_member(caller)?;
         }
+
         let removal = RemovalRequest {
             name: request.name,
             id: request.node_id,
@@ -237,6 +248,7 @@ impl ControlService for NodeServer {
         let candidate = self.caller(&request)?;
         let request = request.into_inner();
         let last_log_id = request.last_log_id.map(convert::log_id_from);
+
         let answer = self
             .elections
             .pre_vote(candidate, request.process_id, last_log_id)
@@ -255,6 +267,7 @@ impl ControlService for NodeServer {
         let request = request.into_inner();
         let timeout =
             Duration::from_millis(request.timeout_ms.into()).min(CLUSTER_CALL_TIMEOUT_MAX);
+
         let error = match self
             .elections
             .call_back(caller, Some(request.process_id), timeout)
@@ -326,6 +339,7 @@ impl ControlService for NodeServer {
         let Some(request) = root_keys::request_from(request.get_ref()) else {
             return Ok(Response::new(proto::RequestRootKeyResponse::default()));
         };
+
         let answered = async {
             let root_key = self
                 .control

@@ -53,6 +53,7 @@ impl RaftApi {
         self.log_outdated_release(unknown);
         let last = request.entries.last().map(|entry| entry.log_id);
         let last = last.or(request.prev_log_id);
+
         match self.node.append(request).await? {
             AppendEntriesResponse::Success if last.is_none() => Err(stopped(unknown)),
             AppendEntriesResponse::Success => {
@@ -105,10 +106,12 @@ impl RaftService for RaftApi {
         let caller = self.node.raft_peer(&request)?.node;
         let request = convert::vote_request_from(request.into_inner())?;
         NodeServer::ensure_sender(&request.vote, caller)?;
+
         // The candidate belongs to the same former cluster, and learns of its own exclusion from this error.
         if self.node.refused.is_excluded() {
             return Err(error_status(ClusterError::Excluded));
         }
+
         let answered = async {
             let response = self
                 .node
@@ -116,6 +119,7 @@ impl RaftService for RaftApi {
                 .vote(request)
                 .await
                 .map_err(error_status)?;
+
             // A node that rejects its leader doesn't campaign, so it must not keep other nodes from being elected.
             let committed = match self.node.refused.is_refused() {
                 true => None,
@@ -137,17 +141,21 @@ impl RaftService for RaftApi {
         let marks = std::mem::take(&mut request.marks);
         let received = self.node.contact.now();
         let quorum_age = Duration::from_millis(request.quorum_age_ms.into());
+
         let (request, unknown) = convert::decodable_append_request_from(request)?;
         NodeServer::ensure_sender(&request.vote, peer.node)?;
         if request.entries.iter().any(changes_policies) {
             self.node.ensure_may_change_policies(&peer)?;
         }
+
         // Record that the leader is alive before appending, because the disk may be slow.
         self.node.record_leader_contact(&request.vote);
         let is_confirmed = self.node.check_log_divergence(&request, &marks)?;
+
         for (id, place, _) in &traced {
             self.node.storage.traced_proposals().register(*id, *place);
         }
+
         let answered = async {
             let _in_progress = self.node.elections.begin_call().await;
             let vote = request.vote;
@@ -158,12 +166,14 @@ impl RaftService for RaftApi {
             let committed = request
                 .leader_commit
                 .filter(|committed| committed.leader_id == vote.leader_id);
+
             let response = match unknown {
                 None => self.node.append(request).await?,
                 Some(error) => self.append_decodable(request, &error).await?,
             };
             // The leader's next call only follows this response.
             self.node.record_leader_contact(&vote);
+
             let is_applied = !self.node.storage.is_outdated();
             if response.is_success()
                 && has_all
@@ -176,8 +186,10 @@ impl RaftService for RaftApi {
                 let waited = self.node.contact.now().saturating_sub(received);
                 self.node.contact.record_message(quorum_age + waited);
             }
+
             Ok(convert::append_response_to(&response))
         };
+
         let answer = with_time_limit(CLUSTER_CALL_TIMEOUT_MAX, answered).await;
         drop(traced);
         answer
@@ -189,6 +201,7 @@ impl RaftService for RaftApi {
     ) -> Result<Response<proto::InstallSnapshotResponse>, Status> {
         let peer = self.node.raft_peer(&request)?;
         self.node.ensure_may_change_policies(&peer)?;
+
         if self.node.storage.is_nearly_full() {
             return Err(error_status(ClusterError::DiskFull(
                 self.node.control.describe().await.member.name,
@@ -196,6 +209,7 @@ impl RaftService for RaftApi {
         }
         let place = self.receiving.try_acquire();
         let _place = place.map_err(|_| error_status(ClusterError::Overloaded))?;
+
         let mut parts = request.into_inner();
         let received = snapshot::receive(&mut parts, &self.node.storage, |vote| {
             // Treat each chunk as a heartbeat, because openraft sends none during a snapshot transfer.
@@ -208,6 +222,7 @@ impl RaftService for RaftApi {
             fits,
             leaders,
         } = received.await?;
+
         self.node
             .refused
             .check_leader(&vote)
@@ -217,6 +232,7 @@ impl RaftService for RaftApi {
             let compared = history.compare_snapshot(&vote, last, fits, leaders);
             compared.map_err(|found| self.node.refuse(&vote, found))?;
         }
+
         let installed = self.node.raft.install_full_snapshot(vote, snapshot).await;
         let response = installed.map_err(stopped)?;
         Ok(Response::new(proto::InstallSnapshotResponse {

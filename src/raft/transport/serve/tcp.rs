@@ -45,11 +45,13 @@ async fn serve(
 ) {
     let (cut, is_cut) = watch::channel(false);
     let incoming = Acceptor::new(listener, tls, is_cut).into_stream();
+
     let (stopping, stopped) = oneshot::channel();
     let stop = async move {
         stop.await;
         let _ = stopping.send(());
     };
+
     let serving = builder().serve_with_incoming_shutdown(services, incoming, stop);
     tokio::select! {
         served = serving => {

@@ -84,6 +84,7 @@ impl Authority {
     pub fn derive(seed: &Key256) -> Result<Self, TlsError> {
         let signer = Signer::derive(seed)?;
         let id = AuthorityId(Sha256::digest(signer.subject_public_key_info()).into());
+
         let certificate = authority_params(id)
             .self_signed(&signer)
             .map_err(TlsError::Certificate)?
@@ -92,6 +93,7 @@ impl Authority {
         let anchor = webpki::anchor_from_trusted_cert(&certificate)
             .map_err(TlsError::Anchor)?
             .to_owned();
+
         Ok(Self {
             id,
             signer,
@@ -125,9 +127,11 @@ impl Authority {
     ) -> Result<(CertifiedKey, RootKeyProofs), TlsError> {
         let key = ApiKey::generate()?;
         let proofs = proof_keys.prove(key.public_key());
+
         let mut params = node_params(node, now)?;
         params.custom_extensions.push(proofs.to_extension());
         let certificate = self.sign(&params, key.public_key())?;
+
         let pkcs8 = key.to_pkcs8_der();
         let signing_key = any_eddsa_type(&PrivatePkcs8KeyDer::from(pkcs8.expose()))?;
         Ok((CertifiedKey::new(vec![certificate], signing_key), proofs))
@@ -165,11 +169,13 @@ pub(super) fn node_params(node: NodeId, now: UnixTime) -> Result<CertificatePara
     let uri = NodeUri::of(node).to_string();
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, uri.as_str());
+
     let mut params = CertificateParams::default();
     params.distinguished_name = subject;
     params.serial_number = Some(SerialNumber::from(random::array::<16>()?.to_vec()));
     params.not_before = (SystemTime::UNIX_EPOCH + since_epoch.saturating_sub(VALID_BEFORE)).into();
     params.not_after = (SystemTime::UNIX_EPOCH + since_epoch.saturating_add(VALID_AFTER)).into();
+
     let uri = Ia5String::try_from(uri).map_err(TlsError::Certificate)?;
     params.subject_alt_names = vec![SanType::URI(uri)];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -177,6 +183,7 @@ pub(super) fn node_params(node: NodeId, now: UnixTime) -> Result<CertificatePara
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
+
     // Don't use `IsCa::ExplicitNoCa`, which would add a subject key identifier.
     let mut no_ca = CustomExtension::from_oid_content(&BASIC_CONSTRAINTS, EMPTY_SEQUENCE.to_vec());
     no_ca.set_criticality(true);
@@ -196,10 +203,12 @@ impl Signer {
         Hkdf::<Sha256>::new(None, seed.as_slice())
             .expand(KEY_LABEL, derived.as_mut_slice())
             .map_err(|_| TlsError::Derivation)?;
+
         let key_pair = Ed25519KeyPair::from_seed_unchecked(derived.as_slice())
             .map_err(|_| TlsError::Derivation)?;
         let mut public_key = [0; 32];
         public_key.copy_from_slice(key_pair.public_key().as_ref());
+
         Ok(Self {
             key_pair,
             public_key: Ed25519Key(public_key),

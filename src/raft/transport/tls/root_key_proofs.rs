@@ -76,6 +76,7 @@ impl RootKeyProofs {
         let [OCTET_STRING, _length, proofs @ ..] = extension.value else {
             return None;
         };
+
         let proofs = proofs.as_chunks().0.iter().copied();
         Some(Self::new(public_key[..].try_into().ok()?, proofs))
     }

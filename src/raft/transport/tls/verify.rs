@@ -84,6 +84,7 @@ fn describe_certificate_error(error: &webpki::Error) -> String {
             );
         }
     };
+
     format!(
         "the certificate of the other node {is} {}, but the time on this node is {}: the clock of \
          one of the two is wrong",
@@ -197,6 +198,7 @@ impl TrustedAuthorities {
             }
             _ => error,
         })?;
+
         let (_, parsed) =
             X509Certificate::from_der(certificate).map_err(|_| PeerCertificateError::NoNode)?;
         Ok(Peer {
@@ -231,6 +233,7 @@ impl TrustedAuthorities {
                 Err(error) => reason = error,
             }
         }
+
         Err(reason)
     }
 }
