@@ -49,6 +49,7 @@ impl PendingAuditRecord {
                 record.answer = ResponseDelivery::Sent;
             }
         });
+
         let record = self.record.take();
         match record.and_then(|record| self.trail.submit_change(&record)) {
             Some(written) => written.done().await,
@@ -120,6 +121,7 @@ impl Guard {
         let path = request.info.path.clone().into_owned();
         let ip = request.info.peer.ip;
         let identity = request.identity().clone();
+
         let event = move |done: &T| {
             Some(AuditEvent {
                 time: Timestamp::now(),
@@ -132,6 +134,7 @@ impl Guard {
                 duration: received.elapsed(),
             })
         };
+
         // Box the future: changes are rare, and it would otherwise enlarge the future of every request.
         self.run_change(event, request, Box::pin(work)).await
     }
@@ -171,11 +174,13 @@ impl Guard {
         let room = self.audit.reserve()?;
         let record = request.detach_record();
         let (answer, answered) = oneshot::channel();
+
         // Spawn on the shared runtime, because the current thread exits at shutdown as soon as its connections close.
         let task = async move {
             let done = work.await;
             let event = done.as_ref().ok().and_then(event);
             let told = record_change_result(done, record, !answer.is_closed()).await;
+
             let unused = match event {
                 Some(event) => {
                     room.record(event);
@@ -183,6 +188,7 @@ impl Guard {
                 }
                 None => Some(room),
             };
+
             // Ignore the error: the request was cancelled. If the change has failed, dropping the result submits its
             // audit record.
             let _ = answer.send(told);
@@ -192,6 +198,7 @@ impl Guard {
             &self.runtime,
             with_current_request(task.in_current_span()),
         ));
+
         match answered.await {
             Ok((done, record)) => {
                 if let Some(record) = record {

@@ -69,6 +69,7 @@ impl ClientProblems {
         });
         let decision = tables.log.decide(problem, count, now);
         drop(tables);
+
         if let LogDecision::LimitExceeded { client, lines } = &decision {
             tracing::warn!(
                 cause = problem.kind.as_str(),
@@ -76,6 +77,7 @@ impl ClientProblems {
                  and 'kes diagnose' counts them"
             );
         }
+
         decision == LogDecision::Log
     }
 
@@ -117,5 +119,6 @@ fn entry_of<K: Clone + Eq + Hash, V: Default>(
             table.remove(&oldest);
         }
     }
+
     table.entry(key).or_insert_with(|| (now, V::default()))
 }

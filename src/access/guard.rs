@@ -186,12 +186,14 @@ impl Guard {
         if access == Access::Public {
             return Ok(());
         }
+
         if let Some(trail) = request.trail {
             // Check the audit log first, so that nothing happens without a record. Status requests must work even if
             // the audit log doesn't.
             if !request.info.is_status_only {
                 trail.check(request.info.received)?;
             }
+
             request.is_due.set(true);
             request.policy = request
                 .info
@@ -201,6 +203,7 @@ impl Guard {
                 .ok()
                 .and_then(|identity| self.authorizer.policy_name(identity));
         }
+
         match access {
             Access::Public => {}
             Access::Identified => {
@@ -213,6 +216,7 @@ impl Guard {
                     _ => access == Access::Admin,
                 };
                 self.authorize(request, needs_admin)?;
+
                 // No policy can grant what is restricted to the admin.
                 if needs_admin && !self.is_admin(&request.identity) {
                     request.is_authorized = false;
@@ -221,6 +225,7 @@ impl Guard {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -271,6 +276,7 @@ impl Guard {
     ) -> Result<(), Refusal> {
         request.has_current_policies = self.authorizer.catch_up().await;
         let checked = self.check(request, access);
+
         if checked == Err(Refusal::Undecided) {
             let reason =
                 "without a quorum of the cluster, this node cannot know the rights of the client";
@@ -278,6 +284,7 @@ impl Guard {
                 request.problem(ClientProblemKind::Other, reason, request.is_unknown_client);
             self.log_problem(request, &problem);
         }
+
         checked
     }
 
@@ -291,6 +298,7 @@ impl Guard {
 
     fn authorize(&self, request: &mut Request<'_>, needs_admin: bool) -> Result<(), Refusal> {
         let _span = request.step_span("authorize");
+
         match &request.info.peer.identity {
             Ok(identity) => request.identity = identity.clone(),
             Err(error) => {
@@ -328,8 +336,10 @@ impl Guard {
                 return Err(refusal);
             }
         }
+
         let decided = self.decide(&request.identity, &request.info.path);
         let is_unknown_client = matches!(&decided, Err(reason) if matches!(reason.denied, AccessDenied::UnknownIdentity { .. }));
+
         let needs_no_quorum = || {
             decided.is_ok()
                 && request.info.works_without_quorum
@@ -339,6 +349,7 @@ impl Guard {
             request.is_unknown_client = is_unknown_client;
             return Err(Refusal::Undecided);
         }
+
         let mut denied = match decided {
             Ok(_permit) => {
                 request.is_authorized = true;
@@ -347,6 +358,7 @@ impl Guard {
             }
             Err(denied) => denied,
         };
+
         if let (
             AccessDenied::UnknownIdentity { path } | AccessDenied::NoRule { path, .. },
             Some(rule),
@@ -354,6 +366,7 @@ impl Guard {
         {
             *path = rule;
         }
+
         // Don't advise a rule that would have no effect.
         let reason: &dyn fmt::Display = if needs_admin { &NOT_ADMIN } else { &denied };
         self.log_rejection(request, reason, is_unknown_client);
@@ -391,9 +404,11 @@ impl Guard {
         if request.trail.is_some() {
             request.add_detail("other_key", Detail::text(key));
         }
+
         if self.is_reserved(key) && !self.is_admin(&request.identity) {
             return Err(Refusal::NotAllowed);
         }
+
         let path = &format!("{operation}{key}");
         let mut decided = self.decide(&request.identity, path);
         if self.is_undecided(request, &decided) {
@@ -402,6 +417,7 @@ impl Guard {
             }
             decided = self.decide(&request.identity, path);
         }
+
         decided
             .map(drop)
             .map_err(|denied| self.refuse_other_path(request, path, &denied))
@@ -419,6 +435,7 @@ impl Guard {
         let Some(assigned) = assigned.filter(|_| !policies.is_admin(&request.identity)) else {
             return Ok(());
         };
+
         let ignores_case = (self.ignores_case)();
         let rule = match ignores_case {
             true => assigned.policy.matching_deny_rule_ignoring_case(path),
@@ -427,6 +444,7 @@ impl Guard {
         let Some(rule) = rule.cloned() else {
             return Ok(());
         };
+
         let policy = Arc::clone(assigned.name);
         let denied = AccessDenied::Rule { policy, rule };
         Err(self.refuse_other_path(
@@ -470,9 +488,11 @@ impl Guard {
             denied,
             ignores_case: false,
         })?;
+
         if !(self.ignores_case)() {
             return Ok(permit);
         }
+
         let policies = self.authorizer.policies();
         if policies.is_admin(identity) {
             return Ok(permit);
@@ -480,6 +500,7 @@ impl Guard {
         let Some(assigned) = policies.assigned_policy(identity) else {
             return Ok(permit);
         };
+
         match assigned.policy.matching_deny_rule_ignoring_case(path) {
             None => Ok(permit),
             Some(rule) => Err(DenialReason {
@@ -509,6 +530,7 @@ impl Guard {
             true => &format!("{cause} (or this applies to the second key of the request)"),
             false => cause,
         };
+
         let problem = ClientProblem {
             key: request.key_name(),
             version,

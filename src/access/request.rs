@@ -158,6 +158,7 @@ impl<'a> Request<'a> {
             // An identity without a policy is denied for the same reason on every path.
             true => "",
         };
+
         ClientProblem {
             kind,
             identity: &self.identity,
@@ -198,6 +199,7 @@ impl<'a> Request<'a> {
             .map_or((&self.identity, &self.policy), |(identity, policy)| {
                 (identity, policy)
             });
+
         RequestRecord {
             time: Timestamp::now(),
             identity: Cow::Borrowed(identity.as_str()),
@@ -230,6 +232,7 @@ impl<'a> Request<'a> {
         let Some(trail) = self.take_audit_obligation() else {
             return;
         };
+
         if !self.is_unknown_client || trail.should_record_unknown_client(outcome) {
             trail.submit(&self.record(outcome, status, answer));
         }
@@ -261,6 +264,7 @@ impl<'a> Request<'a> {
         let Some(trail) = self.take_audit_obligation() else {
             return Ok(());
         };
+
         trail
             .submit_awaited(&self.record(RequestOutcome::Allowed, 200, ResponseDelivery::Sent))
             .done()
@@ -276,11 +280,13 @@ impl<'a> Request<'a> {
         {
             return None;
         }
+
         let record = self.record(RequestOutcome::Allowed, status, ResponseDelivery::Sent);
         if self.info.is_status_only {
             trail.submit(&record);
             return None;
         }
+
         trail.submit_success(&record)
     }
 

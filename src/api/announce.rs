@@ -19,9 +19,11 @@ impl Api {
                 Some(api) => phase::last_known(&api),
                 None => Phase::Draining,
             });
+
             let weak = api.downgrade();
             cluster.set_report_source(move |scope| Some(own_report(&weak.upgrade()?, scope)));
         }
+
         api
     }
 

@@ -59,6 +59,7 @@ impl ClientCertificates {
                 Arc::strong_count(token) > 1 || now - presented.seen_at < RETENTION_SECONDS;
             is_present && (presented.is_proxy || has_rights(identity))
         });
+
         let due = table
             .iter()
             .filter(|(_, (presented, _))| presented.expiry.is_due(now));
@@ -70,6 +71,7 @@ impl ClientCertificates {
                 now,
             )
         }));
+
         due.sort_by_key(|certificate| certificate.expires);
         due
     }
@@ -89,6 +91,7 @@ fn insert(
         .remove(identity)
         .map(|(_, token)| token)
         .unwrap_or_default();
+
     if table.len() < CLIENTS_MAX {
         table.insert(identity.clone(), (presented, Arc::clone(&token)));
     }

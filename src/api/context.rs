@@ -87,8 +87,10 @@ impl Api {
     pub(crate) fn from_context(context: Context) -> Self {
         let runtime = context.gateway.runtime().clone();
         let guard = Guard::new(context.authorizer.clone(), context.audit.clone(), runtime);
+
         let gateway = context.gateway.clone();
         let guard = guard.with_ignore_case_check(move || gateway.ignores_case());
+
         let gateway = context.gateway.clone();
         let routes = context.routes.clone();
         let is_reserved = move |name: &str| {
@@ -97,6 +99,7 @@ impl Api {
                 .is_admin_only_key(name, gateway.ignores_case())
         };
         let guard = guard.with_reserved_key_check(is_reserved);
+
         let metrics = Arc::clone(&context.metrics);
         let keys = Keys::new(context.cache.clone(), guard.clone(), metrics);
         Self(Arc::new(ApiState {

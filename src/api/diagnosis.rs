@@ -44,18 +44,21 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Reply {
         ReportScope::Clock | ReportScope::Facts => FACTS_TIMEOUT,
         ReportScope::Bundle => BUNDLE_TIMEOUT,
     };
+
     let members = async {
         match &api.cluster {
             Some(cluster) => cluster.collect_reports(scope, timeout).await,
             None => Vec::new(),
         }
     };
+
     let refresh_keystore_status = async {
         if has_external_keystore(api) {
             // Ignore the result: the gateway records it, and the report has the last known status after a timeout.
             let _ = tokio::time::timeout(FACTS_TIMEOUT, api.gateway.probe_now()).await;
         }
     };
+
     let check_files = async {
         if let Some(health) = &api.config_health {
             // Ignore a timeout: the report then has the result of the last check.
@@ -65,10 +68,12 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Reply {
             .await;
         }
     };
+
     let probe_issuers = async {
         // Ignore a timeout: the report then has the last known state of the issuers.
         let _ = tokio::time::timeout(FACTS_TIMEOUT, api.routes.load_full().logins.probe()).await;
     };
+
     let (members, (), (), ()) =
         tokio::join!(members, refresh_keystore_status, check_files, probe_issuers);
     let server = own_report(api, scope);
@@ -79,6 +84,7 @@ pub(crate) async fn survey(api: &Api, scope: ReportScope) -> Reply {
 pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
     let time = Some(Timestamp::now().seconds);
     let paused_seconds = api.metrics.pauses().recent_total().as_secs();
+
     if scope == ReportScope::Clock {
         return NodeReport {
             time,
@@ -86,6 +92,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
             ..NodeReport::default()
         };
     }
+
     let config = api.config.load();
     let process = system::process_stats();
     let (mut clients, more_clients) = api.client_problems().summaries(Instant::now());
@@ -94,6 +101,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
         certificates,
         folders,
     } = resource_facts(api);
+
     NodeReport {
         certificates,
         folders,
@@ -129,6 +137,7 @@ pub(crate) fn own_report(api: &Api, scope: ReportScope) -> NodeReport {
 
 fn login_problems(api: &Api) -> Vec<String> {
     let mut problems = Vec::from_iter(api.routes.load().logins.issuer_problems());
+
     // A node whose startup is blocked doesn't know the policies of its cluster.
     if api.policies.is_some() {
         let policies = api.authorizer.policies();
@@ -138,6 +147,7 @@ fn login_problems(api: &Api) -> Vec<String> {
                 .map(|policy| format!("does not have {policy}")),
         );
     }
+
     problems.truncate(LOGIN_PROBLEMS_MAX);
     problems
 }
@@ -168,6 +178,7 @@ fn bundle_files(api: &Api) -> BundleFiles {
         .snapshot(&metric_values(api))
         .render(Format::Text);
     let metrics = metrics.unwrap_or_else(|error| format!("# {error}\n"));
+
     BundleFiles {
         settings: truncate(&api.config.load().listing, FILE_BYTES_MAX).to_owned(),
         log: api.error_log.latest_lines(),

@@ -27,6 +27,7 @@ impl Api {
                 }
                 return Box::pin(transit::respond(self, found, head, client, body)).await;
             }
+
             if aws::is_aws_request(self, head) {
                 if !client.port.aws {
                     return aws::wrong_port(self);
@@ -34,6 +35,7 @@ impl Api {
                 return Box::pin(aws::respond(self, head, client, body)).await;
             }
         }
+
         kes::respond(self, head, client, body).await
     }
 }

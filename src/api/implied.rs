@@ -25,6 +25,7 @@ pub fn implied_permissions(policy: &Policy) -> Vec<ImplicitClusterGrant> {
             })
             .filter(|route| !has_explicit_rule(policy, route))
     };
+
     let allowed = policy.allow().iter().map(|pattern| ImplicitClusterGrant {
         pattern: pattern.as_str().to_owned(),
         routes: changes()
@@ -62,6 +63,7 @@ impl std::fmt::Display for ImplicitClusterGrant {
             .iter()
             .map(|route| format!("'{route}*'"))
             .collect();
+
         write!(
             f,
             "the rule '{}' also allows {}: these routes change policies and identities, and exist \

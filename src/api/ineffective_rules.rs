@@ -22,6 +22,7 @@ pub fn ineffective_rules(policy: &Policy) -> Vec<IneffectiveRule> {
     let allow = policy.allow().iter().filter(|rule| !grants_any(rule));
     let deny = policy.deny().iter();
     let void = allow.chain(deny.filter(|rule| !matches_any(rule.as_str())));
+
     void.map(|pattern| IneffectiveRule {
         pattern: pattern.clone(),
         meant: suggest_correction(pattern.as_str()),
@@ -39,6 +40,7 @@ fn grants_any(rule: &Pattern) -> bool {
         .iter()
         .filter(|route| is_covered(route.policy_path))
         .collect();
+
     match covered.is_empty() {
         true => matches_any(rule.as_str()),
         false => covered.iter().any(|route| policy.allows(route.policy_path)),
@@ -54,6 +56,7 @@ fn matches_any(rule: &str) -> bool {
         };
         name.is_some_and(|name| !name.contains(is_impossible))
     };
+
     let mut paths = ROUTES
         .iter()
         .map(|route| route.policy_path)
@@ -70,10 +73,12 @@ fn suggest_correction(rule: &str) -> Option<String> {
     if trimmed != rule && matches_any(trimmed) {
         return Some(trimmed.to_owned());
     }
+
     let subtree = format!("{rule}/");
     if ROUTES.iter().any(|route| route.policy_path == subtree) {
         return Some(format!("{subtree}*"));
     }
+
     let absolute = format!("/{rule}");
     (!rule.is_empty() && matches_any(&absolute)).then_some(absolute)
 }

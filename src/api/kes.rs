@@ -50,10 +50,12 @@ pub(crate) async fn respond(
             return error_reply(error);
         }
     };
+
     if !client.port.kes && !is_served_on_every_port(ROUTES[index].operation) {
         api.metrics.count_rejection(Rejection::Route);
         return error_reply(&ApiError::WrongPort);
     }
+
     let (peer, peer_error) = match client.peer_error {
         Some(_) if api.routes.load().settings(index).is_open() => {
             (client.peer_or_anonymous(), None)
@@ -61,6 +63,7 @@ pub(crate) async fn respond(
         error => (Cow::Borrowed(client.peer), error),
     };
     let mut request = RoutedRequest::new(api, head, &peer, index, path);
+
     let operation = request.route.operation;
     let expected = request.route.method;
     let is_method_allowed = head.method == expected
@@ -69,12 +72,14 @@ pub(crate) async fn respond(
             "HEAD" => is_health_check(operation),
             _ => false,
         };
+
     if let Some(error) = peer_error {
         if is_method_allowed && request.settings.access != Access::Public {
             api.guard().mark_unidentified(&mut request.common);
         }
         return refuse(api, operation, &request, error);
     }
+
     if !is_method_allowed {
         let received = head.method.to_owned();
         return refuse(
@@ -84,6 +89,7 @@ pub(crate) async fn respond(
             &ApiError::MethodNotAllowed { received, expected },
         );
     }
+
     dispatch(api, operation, &mut request, body).await
 }
 
@@ -150,6 +156,7 @@ fn find_route<'a>(api: &Api, head: &RequestHead<'a>) -> Result<(usize, Cow<'a, s
     } else {
         malformed_target()
     };
+
     api.metrics.count_rejection(Rejection::Route);
     Err(reply)
 }
@@ -183,16 +190,19 @@ impl FrontEndOperation for Operation {
         body: Body,
     ) -> Result<Reply, ApiError> {
         cluster_id::check(api, request.head)?;
+
         if let Self::Key(operation) = self
             && has_dots(request.resource())
         {
             Box::pin(dotted_names::check(api, request, operation)).await?;
         }
+
         if let (Self::Key(operation), Some(query)) =
             (self, request.head.query.and_then(TransitQuery::parse))
         {
             return Box::pin(vault_keys::use_key(api, request, operation, query, body)).await;
         }
+
         // The futures of the frequent operations are small, so they are not boxed.
         match self {
             Self::Key(operation) => match operation {

@@ -19,6 +19,7 @@ pub(crate) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreE
     if api.seal_status().is_some() {
         return (Phase::Sealed, None);
     }
+
     if let Some(cluster) = &api.cluster {
         let asked = Instant::now();
         // If keys are stored in the cluster, use the cluster's readiness instead of probing the keystore.
@@ -31,6 +32,7 @@ pub(crate) async fn current(api: &Api) -> (Phase, Option<Result<Duration, StoreE
             None => {}
         }
     }
+
     let probed = api.gateway.probe_now().await;
     let phase = probed.as_ref().err().map_or(Phase::Ready, from_store_error);
     (phase, Some(probed))
@@ -45,6 +47,7 @@ pub(crate) fn last_known(api: &Api) -> Phase {
     if is_audit_log_unwritable(api) {
         return Phase::Unrecorded;
     }
+
     key_availability(api)
 }
 
@@ -54,6 +57,7 @@ pub(crate) fn all_obstacles(api: &Api) -> Vec<Phase> {
     if api.cluster.as_ref().is_some_and(ClusterAdmin::is_disk_full) {
         phases.push(Phase::DiskFull);
     }
+
     phases.retain(|phase| *phase != Phase::Ready);
     phases.dedup();
     phases
@@ -64,6 +68,7 @@ fn key_availability(api: &Api) -> Phase {
     if api.seal_status().is_some() {
         return Phase::Sealed;
     }
+
     let of_cluster = api.cluster.as_ref().and_then(ClusterAdmin::local_phase);
     of_cluster.unwrap_or_else(|| {
         let failure = api.gateway.known_failure();

@@ -50,12 +50,14 @@ impl Reloader {
             }
             Self::Running(sender) => sender,
         };
+
         let stopping = || ApiError::NotReady(Phase::Draining);
         let (reply, report) = oneshot::channel();
         sender.try_send(reply).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ApiError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => stopping(),
         })?;
+
         report.await.map_err(|_| stopping())
     }
 }

@@ -44,6 +44,7 @@ impl Folder {
         let disk = rustix::fs::statvfs(&self.path)
             .ok()
             .filter(|disk| disk.f_blocks > 0)?;
+
         let tenth = disk.f_blocks.saturating_mul(disk.f_frsize) / 10;
         Some(FolderFacts {
             kind: self.kind.to_owned(),
@@ -74,6 +75,7 @@ impl Resources {
             };
             Some(certificate_facts(kind, setting, expiry?, now))
         });
+
         ResourceFacts {
             certificates: certificates.collect(),
             folders: self.folders.iter().filter_map(Folder::facts).collect(),

@@ -537,6 +537,7 @@ impl RouteSettingsTable {
                     timeout: route.timeout,
                     is_opened: false,
                 };
+
                 for change in of_path {
                     if change.skip_auth && route.may_skip_auth {
                         settings.is_opened = true;
@@ -549,6 +550,7 @@ impl RouteSettingsTable {
                 settings
             })
             .collect();
+
         Self {
             settings,
             transit,
@@ -621,11 +623,13 @@ pub(crate) fn find(raw: &str, is_clustered: bool) -> RouteMatch<'_> {
     if was_clean && let Some(found) = match_routes(raw, is_clustered) {
         return found;
     }
+
     let with_slash = format!("{cleaned}/");
     let mut existing = ROUTES.iter().filter(|route| route.exists(is_clustered));
     if existing.any(|route| route.path == with_slash) {
         return RouteMatch::Redirect(with_slash);
     }
+
     if was_clean {
         RouteMatch::NotFound
     } else {
@@ -639,6 +643,7 @@ fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
     let Some(decoded) = path::decode(raw) else {
         return Some(RouteMatch::Malformed);
     };
+
     for (index, route) in ROUTES.iter().enumerate() {
         let is_subtree = route.path.ends_with('/');
         let matches = if is_subtree {
@@ -646,6 +651,7 @@ fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
         } else {
             decoded == route.path
         };
+
         if matches
             && route.exists(is_clustered)
             && (matches!(decoded, Cow::Borrowed(_)) || fixed_part_matches(raw, route.path))
@@ -656,6 +662,7 @@ fn match_routes(raw: &str, is_clustered: bool) -> Option<RouteMatch<'_>> {
             });
         }
     }
+
     None
 }
 

@@ -46,6 +46,7 @@ impl AwsSettings {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
             _ => host,
         };
+
         let matches = |known: &String| {
             known.eq_ignore_ascii_case(host) || known.eq_ignore_ascii_case(without_port)
         };

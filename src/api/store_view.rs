@@ -27,6 +27,7 @@ pub(crate) fn keystore_status(view: &KeystoreStatusSnapshot) -> KeystoreStatus {
         (None, Some(failure)) => (failure.outcome.as_str(), Some(failure.since)),
         (None, None) => ("ok", None),
     };
+
     KeystoreStatus {
         kind: view.description.kind.to_owned(),
         location: view.description.location.clone(),
@@ -64,6 +65,7 @@ fn migration_status(view: &MigrationView) -> KeystoreMigration {
 pub(crate) fn cache_status(cache: &KeyCache) -> CacheStatus {
     let offline = cache.offline();
     let until = offline.and_then(|offline| offline.until);
+
     CacheStatus {
         keys: cache.len() as u64,
         offline_since: offline
@@ -78,6 +80,7 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
     let config = config_facts(api);
     let routes = api.routes.load();
     let mounts = routes.logins.mounts().iter();
+
     let ResourceFacts {
         certificates,
         folders,
@@ -89,6 +92,7 @@ pub(crate) fn metric_values(api: &Api) -> NodeStats {
     for folder in folders {
         resources.add_folder(folder.kind, folder.free_bytes, folder.low_bytes);
     }
+
     NodeStats {
         resources,
         phase: phase::last_known(api),
@@ -143,11 +147,13 @@ fn keystore_metric_values(api: &Api) -> KeystoreStats {
             outcome: count.outcome,
             times: count.times,
         });
+
     let left = |until: Option<Instant>| {
         until.map_or(Duration::ZERO, |until| {
             until.saturating_duration_since(Instant::now())
         })
     };
+
     KeystoreStats {
         is_up: api.gateway.status() == StoreStatus::Online,
         is_circuit_open: view.circuit_open_for().is_some(),

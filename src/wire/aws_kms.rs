@@ -110,6 +110,7 @@ impl AwsRequest {
             &self.source_encryption_algorithm,
             &self.destination_encryption_algorithm,
         ];
+
         let features = [
             (self.dry_run == Some(true), "DryRun is not supported"),
             (
@@ -136,6 +137,7 @@ impl AwsRequest {
                 "only the encryption algorithm SYMMETRIC_DEFAULT is supported",
             ),
         ];
+
         features
             .into_iter()
             .find_map(|(is_requested, message)| is_requested.then_some(message))
@@ -166,9 +168,11 @@ impl AwsCryptoResponse<'_> {
         let names = self.key.len() + self.source_key.map_or(0, str::len);
         let room = 320 + names + encoded(self.plaintext) + encoded(self.ciphertext);
         let mut text = String::with_capacity(room);
+
         text.push_str(r#"{"EncryptionAlgorithm":"SYMMETRIC_DEFAULT","KeyId":""#);
         text.push_str(self.key);
         text.push('"');
+
         if let Some(key) = self.source_key {
             text.push_str(r#","SourceEncryptionAlgorithm":"SYMMETRIC_DEFAULT""#);
             text.push_str(r#","DestinationEncryptionAlgorithm":"SYMMETRIC_DEFAULT""#);
@@ -176,6 +180,7 @@ impl AwsCryptoResponse<'_> {
             text.push_str(key);
             text.push('"');
         }
+
         for (name, bytes) in [
             ("CiphertextBlob", self.ciphertext),
             ("Plaintext", self.plaintext),
@@ -187,6 +192,7 @@ impl AwsCryptoResponse<'_> {
             base64::encode_into(bytes, &mut text);
             text.push('"');
         }
+
         text.push('}');
         text.into_bytes()
     }

@@ -128,6 +128,7 @@ impl SiteLag {
             Some(1) => "1 log entry behind".to_owned(),
             Some(entries) => format!("{entries} log entries behind"),
         };
+
         match self.seconds {
             0 => entries,
             seconds => format!("{entries}, for {}", display_seconds(seconds)),

@@ -91,6 +91,7 @@ impl AbsenceCause {
             (OTHER_DATA_DIRECTORY, Self::OtherDataDirectory),
             ("connection refused", Self::Stopped),
         ];
+
         parts
             .into_iter()
             .find_map(|(part, cause)| text.contains(part).then_some(cause))
@@ -126,6 +127,7 @@ pub fn error_message(status: u16, content_type: &str, body: &[u8]) -> String {
         #[serde(default, deserialize_with = "lenient::or_default")]
         error: String,
     }
+
     let raw = || String::from_utf8_lossy(body).into_owned();
     if !content_type.starts_with("application/json") {
         return raw();
@@ -133,6 +135,7 @@ pub fn error_message(status: u16, content_type: &str, body: &[u8]) -> String {
     if body.trim_ascii().is_empty() {
         return "EOF".to_owned();
     }
+
     let Ok(refusal) = lenient::read::<Refusal>(body) else {
         return raw();
     };
@@ -140,6 +143,7 @@ pub fn error_message(status: u16, content_type: &str, body: &[u8]) -> String {
         true => refusal.message,
         false => refusal.error,
     };
+
     match (status, message.as_str()) {
         (400, "key does already exist") => KEY_EXISTS.to_owned(),
         (403, "prohibited by policy") => NOT_ALLOWED.to_owned(),

@@ -44,12 +44,14 @@ impl Formatter for GoFormatter {
         while let Some(at) = rest.find(['<', '>', '&', '\u{2028}', '\u{2029}']) {
             let (plain, special) = rest.split_at(at);
             writer.write_all(plain.as_bytes())?;
+
             let mut chars = special.chars();
             if let Some(char) = chars.next() {
                 write!(writer, "\\u{:04x}", u32::from(char))?;
             }
             rest = chars.as_str();
         }
+
         CompactFormatter.write_string_fragment(writer, rest)
     }
 }

@@ -112,6 +112,7 @@ impl From<SelfDescriptionFormats> for SelfDescription {
             }
             Some(PolicyNameOrBody::Whole(policy)) => (policy.name, policy.allow, policy.deny),
         };
+
         Self {
             identity: shape.identity,
             admin: shape.admin,

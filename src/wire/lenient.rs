@@ -23,6 +23,7 @@ pub(crate) fn truncated_integer<'de, D: Deserializer<'de>>(value: D) -> Result<u
         Whole(u64),
         Other(f64),
     }
+
     match Option::deserialize(value)? {
         None => Ok(0),
         Some(Number::Whole(number)) => Ok(number),

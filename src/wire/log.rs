@@ -87,12 +87,14 @@ impl AuditEvent {
             #[serde(skip_serializing_if = "Option::is_none")]
             lost: Option<u64>,
         }
+
         #[derive(Serialize)]
         struct Request<'a> {
             ip: &'a str,
             path: &'a str,
             identity: &'a str,
         }
+
         to_go_json(&Event {
             time: &self.time,
             request: Request {

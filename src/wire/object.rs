@@ -236,5 +236,6 @@ fn push_wiping(bytes: &mut Vec<u8>, byte: u8) {
         bytes.zeroize();
         *bytes = larger;
     }
+
     bytes.push(byte);
 }

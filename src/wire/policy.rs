@@ -103,6 +103,7 @@ impl<'de> Deserialize<'de> for Patterns {
             Object(BTreeMap<String, serde::de::IgnoredAny>),
             Array(BTreeSet<String>),
         }
+
         Ok(match Option::deserialize(value)? {
             None => Self::default(),
             Some(Shape::Object(rules)) => rules.into_keys().collect(),

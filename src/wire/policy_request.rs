@@ -54,6 +54,7 @@ pub fn policy_request(request: &WritePolicyRequest) -> Vec<u8> {
         allow: Vec<&'a String>,
         deny: Vec<&'a String>,
     }
+
     to_go_json(&Body {
         allow: request.allow.0.iter().collect(),
         deny: request.deny.0.iter().collect(),

@@ -98,6 +98,7 @@ pub fn import(key: &[u8], cipher: &str) -> Vec<u8> {
     // Escape the cipher separately, so that the key only passes through the encoder for secrets.
     let cipher = crate::go_json::string(cipher);
     let mut body = response::encode_base64_fields(&[("key", key)], cipher.len() + 10);
+
     body.truncate(body.len() - 2);
     body.extend_from_slice(b",\"cipher\":");
     body.extend_from_slice(cipher.as_bytes());

@@ -34,6 +34,7 @@ pub(crate) fn encode_base64_fields(members: &[(&str, &[u8])], spare: usize) -> V
     let size = |&(name, bytes): &(&str, &[u8])| name.len() + bytes.len().div_ceil(3) * 4 + 6;
     let total = members.iter().map(size).sum::<usize>() + 2 + spare;
     let mut text = String::with_capacity(total);
+
     let mut separator = "{\"";
     for (name, bytes) in members {
         text.push_str(separator);
@@ -43,6 +44,7 @@ pub(crate) fn encode_base64_fields(members: &[(&str, &[u8])], spare: usize) -> V
         text.push('"');
         separator = ",\"";
     }
+
     text.push_str("}\n");
     text.into_bytes()
 }

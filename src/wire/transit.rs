@@ -170,15 +170,18 @@ fn parse_versioned(
     if text.is_empty() {
         return Ok(None);
     }
+
     let rest = text.strip_prefix(PREFIX.as_bytes());
     let rest = rest.ok_or(no_prefix)?;
     let end = rest.iter().position(|byte| *byte == b':');
     let end = end.ok_or(too_few_fields)?;
     let (number, encoded) = rest.split_at(end);
+
     let number = std::str::from_utf8(number)
         .ok()
         .and_then(|number| number.parse().ok());
     let number = number.ok_or(no_number)?;
+
     let ciphertext = decode(encoded.get(1..).unwrap_or_default());
     let ciphertext = ciphertext.ok_or(no_base64)?;
     Ok(Some((number, ciphertext)))
@@ -221,6 +224,7 @@ impl JwtLogin {
             role: Option<String>,
             jwt: Option<String>,
         }
+
         let Fields { role, jwt } = serde_json::from_slice(body).map_err(|_| InvalidBody)?;
         Ok(Self {
             role: role.unwrap_or_default(),
@@ -246,6 +250,7 @@ fn encode_envelope_with_warnings(
     warnings: &str,
 ) -> Vec<u8> {
     let mut text = String::with_capacity(ENVELOPE_BYTES + bytes);
+
     // Writing to a String cannot fail.
     let _ = write!(text, r#"{{"request_id":"{request}","lease_id":"","#);
     text.push_str(r#""renewable":false,"lease_duration":0,"data":"#);
@@ -253,6 +258,7 @@ fn encode_envelope_with_warnings(
     text.push_str(r#","wrap_info":null,"warnings":"#);
     text.push_str(warnings);
     text.push_str(r#","auth":null}"#);
+
     text.push('\n');
     text.into_bytes()
 }
@@ -328,13 +334,16 @@ pub fn login_response(
 ) -> Vec<u8> {
     let metadata = metadata.to_string();
     let mut text = String::with_capacity(640 + token.len() + metadata.len());
+
     let _ = write!(text, r#"{{"request_id":"{request}","lease_id":"","#);
     text.push_str(r#""renewable":false,"lease_duration":0,"data":null,"wrap_info":null,"#);
     text.push_str(r#""warnings":null,"auth":{"client_token":"#);
+
     // The token needs no escaping: a token with special characters would have been rejected.
     let _ = write!(text, r#""{token}","accessor":"","policies":["default"],"#);
     text.push_str(r#""token_policies":["default"],"#);
     let _ = write!(text, r#""metadata":{metadata},"#);
+
     let renewable = is_renewable(token);
     let _ = write!(
         text,
@@ -342,6 +351,7 @@ pub fn login_response(
     );
     text.push_str(r#""entity_id":"","token_type":"batch","orphan":true,"#);
     text.push_str(r#""mfa_requirement":null,"num_uses":0}}"#);
+
     text.push('\n');
     text.into_bytes()
 }
@@ -352,6 +362,7 @@ pub fn error_response(text: &str) -> Vec<u8> {
         "" => &[],
         text => &[text],
     };
+
     let mut body = serde_json::json!({ "errors": errors }).to_string();
     body.push('\n');
     body.into_bytes()

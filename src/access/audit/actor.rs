@@ -61,6 +61,7 @@ impl AuditActor {
         let (queue, records) = mpsc::channel(MAILBOX_CAPACITY);
         let (subscribers, _) = broadcast::channel(LOG_SUBSCRIBER_QUEUE);
         let sink = AuditSink::new(queue, subscribers.clone());
+
         Self::create(|context| {
             let records = stream::unfold(records, |mut records: mpsc::Receiver<_>| async move {
                 records.recv().await.map(|record| (record, records))
@@ -74,6 +75,7 @@ impl AuditActor {
                 _watch: watch,
             }
         });
+
         sink
     }
 }
@@ -85,12 +87,14 @@ impl Actor for AuditActor {
 impl StreamHandler<AuditEvent> for AuditActor {
     fn handle(&mut self, event: AuditEvent, _: &mut Self::Context) {
         self.metrics.count_audit_event();
+
         // The threshold applies only to the console. Subscribers get every event.
         if Severity::INFO.0 >= self.settings.0.threshold.load(Ordering::Relaxed) {
             let json = self.settings.0.json.load(Ordering::Relaxed);
             let format = if json { Format::Json } else { Format::Text };
             self.console.write_line(event.to_record().to_line(format));
         }
+
         if self.subscribers.receiver_count() > 0 {
             // Ignore the error: it only means that the last subscriber has just disconnected.
             let _ = self.subscribers.send(Arc::new(event));

@@ -103,12 +103,14 @@ impl AuditLogState {
 
     fn facts(&self) -> AuditFacts {
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
         let error = match self.is_writable.load(Ordering::Relaxed) {
             true => self
                 .is_writer_hung(Instant::now())
                 .then(|| "disk is not responding".to_owned()),
             false => Some(self.last_error.load().to_string()),
         };
+
         AuditFacts {
             error,
             path_conflict: self.location.get().and_then(LogLocation::conflict),
@@ -215,6 +217,7 @@ impl Drop for DiskOperationGuard<'_> {
     fn drop(&mut self) {
         let calls = &self.0.calls;
         calls.since.store(0, Ordering::Relaxed);
+
         if calls.is_logged.load(Ordering::Relaxed) {
             calls.is_logged.store(false, Ordering::Relaxed);
             tracing::warn!("audit log disk is responding again");
@@ -256,6 +259,7 @@ impl AuditLog {
         if !self.refuses(now) {
             return Ok(());
         }
+
         let shared = self.shared();
         shared.refused.fetch_add(1, Ordering::Relaxed);
         shared.figures.count_rejected();
@@ -284,6 +288,7 @@ impl AuditLog {
             RequestOutcome::Allowed => &shared.served_unknown_clients,
             RequestOutcome::Denied | RequestOutcome::Failed => &shared.denied_unknown_clients,
         };
+
         let is_admitted = allowance.try_acquire(Instant::now());
         if !is_admitted {
             shared.denied.fetch_add(1, Ordering::Relaxed);
@@ -300,6 +305,7 @@ impl AuditLog {
         if must_wait {
             return self.submit_change(record);
         }
+
         self.submit(record);
         None
     }

@@ -75,6 +75,7 @@ impl AuditLogError {
         let Self::Io { source, .. } = self else {
             return false;
         };
+
         matches!(
             source.kind(),
             io::ErrorKind::StorageFull

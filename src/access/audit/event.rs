@@ -43,6 +43,7 @@ impl AuditEvent {
             ("res.code", self.status.to_string()),
             ("res.time", go_duration(self.duration)),
         ];
+
         Record {
             time: self.time,
             severity: Severity::INFO,
@@ -65,6 +66,7 @@ fn go_duration(duration: Duration) -> String {
         1_000_000..1_000_000_000 => ("ms", 1_000_000),
         _ => ("s", 1_000_000_000),
     };
+
     let digits = scale.ilog10() as usize;
     let fraction = format!("{:0digits$}", nanos % scale);
     match fraction.trim_end_matches('0') {

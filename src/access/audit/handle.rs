@@ -41,6 +41,7 @@ impl AuditSink {
     ) -> Self {
         let own_changes = OwnChangeRecorder::default();
         own_changes.connect(None);
+
         Self {
             queue,
             subscribers,

@@ -63,6 +63,7 @@ impl RecordBuffers {
     pub(super) fn new(node: &str) -> Self {
         let mut quoted = Vec::new();
         line::string(&mut quoted, node);
+
         Self {
             buffers: Default::default(),
             node: quoted,
@@ -96,16 +97,19 @@ impl RecordBuffers {
         if before >= AUDIT_BUFFER_BYTES_MAX {
             return Err(BufferFull);
         }
+
         records.push(record, &self.node, written);
         let after = records.text.len();
         buffer.bytes.store(after, Ordering::Relaxed);
         drop(records);
+
         let fills = before < WAKE_WRITER_BYTES && after >= WAKE_WRITER_BYTES;
         // No wakeup is lost: the writer sets `is_asleep` before it checks the buffers. Either it sees this record, or
         // this thread sees the flag.
         if is_awaited || fills || self.is_asleep.load(Ordering::Relaxed) {
             self.wake();
         }
+
         Ok(())
     }
 
@@ -113,12 +117,14 @@ impl RecordBuffers {
     fn lock_any_buffer(&self) -> (&Buffer, SlotGuard<'_, Records>) {
         let own = OWN_BUFFER_INDEX.with(|own| *own);
         let (before, from_own) = self.buffers.split_at(own);
+
         loop {
             for buffer in from_own.iter().chain(before) {
                 if let Some(records) = buffer.records.try_lock() {
                     return (buffer, records);
                 }
             }
+
             // The writer locks only one buffer at a time, so this spins only if there are more threads than buffers.
             std::hint::spin_loop();
         }
@@ -160,6 +166,7 @@ impl RecordBuffers {
                 buffer.bytes.store(0, Ordering::Relaxed);
             }
         }
+
         !group.is_empty()
     }
 
@@ -246,6 +253,7 @@ impl Records {
         // Discard any partial record left behind by a panic.
         let good = self.ends.last().map_or(0, |(end, _)| *end);
         self.text.truncate(good);
+
         line::request(&mut self.text, record, node, &mut self.clock);
         if let Some(written) = written {
             self.waiting.push((self.ends.len(), written));
@@ -274,8 +282,10 @@ impl Records {
         for (_, written) in self.waiting.drain(..) {
             let _ = written.send(is_written);
         }
+
         self.ends.clear();
         self.text.clear();
+
         // Release the memory that an unusually large batch has allocated.
         self.text.shrink_to(KEPT_BYTES);
         self.ends.shrink_to(KEPT_RECORDS);

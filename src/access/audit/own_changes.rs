@@ -79,6 +79,7 @@ impl OwnChangeRecorder {
                 .version
                 .map(|number| ("version", Detail::Text(number.to_string()))),
         );
+
         let record = RequestRecord {
             time: Timestamp::now(),
             identity: Cow::Borrowed(""),
@@ -94,6 +95,7 @@ impl OwnChangeRecorder {
             remote: None,
             trace: RequestTrace::begin(None),
         };
+
         match &mut *self.lock() {
             Destination::Waiting(records) => records.push(record),
             Destination::Known(log) => return log.as_ref()?.submit_change(&record),

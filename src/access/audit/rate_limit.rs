@@ -35,6 +35,7 @@ impl RecordRateLimiter {
         let latest = now + interval * AUDIT_UNKNOWN_CLIENT_BURST;
         let next =
             |refilled_at: u64| Some(refilled_at.max(now) + interval).filter(|next| *next <= latest);
+
         let after = Ordering::Relaxed;
         let before = Ordering::Relaxed;
         self.refilled_at.fetch_update(after, before, next).is_ok()

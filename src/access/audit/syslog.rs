@@ -95,6 +95,7 @@ impl Syslog {
         let (running, stop) = channel();
         let (end, ended) = channel();
         let waiting = Arc::new(AtomicUsize::new(0));
+
         let courier = SyslogSender {
             groups,
             stop,
@@ -115,6 +116,7 @@ impl Syslog {
             is_away: false,
             is_oversize_reported: false,
         };
+
         let syslog = Self {
             queue: Some(queue),
             running: Some(running),
@@ -122,6 +124,7 @@ impl Syslog {
             waiting,
             figures,
         };
+
         (syslog, courier)
     }
 
@@ -195,10 +198,12 @@ impl SyslogSender {
                 true => &group[..],
                 false => self.send_batch(&group),
             };
+
             has_given_up = !unsent.is_empty();
             self.figures.count_syslog_lost(count(unsent));
             self.waiting.fetch_sub(group.len(), Ordering::Relaxed);
         }
+
         if let Some(connection) = self.connection.take() {
             connection.close();
         }
@@ -207,6 +212,7 @@ impl SyslogSender {
     /// Sends a batch of lines, retrying indefinitely. If the audit log is closed first, returns the unsent lines.
     fn send_batch<'a>(&mut self, group: &'a [u8]) -> &'a [u8] {
         self.drop_closed_connection();
+
         let head = self.head();
         let mut rest = group;
         while !rest.is_empty() {
@@ -225,6 +231,7 @@ impl SyslogSender {
                 }
             }
         }
+
         rest
     }
 
@@ -249,11 +256,13 @@ impl SyslogSender {
                 let pause = self.connect_at.saturating_duration_since(Instant::now());
                 // The pause ends early if the audit log is closed.
                 let _ = self.stop.recv_timeout(pause);
+
                 self.connect_at = Instant::now() + self.pace.reconnect;
                 let connection = Connection::open(&self.target, self.pace.timeout)?;
                 self.connection.insert(connection)
             }
         };
+
         connection.send(head, lines)
     }
 
@@ -286,9 +295,11 @@ impl SyslogSender {
             self.figures
                 .count_syslog_lost(connection.lost_before(error));
         }
+
         if self.is_away || !self.errors.allow(ERROR_LOG_INTERVAL) {
             return;
         }
+
         self.is_away = true;
         let reason = match is_slow {
             true => "no response".to_owned(),

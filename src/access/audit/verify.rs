@@ -132,6 +132,7 @@ pub fn verify(options: &Options) -> Report {
         unsealed: 0,
         report: Report::default(),
     };
+
     // Read the head file first, so that concurrent writes can't make the log appear truncated.
     let head_text = read_head(options);
     for (index, file) in options.files.iter().enumerate() {
@@ -141,11 +142,13 @@ pub fn verify(options: &Options) -> Report {
             break;
         }
     }
+
     if verifier.report.finding.is_none()
         && let Err(finding) = verifier.check_end(options, head_text.is_some())
     {
         verifier.report.finding = Some(*finding);
     }
+
     if let Some(key) = verifier.public_key {
         verifier.report.public_key = public_key_text(&key);
     }
@@ -159,6 +162,7 @@ fn read_head(options: &Options) -> Option<Vec<u8>> {
     if let Some(path) = &options.head {
         return std::fs::read(path).ok();
     }
+
     let last = options.files.last()?;
     let read = |log: &Path| std::fs::read(head_path(log)).ok();
     read(last).or_else(|| read(&base_log_path(last)?))
@@ -185,6 +189,7 @@ impl Verifier {
             };
             finding(&at, None, Problem::Unreadable, error.to_string())
         };
+
         let mut source = Source::open(path).map_err(|error| unreadable(error, 0))?;
         let mut is_first = true;
         loop {
@@ -194,6 +199,7 @@ impl Verifier {
             if !line.is_ended {
                 return self.check_torn_line(line, is_last);
             }
+
             if is_first {
                 self.verify_header(&line, head)?;
                 is_first = false;
@@ -206,6 +212,7 @@ impl Verifier {
                 return Err(diagnosis::broken_link(last, &at, &text, &key, &mut source));
             }
         }
+
         if is_first {
             return self.check_empty_file(path, is_last);
         }
@@ -221,6 +228,7 @@ impl Verifier {
         let fields = header
             .fields()
             .ok_or_else(|| changed("the header is no JSON"))?;
+
         let mut key = [0; 32];
         let mut chain = [0; 16];
         let text = |name: &str| {
@@ -234,6 +242,7 @@ impl Verifier {
         if !is_whole {
             return Err(changed("the header names no key or no chain"));
         }
+
         let expected = *self.public_key.get_or_insert(key);
         if !header.is_signed_by(&expected) {
             if header.is_signed_by(&key) {
@@ -247,9 +256,11 @@ impl Verifier {
             }
             return Err(changed("the signature of the header is wrong"));
         }
+
         if let (None, Some(text)) = (&self.head, head) {
             self.head = Head::parse(text, &expected);
         }
+
         match &self.last {
             None if header.seq > 0 => self.report.notes.push(format!(
                 "the chain begins before these files: the first record here is {}",
@@ -267,6 +278,7 @@ impl Verifier {
                 }
             }
         }
+
         self.chain = Some(chain);
         self.accept(line, &header)
     }
@@ -281,11 +293,13 @@ impl Verifier {
             );
             return finding(at, Some(expected), Problem::Dropped, detail);
         }
+
         if header.seq == expected {
             let last = self.last.as_ref().map_or(at, |last| &last.at);
             let detail = "it is not what the next file says it was".to_owned();
             return finding(last, expected.checked_sub(1), Problem::Changed, detail);
         }
+
         let detail = format!("record {expected} was expected: the files are not in their order");
         finding(at, Some(header.seq), Problem::Reordered, detail)
     }
@@ -295,11 +309,13 @@ impl Verifier {
         let Some(last) = &self.last else {
             return Ok(false);
         };
+
         let expected = last.seq + 1;
         let Some(envelope) = ChainedLine::parse(line.text) else {
             let detail = "it is no record".to_owned();
             return Err(finding(line.at, Some(expected), Problem::Changed, detail));
         };
+
         let follows = envelope.previous == last.hash;
         let is_jump = envelope.kind == LineType::Recovered && envelope.seq > expected;
         if follows && (envelope.seq == expected || is_jump) {
@@ -321,6 +337,7 @@ impl Verifier {
                 detail,
             ));
         }
+
         if self
             .last
             .as_ref()
@@ -335,6 +352,7 @@ impl Verifier {
                 detail,
             ));
         }
+
         if self.last.is_some() && envelope.kind == LineType::Header && line.at.line > 1 {
             let detail = "a header within a file".to_owned();
             return Err(finding(
@@ -344,12 +362,14 @@ impl Verifier {
                 detail,
             ));
         }
+
         let hash = hash(line.text);
         if let Some(head) = &self.head
             && head.seq == envelope.seq
         {
             self.head_is_met = head.hash == hash && Some(head.chain) == self.chain;
         }
+
         match envelope.kind {
             LineType::Request => {
                 self.unsealed += 1;
@@ -357,12 +377,15 @@ impl Verifier {
             }
             _ => self.unsealed = 0,
         }
+
         if matches!(envelope.kind, LineType::Recovered | LineType::Lost) {
             self.check_reported_loss(line, envelope)?;
         }
+
         self.report.lines += 1;
         self.report.first.get_or_insert(envelope.seq);
         self.report.last = Some(envelope.seq);
+
         let place = &mut self.last;
         match place {
             // Update in place to avoid cloning the path for every line.
@@ -381,6 +404,7 @@ impl Verifier {
                 });
             }
         }
+
         Ok(())
     }
 
@@ -393,16 +417,19 @@ impl Verifier {
         let fields = envelope.fields().unwrap_or_default();
         let number = |name: &str| fields.get(name).and_then(serde_json::Value::as_u64);
         let place = format!("{} line {}", line.at.file.display(), line.at.line);
+
         if envelope.kind == LineType::Lost {
             let number = |name| number(name).unwrap_or(0);
             let lost = number("lost");
             let refused = number("refused");
             let denied = number("denied");
+
             if lost + refused > 0 {
                 self.report.notes.push(format!(
                     "{place}: the node could not write: {lost} requests have no record, {refused} were refused"
                 ));
             }
+
             if denied > 0 {
                 self.report.notes.push(format!(
                     "{place}: {denied} requests of clients that no policy knows have no record: there were too \
@@ -411,12 +438,14 @@ impl Verifier {
             }
             return Ok(());
         }
+
         if let (Some(from), Some(to)) = (number("missing_from"), number("missing_to")) {
             let detail = format!(
                 "records {from} to {to} were gone when the node was started, and it noted so"
             );
             return Err(finding(line.at, Some(from), Problem::CutOff, detail));
         }
+
         let head = fields
             .get("head")
             .and_then(|head| head.as_str())
@@ -430,6 +459,7 @@ impl Verifier {
                 detail,
             ));
         }
+
         self.report.notes.push(format!(
             "{place}: the node was not ended well (killed, or a crash); {} bytes of a torn record were cut off",
             number("cut_bytes").unwrap_or(0)
@@ -449,6 +479,7 @@ impl Verifier {
             ));
             return Ok(());
         }
+
         let detail = "the file ends within a record".to_owned();
         Err(finding(line.at, expected, Problem::CutOff, detail))
     }
@@ -463,6 +494,7 @@ impl Verifier {
             ));
             return Ok(());
         }
+
         let at = Position {
             file: path.to_owned(),
             line: 1,
@@ -484,18 +516,21 @@ impl Verifier {
         let Some(last) = self.last.clone() else {
             return Ok(());
         };
+
         if self.unsealed > 0 {
             self.report.notes.push(format!(
                 "the last {} records are not sealed by a signature",
                 self.unsealed
             ));
         }
+
         let next = last.seq + 1;
         let Some(head) = &self.head else {
             if has_head {
                 let detail = "the head is malformed, or signed with another key".to_owned();
                 return Err(finding(&last.at, Some(last.seq), Problem::CutOff, detail));
             }
+
             if last.kind == LineType::Close || options.without_head {
                 self.report.notes.push(
                     "there is no head: whether there is more after these files is not known"
@@ -503,6 +538,7 @@ impl Verifier {
                 );
                 return Ok(());
             }
+
             let detail = "the file was not ended, and there is no head to tell whether it is whole \
                           (--head, or --without-head)";
             return Err(finding(
@@ -512,10 +548,12 @@ impl Verifier {
                 detail.to_owned(),
             ));
         };
+
         if Some(head.chain) != self.chain {
             let detail = "the head is that of another chain".to_owned();
             return Err(finding(&last.at, Some(last.seq), Problem::Spliced, detail));
         }
+
         if head.seq > last.seq {
             if last.kind == LineType::Close {
                 self.report.notes.push(format!(
@@ -524,14 +562,17 @@ impl Verifier {
                 ));
                 return Ok(());
             }
+
             let detail = format!("records {next} to {} at least are missing", head.seq);
             return Err(finding(&last.at, Some(next), Problem::CutOff, detail));
         }
+
         let is_covered = self.report.first.is_some_and(|first| head.seq >= first);
         if is_covered && !self.head_is_met {
             let detail = "the head has another hash for this record".to_owned();
             return Err(finding(&last.at, Some(head.seq), Problem::Changed, detail));
         }
+
         Ok(())
     }
 }

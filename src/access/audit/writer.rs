@@ -61,6 +61,7 @@ pub fn start(
         Some(syslog) => Some(Syslog::start(syslog, &settings.node, Arc::clone(&figures))?),
         None => None,
     };
+
     let shared = Arc::new(AuditLogState::new(settings.mode, &settings.node, figures));
     let opened = match open(&settings, &shared, &mut syslog) {
         Ok(writer) => Some(writer),
@@ -70,6 +71,7 @@ pub fn start(
         }
         Err(error) => return Err(error),
     };
+
     let audit_log = AuditLog::new(Arc::clone(&shared));
     let run = move || {
         shared.intake.register_writer();
@@ -86,6 +88,7 @@ pub fn start(
             }
         }
     };
+
     let thread = std::thread::Builder::new().name("audit-writer".to_owned());
     thread.spawn(run).map_err(AuditLogError::Thread)?;
     Ok(audit_log)
@@ -103,6 +106,7 @@ fn open(
     let archive = RotatedFileArchiver::new(&settings.file);
     let mut log = LogFile::open(settings.file.clone(), key, &settings.node, archive)?;
     log.swap_syslog(syslog);
+
     // Write the header and any `recovered` line before the first record.
     let opened = log.write(|_, _| {}).and_then(|()| log.sync());
     let failure = match opened.map_err(|source| AuditLogError::io("write", path, source)) {
@@ -113,12 +117,14 @@ fn open(
             return Err(error);
         }
     };
+
     let mut public_key = Vec::new();
     line::hex(&mut public_key, &log.public_key());
     let file = path.display().to_string();
     let public_key = String::from_utf8_lossy(&public_key);
     // Log filters that were written for released versions expect this record in the module `node`.
     tracing::info!(target: "keswick_node", file, public_key = &*public_key, "audit log opened");
+
     let mut writer = Writer {
         log,
         key_file,
@@ -130,6 +136,7 @@ fn open(
         lost_since: Instant::now(),
         denials_reported_at: None,
     };
+
     if let Some(error) = failure {
         writer.failed(&error.to_string(), false);
     }
@@ -145,16 +152,19 @@ fn retry_open(
     let failed_at = Instant::now();
     let mut retry_at = failed_at + AUDIT_RETRY_INTERVAL;
     let mut logged_at = failed_at;
+
     loop {
         shared.intake.fail_waiters();
         if let Some(request) = shared.take_stop_request() {
             return Err(request);
         }
+
         let began = Instant::now();
         if began < retry_at {
             std::thread::park_timeout(retry_at - began);
             continue;
         }
+
         match open(settings, shared, &mut syslog) {
             Ok(mut writer) => {
                 writer.lost_since = failed_at;
@@ -172,6 +182,7 @@ fn retry_open(
             }
             Err(_) => {}
         }
+
         retry_at = Instant::now() + AUDIT_RETRY_INTERVAL.max(began.elapsed() * OPEN_PAUSE_FACTOR);
     }
 }
@@ -213,6 +224,7 @@ impl Writer {
             while has_written && end.is_some() {
                 has_written = self.run_once(true);
             }
+
             match end {
                 Some(StopRequest::Close(closed)) => return self.close(closed, watch),
                 Some(StopRequest::Abandoned) => {
@@ -252,17 +264,21 @@ impl Writer {
             self.shared.intake.fail_waiters();
             return false;
         }
+
         let shared = Arc::clone(&self.shared);
         let _calling = shared.begin_disk_operation();
+
         let has_records = !self.group.is_empty() || shared.intake.take(&mut self.group);
         let tells_denials = self.denials_due().is_some_and(|due| due <= now);
         if has_records || tells_denials || self.failure.is_some() {
             self.write_batch();
         }
+
         // Sign even if more records are waiting, because under load the buffers are never empty.
         if !self.is_blocked() && self.sync_due.is_some_and(|due| due <= now) {
             self.seal();
         }
+
         has_records && !self.is_blocked()
     }
 
@@ -294,6 +310,7 @@ impl Writer {
             // records.
             return UnrecordedRequestCounts::default();
         }
+
         let is_due = |due| due <= Instant::now();
         let missing = self.shared.unrecorded_counts();
         match self.denials_due().is_some_and(is_due) {
@@ -309,6 +326,7 @@ impl Writer {
         if let Err(error) = self.try_write_batch() {
             return self.failed(&error.to_string(), false);
         }
+
         match self.preallocate() {
             Ok(()) => self.succeeded(),
             Err(error) => self.failed(&error.to_string(), true),
@@ -320,13 +338,16 @@ impl Writer {
             // Retry the sync first, because the earlier failure may have left the head file out of date.
             self.log.sync()?;
         }
+
         if self.shared.mode == Mode::BestEffort {
             // Best-effort mode keeps accepting requests, so only this check stops the audit log from using up the
             // cluster storage's disk space.
             self.log.check_free_space(self.group.bytes())?;
         }
+
         // Requests that timed out while this thread was blocked on the disk have responded with 503.
         self.group.mark_abandoned_as_withheld();
+
         let missing = self.unrecorded_to_report();
         let group = &self.group;
         let since = self.lost_since;
@@ -337,14 +358,17 @@ impl Writer {
                 chain.request(out, text, answer);
             }
         })?;
+
         self.shared.subtract_reported(missing);
         if missing.denied > 0 {
             self.denials_reported_at = Some(began);
         }
+
         let is_synced = match self.sync {
             SyncPolicy::Always => self.log.sync_data(),
             SyncPolicy::Interval(_) | SyncPolicy::Never => Ok(()),
         };
+
         // The records are in the file, so notify the waiting requests.
         self.shared
             .figures
@@ -366,11 +390,13 @@ impl Writer {
         if self.failure.take().is_some() {
             tracing::warn!("audit log is writable again");
         }
+
         self.lost_since = Instant::now();
         self.shared.set_writable(true);
         if self.log.take_foreign_change() {
             self.shared.record_foreign_change();
         }
+
         if self.sync_due.is_none() && self.log.is_dirty() {
             let interval = match self.sync {
                 SyncPolicy::Interval(interval) => interval,
@@ -396,6 +422,7 @@ impl Writer {
             let effect = self.shared.mode.failure_consequence(is_ahead);
             tracing::error!("failed to write the audit log: {reason}; {effect}");
         }
+
         self.failure = Some(Failure {
             is_ahead,
             retry_at: now + AUDIT_RETRY_INTERVAL,
@@ -403,6 +430,7 @@ impl Writer {
         });
         self.shared.last_error.publish(reason.to_owned());
         self.shared.set_writable(false);
+
         if !is_ahead {
             self.group.fail_waiters();
             self.shared.intake.fail_waiters();
@@ -414,6 +442,7 @@ impl Writer {
         if let Err(error) = self.close_log() {
             tracing::error!("failed to close the audit log: {error}");
         }
+
         // Dropping the log waits for the last lines to be sent to the syslog server.
         drop(self.log);
         watch.disarm();
@@ -428,6 +457,7 @@ impl Writer {
             // the short closing lines.
             (true, Mode::BestEffort) => self.drop_records(),
         };
+
         let missing = self.shared.unrecorded_counts();
         let since = self.lost_since;
         if missing != UnrecordedRequestCounts::default() {
@@ -436,6 +466,7 @@ impl Writer {
                 .log
                 .write(|chain, out| append_lost_line(chain, out, missing, since));
         }
+
         self.log.close()?;
         match dropped {
             0 => Ok(()),
@@ -452,6 +483,7 @@ impl Writer {
             dropped += u64::try_from(self.group.len()).unwrap_or(u64::MAX);
             self.group.end(false);
         }
+
         self.shared.count_lost(dropped);
         dropped
     }
@@ -467,6 +499,7 @@ fn append_lost_line(
     if missing == UnrecordedRequestCounts::default() {
         return;
     }
+
     chain.append_signed(out, LineType::Lost, |out| {
         line::number_field(out, "lost", missing.lost);
         line::number_field(out, "refused", missing.refused);

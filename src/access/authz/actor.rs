@@ -27,6 +27,7 @@ impl AuthzActor {
     pub fn start_with(configured: PolicySet, watch: ActorExitGuard) -> (Addr<Self>, Authorizer) {
         let policies = Published::new(configured.clone());
         let authorizer = Authorizer::new(policies.clone());
+
         let actor = Self {
             set: configured,
             shadowed: ShadowedEntries::default(),
@@ -40,6 +41,7 @@ impl AuthzActor {
     fn replace(&mut self, set: PolicySet) {
         let shadowed = ShadowedEntries::of(&set);
         self.publish(set);
+
         if self.shadowed != shadowed {
             self.shadowed = shadowed;
             self.shadowed.log_warning();
@@ -55,6 +57,7 @@ impl AuthzActor {
             is_news |= self.shadowed.record_change(&self.set, &change);
             replicated.apply(change);
         }
+
         self.publish(self.set.with_replicated(replicated));
         if is_news {
             self.shadowed.log_warning();

@@ -128,6 +128,7 @@ impl Authorizer {
         let Some(source) = self.cluster.source.get() else {
             return false;
         };
+
         let is_configured = |assigned: AssignedPolicy<'_>| !assigned.origin.is_replicated;
         match decided {
             Ok(_) => source.is_outdated(),
@@ -145,6 +146,7 @@ impl Authorizer {
         let Some(source) = self.cluster.source.get() else {
             return true;
         };
+
         match self.cluster.barriers.try_acquire() {
             Ok(_place) => source.catch_up().await,
             Err(_) => false,
@@ -185,17 +187,20 @@ impl Authorizer {
                 is_from_cluster: false,
             });
         }
+
         let Some(assigned) = policies.assigned_policy(identity) else {
             return Err(match identity.login_role() {
                 Some(_) => AccessDenied::RoleWithoutPolicy,
                 None => AccessDenied::UnknownIdentity { path },
             });
         };
+
         if assigned.policy.allows(path) {
             return Ok(Permit {
                 is_from_cluster: assigned.origin.is_replicated,
             });
         }
+
         let policy = Arc::clone(assigned.name);
         Err(match assigned.policy.matching_deny_rule(path) {
             Some(rule) => AccessDenied::Rule {
@@ -209,6 +214,7 @@ impl Authorizer {
     /// Returns the name of the policy of `identity` for an audit record, or `None` if it has none. Hot path.
     pub(crate) fn policy_name(&self, identity: &Identity) -> Option<Arc<str>> {
         static ADMIN: LazyLock<Arc<str>> = LazyLock::new(|| ADMIN_POLICY.into());
+
         let policies = self.policies.load();
         Some(Arc::clone(match policies.is_admin(identity) {
             true => &ADMIN,

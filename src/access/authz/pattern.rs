@@ -33,9 +33,11 @@ impl Pattern {
             [start @ .., b'*'] => (start, true),
             exact => (exact, false),
         };
+
         let Some((same_length, rest)) = path.split_at_checked(start.len()) else {
             return false;
         };
+
         let (fixed, name) = start.split_at(name_at.min(start.len()));
         (is_prefix || rest.is_empty())
             && same_length.starts_with(fixed)

@@ -90,12 +90,14 @@ fn any_grants(patterns: &[Pattern], path: &[u8]) -> bool {
             .iter()
             .any(|pattern| pattern.as_str().as_bytes() == path);
     }
+
     let Some(named) = EXPLICIT_ONLY_OPERATIONS
         .iter()
         .find(|named| path.starts_with(named))
     else {
         return any_matches(patterns, path);
     };
+
     let names_it = |pattern: &&Pattern| pattern.as_str().as_bytes().starts_with(named);
     let mut naming = patterns.iter().filter(names_it);
     naming.any(|pattern| pattern.matches(path))

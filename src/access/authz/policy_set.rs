@@ -103,6 +103,7 @@ impl ConfiguredPolicies {
         if !is_valid_name(&name) {
             return Err(PolicySetError::InvalidPolicyName(name));
         }
+
         let configured = ConfiguredPolicy {
             name: Arc::from(name.as_str()),
             policy: Arc::new(policy),
@@ -111,10 +112,12 @@ impl ConfiguredPolicies {
             policy: Arc::clone(&configured.policy),
             origin: self.origin.clone(),
         };
+
         let known = self.policies.insert(Arc::clone(&configured.name), defined);
         if known.is_some() {
             return Err(PolicySetError::DuplicatePolicy(name));
         }
+
         for identity in identities {
             self.assign(identity, &configured)?;
         }
@@ -129,6 +132,7 @@ impl ConfiguredPolicies {
         if !is_valid_name(identity.as_str()) {
             return Err(PolicySetError::InvalidIdentity(identity));
         }
+
         match self.assigned.insert(identity.clone(), policy.clone()) {
             None => Ok(()),
             Some(_) => Err(PolicySetError::AlreadyAssigned {
@@ -164,9 +168,11 @@ impl PolicySet {
             assigned: HashMap::new(),
             login_roles: BTreeMap::new(),
         };
+
         for (name, allow, deny, identities) in policies {
             configured.define(name, Policy::new(allow, deny), identities)?;
         }
+
         Ok(Self {
             configured: Arc::new(configured),
             replicated: ReplicatedPolicies::default(),
@@ -243,6 +249,7 @@ impl PolicySet {
                 origin,
             });
         }
+
         if let Some(configured) = self.configured.assigned.get(identity) {
             return Some(AssignedPolicy {
                 name: &configured.name,
@@ -250,10 +257,12 @@ impl PolicySet {
                 origin: &self.configured.origin,
             });
         }
+
         let assignment = self.replicated.assignment(identity)?;
         if self.is_admin(identity) {
             return None;
         }
+
         // Look the policy up by name, so that the identity always gets its current rules.
         let defined = self.replicated_policy(&assignment.policy)?;
         Some(AssignedPolicy {
@@ -318,6 +327,7 @@ impl PolicySet {
             .filter(|(_, assigned)| self.replicated_policy(&assigned.policy).is_some())
             .map(|(identity, _)| identity);
         let admin = self.configured.admin.iter();
+
         let everybody = admin.chain(configured).chain(replicated);
         let found: BTreeSet<&Identity> = everybody
             .filter(|identity| identity.as_str().starts_with(prefix))

@@ -23,6 +23,7 @@ impl ShadowedEntries {
         let identities = assignments
             .filter(|(identity, assigned)| set.overrides_assignment(identity, assigned))
             .map(|(identity, _)| identity.clone());
+
         Self {
             policies: policies
                 .filter(|name| set.overrides_policy(name))
@@ -53,6 +54,7 @@ impl ShadowedEntries {
         if self.policies.is_empty() && self.identities.is_empty() {
             return;
         }
+
         let policies: Vec<&str> = self.policies.iter().map(|name| &**name).collect();
         let identities: Vec<&str> = self.identities.iter().map(Identity::as_str).collect();
         tracing::warn!(

@@ -54,6 +54,7 @@ impl fmt::Display for LimitedClient {
             Self::Address(ip, ClientGroup::NewIdentities) => (ip, "new identities"),
             Self::Address(ip, ClientGroup::ReturningIdentities(_)) => (ip, "returning identities"),
         };
+
         match ip {
             Some(IpAddr::V4(ip)) => write!(f, "the address {ip} ({group})"),
             Some(IpAddr::V6(ip)) => write!(f, "the network {ip}/64 ({group})"),
@@ -105,6 +106,7 @@ impl LogLimiter {
             };
             return self.take_line(client, lines, problem, now);
         }
+
         let mut take_line = |group| {
             let client = LimitedClient::Address(problem.ip.map(host_of), group);
             self.take_line(client, LINES_PER_ADDRESS_MAX, problem, now)
@@ -112,6 +114,7 @@ impl LogLimiter {
         if problem.identity.is_unknown() {
             return take_line(ClientGroup::WithoutIdentity);
         }
+
         let reached = RETURNING_FROM.into_iter().filter(|from| count >= *from);
         std::iter::once(ClientGroup::NewIdentities)
             .chain(reached.map(ClientGroup::ReturningIdentities))
@@ -131,6 +134,7 @@ impl LogLimiter {
         let hash = self.0.hasher().hash_one((problem.identity, problem.topic));
         let (used_at, logged) = entry_of(&mut self.0, (client.clone(), problem.kind), now);
         *used_at = now;
+
         if logged
             .since
             .is_none_or(|since| now.duration_since(since) >= PERIOD)
@@ -140,14 +144,17 @@ impl LogLimiter {
                 ..LoggedTopics::default()
             };
         }
+
         // Log repeated malformed bodies too, as MinIO KES does: clients send them to test the stream of the error log.
         if problem.kind != ClientProblemKind::InvalidBody && logged.hashes.contains(&hash) {
             return LogDecision::Repetition;
         }
+
         if logged.hashes.len() < lines {
             logged.hashes.push(hash);
             return LogDecision::Log;
         }
+
         match std::mem::replace(&mut logged.is_limit_reported, true) {
             true => LogDecision::BeyondLimit,
             false => LogDecision::LimitExceeded { client, lines },

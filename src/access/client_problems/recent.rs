@@ -53,6 +53,7 @@ impl RecentProblems {
         if now.duration_since(std::mem::replace(latest, now)) >= RETENTION {
             *summary = ClientProblemSummary::default();
         }
+
         summary.count += 1;
         summary.ip = ip;
         summary.version = problem.version;
@@ -60,6 +61,7 @@ impl RecentProblems {
         if summary.keys.len() < KEYS_MAX {
             summary.keys.extend(problem.key.map(str::to_owned));
         }
+
         summary.count
     }
 
@@ -71,10 +73,12 @@ impl RecentProblems {
             .iter()
             .filter(|(_, (latest, _))| age(latest) < RETENTION.as_secs());
         let mut recent = Vec::from_iter(recent);
+
         // Compare the age in minutes first, so that a flood that has ended doesn't hide a current problem.
         recent.sort_by_key(|(group, (latest, summary))| {
             (group.kind, age(latest) / 60, Reverse(summary.count))
         });
+
         let by_kind = recent.chunk_by(|(one, _), (next, _)| one.kind == next.kind);
         let reported = by_kind.flat_map(|entries| entries.iter().take(CLIENTS_PER_KIND_MAX));
         let reported = reported.map(|(group, (latest, summary))| ClientProblemSummary {
@@ -85,6 +89,7 @@ impl RecentProblems {
             ..summary.clone()
         });
         let reported = Vec::from_iter(reported);
+
         let left_out = recent.len() - reported.len();
         (reported, left_out)
     }

@@ -26,6 +26,7 @@ pub(super) async fn resolve_for<'a>(
     if let (AwsOperation::DeleteAlias, Some(alias)) = (call, alias_name(id)) {
         return Ok(api.keys().confirmed_alias_target(alias).await?.name.into());
     }
+
     let only_reads = matches!(
         call.key_operation(),
         Some(
@@ -37,6 +38,7 @@ pub(super) async fn resolve_for<'a>(
                 | Operation::Verify
         )
     );
+
     resolve(api, id, |name| {
         only_reads
             && api
@@ -81,6 +83,7 @@ pub(super) async fn change(
     let alias = alias.ok_or(KeyError::InvalidAttribute(
         "AliasName must begin with 'alias/'",
     ))?;
+
     let permission = Permission::of(&request.common)?;
     let change = match call {
         AwsOperation::CreateAlias => AliasChange::Create,
@@ -92,6 +95,7 @@ pub(super) async fn change(
         },
         _ => AliasChange::Delete,
     };
+
     let request = ChangeAlias {
         alias: alias.to_owned(),
         change,

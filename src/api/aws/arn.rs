@@ -37,6 +37,7 @@ pub(super) fn key_arn(api: &Api, id: Option<&str>, name: &str) -> String {
 /// return another ARN, because a ciphertext doesn't record the region and the account.
 pub(super) fn encrypting_key_arn(api: &Api, id: Option<&str>, name: &str) -> String {
     static WARNING: Once = Once::new();
+
     let routes = api.routes.load();
     let [used, configured] = [id, None].map(|id| ArnScope::of(id, routes.aws_settings()));
     if used != configured {
@@ -50,6 +51,7 @@ pub(super) fn encrypting_key_arn(api: &Api, id: Option<&str>, name: &str) -> Str
             );
         });
     }
+
     used.key(name)
 }
 
@@ -85,6 +87,7 @@ impl<'a> ArnScope<'a> {
             part.bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         };
+
         let mut parts = arn.strip_prefix("arn:")?.split(':').take_while(is_plain);
         let partition = parts.next()?;
         let _service = parts.next()?;

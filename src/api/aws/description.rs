@@ -46,10 +46,12 @@ pub(super) async fn describe(
     {
         return Err(ApiError::Unusable("PolicyName must be 'default'".into()));
     }
+
     let (known, purge_in_hours) = api.keys().describe_current_or_removed(permission).await?;
     let routes = api.routes.load_full();
     let scope = ArnScope::of(body.key_id.as_deref(), routes.aws_settings());
     let schedule = known.rotate_every_hours.filter(|every| *every > 0);
+
     Ok(json(&match call {
         AwsOperation::GetKeyRotationStatus => {
             let mut status = json!({
@@ -101,13 +103,16 @@ fn list_rotations(
     {
         return Err(invalid("IncludeKeyMaterial must be ROTATIONS_ONLY"));
     }
+
     let limit = Some(body.limit.unwrap_or(LIST_PAGE))
         .filter(|limit| (1..=ROTATIONS_PAGE_MAX).contains(limit));
     let limit = limit.ok_or_else(|| invalid("Limit must be from 1 to 1000"))?;
+
     let first = body.marker.as_deref().map_or(Ok(0), str::parse::<u32>);
     let first = first
         .map_err(|_| invalid("Marker is not from a former response"))?
         .max(2);
+
     // An added version is a removed key that has become part of this key, not a rotation.
     let mut versions = key
         .versions
@@ -116,6 +121,7 @@ fn list_rotations(
     let rotations = Vec::from_iter(versions.by_ref().take(limit).map(|version| {
         let date = Timestamp::parse_rfc3339(&version.created_at).map_or(0, |time| time.seconds);
         let mut rotation = json!({ "KeyId": scope.key(&key.name), "RotationDate": date });
+
         // A scheduled rotation has no creator. A purged version has neither a creator nor an algorithm.
         if !version.algorithm.is_empty() {
             rotation["RotationType"] = if version.created_by.is_empty() {
@@ -127,6 +133,7 @@ fn list_rotations(
         }
         rotation
     }));
+
     Ok(page(
         "Rotations",
         rotations,
@@ -146,6 +153,7 @@ async fn list_aliases_of_key(
         .as_deref()
         .unwrap_or(ALIAS_PREFIX)
         .strip_prefix(ALIAS_PREFIX);
+
     let stored = key
         .aliases
         .iter()
@@ -156,8 +164,10 @@ async fn list_aliases_of_key(
             alias(name, Some(&key.name), scope),
         )
     });
+
     let by_name = alias_by_name(api, &key.name, scope).await?;
     let mut aliases = stored.chain(by_name.map(|alias| (key.name.clone(), alias)));
+
     let limit = body.limit.map_or(usize::MAX, |limit| limit.max(1));
     let items = Vec::from_iter(aliases.by_ref().take(limit).map(|(_, alias)| alias));
     Ok(page(
@@ -198,6 +208,7 @@ pub(super) async fn list_aliases(
     let routes = api.routes.load_full();
     let mut items = Vec::new();
     let scope = ArnScope::of(None, routes.aws_settings());
+
     if let Some(start) = body
         .marker
         .as_deref()
@@ -217,6 +228,7 @@ pub(super) async fn list_aliases(
                     Some(format!("{ALIAS_PREFIX}{name}")),
                 ));
             }
+
             items.push(alias(
                 &name,
                 (!target.is_replaced).then_some(&target.name),
@@ -224,10 +236,12 @@ pub(super) async fn list_aliases(
             ));
         }
     }
+
     let (names, next) = key_names(api, permission, page_size(body) - items.len()).await?;
     for name in names {
         items.extend(alias_by_name(api, &name, scope).await?);
     }
+
     Ok(page("Aliases", items, next))
 }
 
@@ -299,6 +313,7 @@ pub(super) fn metadata(
         (None, "disabled") => "Disabled",
         (None, _) => "Enabled",
     };
+
     let created_at = Timestamp::parse_rfc3339(&known.created_at);
     let mut metadata = json!({
         "AWSAccountId": scope.account,
@@ -312,11 +327,13 @@ pub(super) fn metadata(
         "KeyManager": "CUSTOMER",
         "MultiRegion": false,
     });
+
     for (name, value) in purpose_fields(SigningKeyType::parse(&known.algorithm)) {
         metadata[name] = value;
     }
     if let Some(hours) = purge_in_hours {
         metadata["DeletionDate"] = date_after(hours).into();
     }
+
     metadata
 }

@@ -41,11 +41,13 @@ pub(super) async fn handle_operation(
     if let Some(message) = body.unsupported_feature() {
         return Err(invalid_request(message));
     }
+
     let arn = |name| key_arn(api, body.key_id.as_deref(), name);
     let keys = api.keys();
     let common = &request.common;
     let path = call.policy_path();
     let name = common.info.path.strip_prefix(path).unwrap_or_default();
+
     match call {
         AwsOperation::Encrypt => return encrypt(api, request, name, body).await,
         AwsOperation::Decrypt => return decrypt(api, request, body).await,
@@ -111,10 +113,12 @@ pub(super) async fn handle_operation(
             if days > 0 {
                 signing_keys::check_rotatable(api, permission.name()).await?;
             }
+
             let every = days.saturating_mul(24);
             keys.change(permission, Schedule { every }).await?;
         }
     }
+
     Ok(json(&json!({})))
 }
 
@@ -133,10 +137,12 @@ async fn create(
             "only keys with Origin AWS_KMS are supported",
         ));
     }
+
     let signing_type = signing_keys::requested_type(body)?;
     let edit = edit_of(AwsOperation::CreateKey, body)?;
     let permission = Permission::<CreateWith>::of(&request.common)?;
     permission.check_deny_rules(api.guard(), &edit)?;
+
     match signing_type {
         Some(key_type) => {
             api.keys()
@@ -152,6 +158,7 @@ async fn create(
                 .await?
         }
     };
+
     let known = KeyDescription {
         algorithm: signing_type.map_or("", SigningKeyType::as_str).to_owned(),
         name: name.to_owned(),
@@ -159,6 +166,7 @@ async fn create(
         description: body.description.clone().unwrap_or_default(),
         ..KeyDescription::default()
     };
+
     let routes = api.routes.load();
     let scope = ArnScope::of(None, routes.aws_settings());
     Ok(json(
@@ -173,6 +181,7 @@ fn edit_of(call: AwsOperation, body: &AwsRequest) -> Result<KeyEdit, ApiError> {
             .map(|tag| (tag.tag_key.clone(), tag.tag_value.clone()))
             .collect()
     });
+
     let mut edit = KeyEdit::default();
     let description = body.description.clone();
     match call {
@@ -191,6 +200,7 @@ fn edit_of(call: AwsOperation, body: &AwsRequest) -> Result<KeyEdit, ApiError> {
             edit.tags = tags.unwrap_or_default();
         }
     }
+
     Ok(edit)
 }
 
@@ -204,11 +214,13 @@ async fn encrypt(
     if !(1..=PLAINTEXT_BYTES_MAX).contains(&body.plaintext.expose().len()) {
         return Err(invalid_request("Plaintext must have 1 to 4096 bytes"));
     }
+
     let encrypt = Encrypt {
         plaintext: body.plaintext,
         context: context(body.encryption_context.as_ref()),
     };
     let encrypted = api.keys().use_key(permission, encrypt).await?;
+
     Ok(key_result_reply(&AwsCryptoResponse {
         ciphertext: Some(&blob::new(name, &encrypted.ciphertext)),
         key: &encrypting_key_arn(api, body.key_id.as_deref(), name),
@@ -223,6 +235,7 @@ async fn decrypt(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Decrypt>::of(&request.common)?;
     let key = permission.name();
+
     let decrypt = decrypt_input(
         api,
         key,
@@ -232,6 +245,7 @@ async fn decrypt(
     )
     .await?;
     let plaintext = api.keys().use_key(permission, decrypt).await?.plaintext;
+
     Ok(key_result_reply(&AwsCryptoResponse {
         plaintext: Some(plaintext.expose()),
         key: &key_arn(api, body.key_id.as_deref(), key.as_str()),
@@ -247,6 +261,7 @@ async fn re_encrypt(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Decrypt>::of(&request.common)?;
     let source = permission.name();
+
     let id = body.destination_key_id.as_deref();
     let destination = id.ok_or_else(|| invalid_request("DestinationKeyId is missing"))?;
     let client = request.common.identity();
@@ -254,8 +269,10 @@ async fn re_encrypt(
         &*aliases::resolve_for(api, client, AwsOperation::Encrypt, destination).await?;
     let destination =
         KeyName::parse(destination).ok_or_else(|| KeyError::InvalidName(destination.to_owned()))?;
+
     let may_encrypt = permission.authorize_additional::<Encrypt>(api.guard(), destination);
     let may_encrypt = may_encrypt.await?;
+
     let decrypt = decrypt_input(
         api,
         source,
@@ -265,11 +282,13 @@ async fn re_encrypt(
     )
     .await?;
     let plaintext = api.keys().use_key(permission, decrypt).await?.plaintext;
+
     let encrypt = Encrypt {
         plaintext,
         context: context(body.destination_encryption_context.as_ref()),
     };
     let encrypted = api.keys().use_key(may_encrypt, encrypt).await?;
+
     let destination = destination.as_str();
     Ok(key_result_reply(&AwsCryptoResponse {
         ciphertext: Some(&blob::new(destination, &encrypted.ciphertext)),
@@ -299,6 +318,7 @@ async fn data_key(
         (Some(_), None) => return Err(invalid_request("KeySpec must be AES_256 or AES_128")),
         _ => return Err(invalid_request("specify either NumberOfBytes or KeySpec")),
     };
+
     let context = context(body.encryption_context.as_ref());
     let (plaintext, ciphertext) = if bytes == 32 {
         let key = api.keys().use_key(permission, Generate { context });
@@ -316,6 +336,7 @@ async fn data_key(
         let sealed = api.keys().use_key(permission.for_generated_key(), encrypt);
         (plaintext, sealed.await?.ciphertext)
     };
+
     Ok(key_result_reply(&AwsCryptoResponse {
         plaintext: with_plaintext.then(|| plaintext.expose()),
         ciphertext: Some(&blob::new(name, &ciphertext)),
@@ -335,6 +356,7 @@ fn generate_random(body: &AwsRequest) -> Result<Reply, ApiError> {
 /// Deletes a key. The keystore decides how long it stays restorable, so the waiting period in the request is ignored.
 async fn delete(api: &Api, request: &RoutedRequest<'_>, arn: &str) -> Result<Reply, ApiError> {
     let permission = Permission::<Delete>::of(&request.common)?;
+
     if api.gateway.central().is_some() {
         // The central KES server, which acts as the keystore, doesn't report whether deleted keys can be restored.
         return Err(invalid_request(
@@ -347,10 +369,12 @@ async fn delete(api: &Api, request: &RoutedRequest<'_>, arn: &str) -> Result<Rep
             "this keystore cannot restore deleted keys; delete the key with 'kes key rm'",
         ));
     }
+
     let delete = Delete {
         only_if_restorable: true,
     };
     let hours = api.keys().change(permission, delete).await?.kept_hours;
+
     Ok(json(&json!({
         "KeyId": arn,
         "DeletionDate": Timestamp::now().seconds + i64::from(hours) * 3600,
@@ -377,6 +401,7 @@ async fn decrypt_input(
     {
         return Err(ApiError::WrongKey);
     }
+
     let ciphertext = blob::parse(blob).map_or(blob, |(_, ciphertext)| ciphertext);
     Ok(Decrypt {
         ciphertext: ciphertext.to_vec(),

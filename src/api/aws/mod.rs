@@ -85,6 +85,7 @@ pub(crate) async fn respond(
     else {
         return error::unknown_operation();
     };
+
     let bytes = match body {
         _ if head.may_have_lost(&body) => return call.error_reply(&ApiError::LostBody),
         Body::Complete(bytes) => bytes,
@@ -92,11 +93,13 @@ pub(crate) async fn respond(
         Body::TimedOut => return call.error_reply(&ApiError::BodyTimedOut),
         Body::Overloaded => return call.error_reply(&ApiError::MemoryLimit),
     };
+
     let Ok(fields) = serde_json::from_slice::<AwsRequest>(&bytes) else {
         return call.error_reply(&ApiError::InvalidBody);
     };
     let call = call.for_request(&fields);
     let target = call.target(fields);
+
     let signed = SignedRequest {
         method: head.method,
         path: head.path,
@@ -107,6 +110,7 @@ pub(crate) async fn respond(
             name => head.headers.text(name),
         },
     };
+
     let signer = authenticate_client(api, client, &signed).await;
     let unknown = Err(AuthenticationError::InvalidSignature);
     let signed_by = signer.as_ref().map_or(unknown, Clone::clone);
@@ -114,10 +118,12 @@ pub(crate) async fn respond(
     if let Ok((identity, _)) = &signed_by {
         client.last_token.record_signer(identity);
     }
+
     let peer = Peer {
         ip: client.peer.ip,
         identity: signed_by.map(|(identity, _)| identity),
     };
+
     // An operation without a key shares the limits and metrics of a route that needs no keystore.
     let operation = call
         .key_operation()
@@ -125,23 +131,27 @@ pub(crate) async fn respond(
     let Some(index) = index_of(operation) else {
         return error::unknown_operation();
     };
+
     let (path, unresolved) = kes_path(api, &peer, call, &target).await;
     let mut request = RoutedRequest::new(api, head, &peer, index, Cow::Owned(path));
     if call.key_operation().is_none() {
         request.settings.access = Access::Authorized;
     }
+
     if let Err(error) = signer {
         let error = ApiError::NoClientsKey(error);
         api.guard().mark_unidentified(&mut request.common);
         log_failure(api, &request.common, &error);
         return refuse(api, call, &request, &error);
     }
+
     if has_old_secret {
         request.common.add_detail("aws_secret", Detail::text("old"));
     }
     if call == AwsOperation::CreateKey {
         request.common.rule_to_suggest = Some("/v1/key/create/*");
     }
+
     // A ciphertext of another service names no key, so no policy could allow the request. Report the real cause.
     let decrypts = matches!(call, AwsOperation::Decrypt | AwsOperation::ReEncrypt);
     let is_known = |identity| api.authorizer.is_known_identity(identity);
@@ -160,6 +170,7 @@ pub(crate) async fn respond(
         log_failure(api, &request.common, &error);
         return refuse(api, call, &request, &error);
     }
+
     dispatch(
         api,
         call,
@@ -189,6 +200,7 @@ async fn kes_path(
             }
         }
     };
+
     ([call.policy_path(), &name].concat(), error)
 }
 
@@ -205,12 +217,14 @@ async fn authenticate_client(
     let (Some(settings), Some(authorization)) = (routes.aws(), authorization) else {
         return invalid;
     };
+
     if settings.requires_certificate && !connection.has_certificate() {
         return Ok(Err(AuthenticationError::NoCertificate));
     }
     if !settings.accepts_host((request.header)("host").unwrap_or_default()) {
         return Ok(Err(AuthenticationError::OtherHost));
     }
+
     // The configuration can contain values that are not key hashes, such as `disabled` for the admin. Reject them as
     // access key IDs.
     let client = Identity::from(authorization.client);
@@ -218,11 +232,13 @@ async fn authenticate_client(
     let Some(clients_key) = clients_key else {
         return invalid;
     };
+
     let secrets = api.keys().aws_secrets(clients_key).await?;
     for age in [SecretAge::Current, SecretAge::Old] {
         let Some(message) = secrets.message_for(&client, age) else {
             continue;
         };
+
         let (secret, is_trusted) = derive_secret(api, clients_key, &client, message).await?;
         if signature::is_authentic(request, &authorization, &secret, Timestamp::now()) {
             return Ok(match is_trusted {
@@ -231,6 +247,7 @@ async fn authenticate_client(
             });
         }
     }
+
     // The client may have a newer secret than this server knows. Clients take a wrong signature as final.
     secrets.check_confirmed()?;
     invalid
@@ -246,10 +263,12 @@ async fn derive_secret(
 ) -> Result<(SecretString, bool), KeyError> {
     let keys = api.keys();
     let hmac = Hmac { message };
+
     if !api.guard().is_admin(client) {
         let mac = keys.hmac_for_server(clients_key, hmac).await?;
         return Ok((secret_of(&mac.sum), true));
     }
+
     let mac = keys.hmac_for_server(clients_key, HmacWithCreator(hmac));
     let MacWithCreator { mac, created_by } = mac.await?;
     let by_admin = api.guard().is_admin(&Identity::from(&*created_by));

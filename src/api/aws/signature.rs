@@ -40,6 +40,7 @@ impl<'a> Authorization<'a> {
         let mut parts = text.strip_prefix(ALGORITHM)?.split(',').map(str::trim);
         let mut part = |name: &str| parts.next()?.strip_prefix(name);
         let (client, scope) = part("Credential=")?.split_once('/')?;
+
         Some(Self {
             client,
             scope,
@@ -59,19 +60,24 @@ pub(super) fn is_authentic(
     let Some(date) = (request.header)("x-amz-date") else {
         return false;
     };
+
     let is_recent = parse_amz_date(date)
         .is_some_and(|then| now.seconds.abs_diff(then) <= CLOCK_SKEW_MAX.unsigned_abs());
+
     let names = || authorization.headers.split(';');
     // The signature must cover the host, the time and the operation.
     let is_complete = ["host", "x-amz-date", "x-amz-target"]
         .iter()
         .all(|needed| names().any(|name| name == *needed));
+
     // AWS requires sorted header names. The check also rejects duplicates, which could make a small request expensive
     // to verify.
     let is_sorted = names().is_sorted_by(|name, next| name < next);
+
     if !is_recent || !is_complete || !is_sorted || !is_kms_scope(authorization.scope, date) {
         return false;
     }
+
     signature_of(request, authorization, date, secret).is_some_and(|signature| {
         signature
             .as_bytes()
@@ -103,14 +109,17 @@ fn signature_of(
     }
     let body = hex::encode(Sha256::digest(request.body));
     canonical.push_str(&format!("\n{}\n{body}", authorization.headers));
+
     let canonical = hex::encode(Sha256::digest(canonical.as_bytes()));
     let scope = authorization.scope;
     let text = format!("{ALGORITHM}\n{date}\n{scope}\n{canonical}");
+
     let first = SecretString::new(format!("AWS4{}", secret.expose()));
     let mut key = sum_with(first.expose().as_bytes(), day(scope).as_bytes());
     for part in scope.split('/').skip(1) {
         key = sum_with(key.as_slice(), part.as_bytes());
     }
+
     Some(hex::encode(
         sum_with(key.as_slice(), text.as_bytes()).as_slice(),
     ))
@@ -130,6 +139,7 @@ pub(crate) fn sign_request(
         .collect();
     let date = format!("{now}Z");
     let scope = format!("{}/us-east-1/kms/aws4_request", &date[..8]);
+
     let mut headers = vec![
         ("host", "kes.example.org".to_owned()),
         ("x-amz-date", date.clone()),
@@ -141,6 +151,7 @@ pub(crate) fn sign_request(
         headers: "host;x-amz-date;x-amz-target",
         signature: "",
     };
+
     let header = |name: &str| {
         let found = headers.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| value.as_str())
@@ -152,8 +163,10 @@ pub(crate) fn sign_request(
         body,
         header: &header,
     };
+
     let secret = SecretString::new(secret.to_owned());
     let signature = signature_of(&request, &authorization, &date, &secret).expect("all headers");
+
     let text = format!(
         "{ALGORITHM} Credential={client}/{scope}, SignedHeaders={}, Signature={signature}",
         authorization.headers

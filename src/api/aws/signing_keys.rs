@@ -43,6 +43,7 @@ pub(super) async fn handle_operation(
         }
         _ => sign_or_verify(api, request, call, body).await,
     };
+
     let mut response = response.map_err(|error| {
         let message = match error {
             KeyError::Disabled => format!("{arn} is disabled."),
@@ -54,6 +55,7 @@ pub(super) async fn handle_operation(
         log_failure(api, &request.common, &error.into());
         ApiError::DisabledForAws(message)
     })?;
+
     response["KeyId"] = arn.into();
     Ok(json(&response))
 }
@@ -70,6 +72,7 @@ async fn sign_or_verify(
     if !(1..=MESSAGE_BYTES_MAX).contains(&body.message.len()) {
         return Err(invalid("Message must have 1 to 4096 bytes"));
     }
+
     let input = SignatureRequest {
         message: body.message,
         signature: body.signature,
@@ -82,6 +85,7 @@ async fn sign_or_verify(
         aws_algorithm: Some(algorithm.clone()),
         ..SignatureRequest::default()
     };
+
     if call == AwsOperation::Sign {
         let signed = api
             .keys()
@@ -91,9 +95,11 @@ async fn sign_or_verify(
             json!({ "Signature": base64::encode(&signed.signature), "SigningAlgorithm": algorithm }),
         );
     }
+
     if !(1..=SIGNATURE_BYTES_MAX).contains(&input.signature.len()) {
         return Err(invalid("Signature must have 1 to 6144 bytes"));
     }
+
     match api
         .keys()
         .verify(Permission::of(&request.common)?, Verify(input))
@@ -110,11 +116,13 @@ fn public_key(known: KeyDescription) -> Result<Value, KeyError> {
     if known.state == "disabled" {
         return Err(KeyError::Disabled);
     }
+
     let first = known
         .public_keys
         .iter()
         .find(|key| key.version == FIRST_VERSION);
     let first = first.ok_or(KeyError::Signature(SignatureError::DisabledVersion))?;
+
     let mut response = Value::from_iter(purpose_fields(Some(key_type)));
     response["PublicKey"] = base64::encode(&first.der).into();
     Ok(response)
@@ -136,6 +144,7 @@ pub(super) fn purpose_fields(signing_type: Option<SigningKeyType>) -> [(&'static
             ("EncryptionAlgorithms", [SYMMETRIC].into()),
         ),
     };
+
     [
         ("KeySpec", spec.into()),
         ("CustomerMasterKeySpec", spec.into()),
@@ -155,6 +164,7 @@ pub(super) fn requested_type(body: &AwsRequest) -> Result<Option<SigningKeyType>
         }
         (one, other) => one.or(other).unwrap_or(SYMMETRIC),
     };
+
     let signing_type = SigningKeyType::ALL
         .into_iter()
         .find(|known| known.aws_key_spec() == spec);

@@ -33,6 +33,7 @@ pub(crate) async fn search_log(
     let query: AuditQuery =
         serde_json::from_slice(&body.complete()?).map_err(|_| ApiError::InvalidBody)?;
     let permit = SEARCHES.acquire().await.map_err(|_| ApiError::Overloaded)?;
+
     let log = api.audit.audit_log().cloned();
     let mut gaps = Vec::new();
     if log.as_ref().is_some_and(|log| log.facts().error.is_some())
@@ -43,6 +44,7 @@ pub(crate) async fn search_log(
     if query.since > Some(Timestamp::now().seconds) {
         gaps.push("by its clock, the period has not begun; check both clocks".to_owned());
     }
+
     let mut server = SearchedServer {
         node: api.config.load().node.clone(),
         ..SearchedServer::default()
@@ -50,6 +52,7 @@ pub(crate) async fn search_log(
     if let Some(cluster) = &api.cluster {
         (server.node_id, server.members) = node_and_members(&cluster.own_view().1);
     }
+
     let (sender, mut parts) = mpsc::channel(2);
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let send = move |part: SearchPart| {
@@ -57,14 +60,17 @@ pub(crate) async fn search_log(
         while sender.capacity() == 0 && !sender.is_closed() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(2));
         }
+
         let line = [to_go_json(&part).trim_ascii_end(), b"\n"].concat();
         Instant::now() < deadline && sender.try_send(Ok(line.into())).is_ok()
     };
+
     let work = move || {
         let _permit = permit;
         run(log.as_ref(), &query, server, gaps, send);
     };
     background::spawn("audit-search", work).map_err(|_| ApiError::Overloaded)?;
+
     let lines = stream::poll_fn(move |context| parts.poll_recv(context))
         .take_until(api.draining.clone().wait_until_begun());
     Ok(Reply {
@@ -92,6 +98,7 @@ fn run(
         });
         return;
     };
+
     server.log_id = format!("{:016x}", location.id);
     server.file = location.path.display().to_string();
     server.other_files = location
@@ -99,6 +106,7 @@ fn run(
         .iter()
         .map(|log| log.display().to_string())
         .collect();
+
     if send(SearchPart {
         server: Some(server),
         gaps,

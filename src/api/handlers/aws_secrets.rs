@@ -27,6 +27,7 @@ pub(crate) async fn change(
     let body = serde_json::from_slice::<AwsSecretsRequest>(&body.complete()?);
     let body =
         body.map_err(|error| ApiError::Unusable(format!("invalid request body: {error}").into()))?;
+
     let keys = api.keys().clone();
     let clients_key = clients_key(api)?;
     let expected = request
@@ -41,17 +42,21 @@ pub(crate) async fn change(
         ))
         .into());
     }
+
     check_feature_level(api).await?;
+
     let change = AwsSecretsChange {
         replaces: body.replace,
         keep_old_seconds: body.keep_old_seconds,
     };
+
     let what = match change.replaces {
         true => "AWS secrets replaced",
         false => "end of the old AWS secrets changed",
     };
     let detail = format!("{what}; the old ones work for {} s", body.keep_old_seconds);
     request.common.add_detail("change", Detail::Text(detail));
+
     let work = async move {
         Ok(keys
             .change_aws_secrets(clients_key.borrowed(), change)
@@ -60,6 +65,7 @@ pub(crate) async fn change(
     let message =
         move |until: &Timestamp| format!("{what}; the old ones work until {}", until.to_rfc3339());
     let until = run_audited_with(api, request, message, work).await?;
+
     tokio::time::sleep(KNOWLEDGE_AGE_MAX).await;
     Ok(Reply::json(to_go_json(&AwsSecretsResponse {
         old_secrets_until: until.to_rfc3339(),
@@ -71,6 +77,7 @@ async fn check_feature_level(api: &Api) -> Result<(), ApiError> {
     let Some(cluster) = &api.cluster else {
         return Ok(());
     };
+
     match cluster.feature_level().await.map_err(ApiError::Membership)? {
         AWS_SECRET_REPLACEMENT_LEVEL.. => Ok(()),
         level => Err(KeyError::refused(format!(
@@ -90,12 +97,14 @@ pub(crate) async fn hmac_input(
 ) -> Result<Vec<u8>, ApiError> {
     let detail = Detail::text(client.as_str());
     request.common.add_detail("aws_client", detail);
+
     let secrets = api.keys().aws_secrets(clients_key(api)?.borrowed()).await?;
     let message = secrets.message_for(&client, age);
     if message.is_none() {
         // An edge server asks for the old secret after the current one has failed, and then rejects its client for good.
         secrets.check_confirmed()?;
     }
+
     let message = message.or_else(|| secrets.message_for(&client, SecretAge::Current));
     Ok(message.unwrap_or_else(|| message_for(client.as_str()).into_bytes()))
 }

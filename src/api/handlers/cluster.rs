@@ -42,6 +42,7 @@ pub(crate) async fn rotate_root_key(
 ) -> Result<Reply, ApiError> {
     let cluster = cluster(api)?.clone();
     let allow_former = request.head.has_flag(ALLOW_FORMER_KEY);
+
     let rotating = async move { Ok(cluster.rotate_root_key(allow_former).await?) };
     let rotation = run_recorded(api, request, rotating).await?;
     tracing::info!(
@@ -50,6 +51,7 @@ pub(crate) async fn rotate_root_key(
         resealed = rotation.resealed,
         "root key rotated"
     );
+
     Ok(Reply::json(to_go_json(&RotationSummary {
         epoch: rotation.epoch,
         key_id: rotation.key_id.to_string(),
@@ -78,6 +80,7 @@ pub(crate) async fn migrate(api: &Api, request: &RoutedRequest<'_>) -> Result<Re
             "roll-back" => cluster.roll_back().await?,
             _ => return Err(ApiError::InvalidBody),
         }
+
         tracing::info!(action, "key migration request succeeded");
         Ok(Reply::empty())
     })
@@ -104,6 +107,7 @@ pub(crate) async fn join(
     if !is_valid_name(&member.name) || member.address.is_empty() {
         return Err(ApiError::InvalidBody);
     }
+
     let name = member.name;
     let address = member.address;
     run_membership_change(api, request, "add member", name, move |cluster, name| {
@@ -184,6 +188,7 @@ pub(crate) async fn remove_essential_key(
         true => PurgePrecondition::Skipped,
         false => PurgePrecondition::Required,
     };
+
     let change =
         async move { essential_key_reply(keystore.remove_essential_key(&name, check).await) };
     run_recorded(api, request, change).await
@@ -272,6 +277,7 @@ fn to_wire(overview: &ClusterStatusView) -> ClusterStatus {
             .filter(|key| key.1 == has_ended);
         keys.map(|(name, _)| name.clone()).collect()
     };
+
     ClusterStatus {
         cluster_id: overview
             .cluster_id
@@ -334,12 +340,14 @@ fn next_level(levels: &FeatureLevelStatus) -> PendingFeatureLevel {
     let Some((level, waiting)) = &levels.next else {
         return PendingFeatureLevel::default();
     };
+
     let required = MinimumRelease::of(*level);
     let next = PendingFeatureLevel {
         level: (*level).into(),
         release: required.map_or_else(String::new, |required| required.release),
         ..PendingFeatureLevel::default()
     };
+
     match waiting {
         LevelWaitReason::Members(members) => PendingFeatureLevel {
             members: members.clone(),
@@ -357,6 +365,7 @@ fn migration_status(overview: &ClusterStatusView) -> MigrationStatus {
     let KeyLocation::Migrating(migration) = overview.place else {
         return MigrationStatus::default();
     };
+
     let copying = overview.copying.clone().unwrap_or_default();
     MigrationStatus {
         to: match migration.into_cluster {
@@ -383,21 +392,25 @@ fn member_status(overview: &ClusterStatusView, known: &MemberView) -> MemberStat
     let view = &overview.view;
     let is_own = known.id == view.node_id;
     let is_leader = view.leader.as_ref().is_some_and(|(id, _)| *id == known.id);
+
     let asked = overview
         .reachable
         .iter()
         .find(|member| member.id == known.id);
     let reachable = is_own || asked.is_some();
     let failure = overview.unreachable.iter().find(|(id, _)| *id == known.id);
+
     let disk_full = match is_own {
         true => overview.is_disk_full,
         false => asked.is_some_and(|member| member.is_disk_full),
     };
+
     // Prefer the index that the member reports. Fall back to the index that the leader has replicated to it.
     let applied = match is_own {
         true => Some(view.applied_index),
         false => asked.and_then(|member| member.applied).or(known.matched),
     };
+
     MemberStatus {
         name: known.member.name.clone(),
         id: format!("{:016x}", known.id),

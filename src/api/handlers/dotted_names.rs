@@ -20,6 +20,7 @@ pub(crate) async fn check(
     if request.head.headers.text(DOTTED_NAMES_HEADER).is_some() {
         return Ok(());
     }
+
     let keys = api.keys();
     let target = request.resource();
     if matches!(operation, Operation::List | Operation::ListDeleted) {
@@ -31,6 +32,7 @@ pub(crate) async fn check(
             _ => Ok(()),
         };
     }
+
     let Some(name) = KeyName::parse(target) else {
         return Ok(());
     };

@@ -17,6 +17,7 @@ use crate::request::routed_request::RoutedRequest;
 pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let written = named_identity(request)?;
     let meant = Identity::from_user_input(written.as_str());
+
     let find =
         |policies: &PolicySet| source(policies, &written).or_else(|| source(policies, &meant));
     let policies = policies_for_lookup(api, find).await?;
@@ -24,6 +25,7 @@ pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
         Some(_) => written,
         None => meant,
     };
+
     if policies.is_admin(&identity) {
         let created_at = policies.created_at().to_rfc3339_local();
         let described = IdentityDescription {
@@ -34,6 +36,7 @@ pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
         };
         return Ok(Reply::json(to_go_json(&described)));
     }
+
     let assigned = policies
         .assigned_policy(&identity)
         .ok_or(ApiError::IdentityNotFound)?;
@@ -56,6 +59,7 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
 pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let pattern = pattern(request)?;
     let policies = policies_for_lookup(api, |_| None).await?;
+
     let identities = policies
         .identities(pattern.prefix)
         .map(Identity::to_string)
@@ -73,6 +77,7 @@ pub(crate) async fn describe_self(
     let who = request.common.identity();
     let policies = policies_for_lookup(api, |policies| source(policies, who)).await?;
     let identity = request.common.identity().to_string();
+
     if policies.is_admin(request.common.identity()) {
         let created_at = policies.created_at().to_rfc3339_local();
         let described = SelfDescription {
@@ -86,6 +91,7 @@ pub(crate) async fn describe_self(
         };
         return Ok(Reply::json(to_go_json(&described)));
     }
+
     let assigned = policies
         .assigned_policy(request.common.identity())
         .ok_or(ApiError::IdentityNotFound)?;

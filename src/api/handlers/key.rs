@@ -33,6 +33,7 @@ pub(crate) async fn encrypt(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
     let body = parse_body(body, parse_encrypt).await?;
+
     let encrypt = Encrypt {
         plaintext: body.plaintext,
         context: body.context,
@@ -48,6 +49,7 @@ pub(crate) async fn decrypt(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
     let body = parse_body(body, parse_decrypt).await?;
+
     let decrypt = Decrypt {
         ciphertext: body.ciphertext,
         context: body.context,
@@ -68,12 +70,14 @@ pub(crate) async fn generate(
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
+
     // Accept an empty body only if the client declared a length of zero. A client may send an empty body by mistake
     // during failover, and would then get a data key bound to the wrong context.
     let context = match request.head.body_bytes {
         Some(0) => Vec::new(),
         _ => parse_body(body, parse_generate).await?.context,
     };
+
     let generate = Generate { context };
     let key = api.keys().use_key(permission, generate).await?;
     let key = response::data_key(&*key.plaintext, &key.ciphertext);
@@ -99,12 +103,14 @@ pub(crate) async fn hmac(
     {
         message = Box::pin(aws_secrets::hmac_input(api, request, requested)).await?;
     }
+
     let mac = api.keys().use_key(permission, Hmac { message }).await?;
     Ok(secret_reply(response::hmac(&mac.sum)))
 }
 
 pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<Describe>::of(&request.common)?;
+
     if let Some(query @ (ALIAS_QUERY | CONFIRMED_ALIAS_QUERY)) = request.head.query {
         let resolved = api
             .keys()
@@ -115,6 +121,7 @@ pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
         });
         return Ok(Reply::json(to_go_json(&AliasResolution { alias_of })));
     }
+
     let with_versions = request.head.has_flag(WITH_VERSIONS.trim_start_matches('?'));
     let known = api.keys().describe(permission, with_versions).await?;
     Ok(Reply::json(to_go_json(&known)))
@@ -133,6 +140,7 @@ pub(crate) async fn rewrap(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::of(&request.common)?;
     let body = parse_body(body, parse_decrypt).await?;
+
     let rewrap = Rewrap {
         ciphertext: body.ciphertext,
         context: body.context,
@@ -153,6 +161,7 @@ pub(crate) async fn import(
     body: Body,
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Import>::of(&request.common)?;
+
     let Body::Complete(body) = body else {
         return Err(ApiError::InvalidImportBody);
     };
@@ -160,6 +169,7 @@ pub(crate) async fn import(
     if parsed.is_legacy && parsed.cipher.is_empty() {
         Cipher::Aes256.as_str().clone_into(&mut parsed.cipher);
     }
+
     let import = Import {
         algorithm: parsed.cipher,
         key: parsed.key,
@@ -174,6 +184,7 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
         only_if_restorable: false,
     };
     let warning = api.keys().change(permission, delete).await?.warning;
+
     Ok(match warning.is_empty() {
         true => Reply::empty(),
         false => Reply::json(to_go_json(&KeyDeletionResponse { warning })),

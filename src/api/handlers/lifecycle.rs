@@ -32,6 +32,7 @@ pub(crate) async fn handle_operation(
     let record_version = |version: Option<u32>| {
         version.inspect(|number| request.add_detail("version", Detail::Text(number.to_string())))
     };
+
     match operation {
         keswick_keys::Operation::Schedule => {
             let permission = Permission::of(request)?;
@@ -65,6 +66,7 @@ pub(crate) async fn handle_operation(
             let permission = Permission::of(request)?;
             let request: RestoreOrPurgeRequest = parse_body(body)?;
             record_version(request.version);
+
             let purge = Purge {
                 deleted: parse_deleted_target(&request)?,
                 check: match request.skip_member_check {
@@ -89,12 +91,14 @@ pub(crate) async fn handle_operation(
         }
         _ => return list(api, request).await,
     }
+
     Ok(Reply::empty())
 }
 
 async fn list(api: &Api, request: &keswick_access::Request<'_>) -> Result<Reply, ApiError> {
     let permission = Permission::<ListDeleted>::of(request)?;
     let listing = api.keys().list_deleted(permission).await?;
+
     let keys = listing
         .keys
         .into_iter()
@@ -110,6 +114,7 @@ async fn list(api: &Api, request: &keswick_access::Request<'_>) -> Result<Reply,
                 },
             )),
         });
+
     Ok(Reply::json(to_go_json(&DeletedKeyList {
         keys: keys.collect(),
         keep_hours: listing.retention_hours,
@@ -130,6 +135,7 @@ fn parse_body<T: serde::de::DeserializeOwned>(body: Body) -> Result<T, ApiError>
 fn parse_deleted_target(request: &RestoreOrPurgeRequest) -> Result<Deleted, ApiError> {
     let id = request.id.as_ref().map(|id| u128::from_str_radix(id, 16));
     let id = id.transpose().map_err(|_| ApiError::InvalidBody)?;
+
     match (request.version, id) {
         (Some(version), None) => Ok(Deleted::Version(version)),
         (None, Some(id)) => Ok(Deleted::Key(id)),
@@ -149,6 +155,7 @@ fn parse_restore(request: RestoreOrPurgeRequest) -> Result<Restore, ApiError> {
         },
         _ => return Err(ApiError::InvalidBody),
     };
+
     match (deleted, &how) {
         (
             Deleted::Version(_) | Deleted::AddedVersion(..),

@@ -64,11 +64,13 @@ fn stream_reply<T: Clone + Send + 'static>(
     to_line: impl Fn(T, Option<u64>) -> Vec<u8> + Send + 'static,
 ) -> Reply {
     let chunks = until_drained(events, api.draining.clone(), to_line);
+
     let guard = api.guard().clone();
     let path = request.route.path;
     // A route that `skip_auth` opens needs no right.
     let client = Some(request.common.identity().clone());
     let client = client.filter(|_| request.common.is_authorized());
+
     let chunks = chunks.take_while(move |_| {
         let guard = guard.clone();
         let client = client.clone();
@@ -79,6 +81,7 @@ fn stream_reply<T: Clone + Send + 'static>(
             }
         }
     });
+
     Reply {
         content_type: Some(STREAM_TYPE),
         body: ReplyBody::Stream(StreamBody::new(chunks)),

@@ -24,6 +24,7 @@ pub(crate) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
         return Err(ApiError::InvalidBody);
     };
     let change = parse_change(body).map_err(|_| ApiError::InvalidBody)?;
+
     if !change.module.is_empty() {
         let module = Module::parse(&change.module)
             .ok_or_else(|| ApiError::UnknownLogModule(change.module.clone()))?;
@@ -33,6 +34,7 @@ pub(crate) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
             0 => LOG_LEVEL_DURATION_DEFAULT,
             seconds => Duration::from_secs(seconds).min(LOG_LEVEL_DURATION_MAX),
         };
+
         let seconds = time.as_secs();
         api.error_log.change_level(TemporaryLevel {
             module,
@@ -41,6 +43,7 @@ pub(crate) fn change(api: &Api, body: &Body) -> Result<Reply, ApiError> {
         });
         tracing::info!(to = %severity, seconds, "log level of {} changed", module.name());
     }
+
     Ok(Reply::json(to_go_json(&to_wire(&api.error_log.levels()))))
 }
 
@@ -51,6 +54,7 @@ fn to_wire(levels: &EffectiveLevels) -> LogLevels {
         level: severity.to_string(),
         seconds: 0,
     });
+
     let temporary = levels.temporary.iter();
     let temporary = temporary.map(|change| ModuleLevel {
         module: change.module.name().to_owned(),
@@ -63,6 +67,7 @@ fn to_wire(levels: &EffectiveLevels) -> LogLevels {
             .try_into()
             .unwrap_or(u64::MAX),
     });
+
     LogLevels {
         default: levels.configured.default.to_string(),
         configured: configured.collect(),

@@ -29,6 +29,7 @@ pub(crate) async fn describe(api: &Api, request: &RoutedRequest<'_>) -> Result<R
     let name = policy_name(request)?;
     let policies = policies_for_lookup(api, |policies| source(policies, name)).await?;
     let defined = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
+
     Ok(Reply::json(to_go_json(&PolicyDescription {
         name: name.to_owned(),
         created_at: defined.origin.created_at.to_rfc3339_local(),
@@ -40,6 +41,7 @@ pub(crate) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     let name = policy_name(request)?;
     let policies = policies_for_lookup(api, |policies| source(policies, name)).await?;
     let defined = policies.policy(name).ok_or(ApiError::PolicyNotFound)?;
+
     Ok(Reply::json(to_go_json(&PolicyResponse {
         name: name.to_owned(),
         allow: rules(defined.policy.allow()),
@@ -51,12 +53,14 @@ pub(crate) async fn read(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
 
 pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let pattern = pattern(request)?;
+
     // A listing must be complete, so always catch up with the leader first.
     let policies = policies_for_lookup(api, |_| None).await?;
     let names = policies
         .policy_names(pattern.prefix)
         .map(str::to_owned)
         .collect();
+
     let mut login_roles = BTreeMap::<_, Vec<_>>::new();
     for (mount, role, policy) in policies
         .login_roles()
@@ -67,6 +71,7 @@ pub(crate) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
             .or_default()
             .push(Identity::of_login(mount, role, "*").to_string());
     }
+
     Ok(Reply::json(to_go_json(&PolicyList {
         login_roles,
         names,
@@ -83,13 +88,16 @@ pub(crate) async fn write(
     let body = body.complete()?;
     let parsed = offload_if_large(body.len(), move || parse_policy_request(&body)).await?;
     let rules = parsed.map_err(|_| ApiError::InvalidBody)?;
+
     let mut patterns = rules.allow.0.iter().chain(&rules.deny.0);
     if let Some(pattern) = patterns.find(|pattern| pattern.contains(is_deceptive)) {
         return Err(ApiError::DeceptivePattern(pattern.clone()));
     }
+
     let policies = policy_admin(api)?.clone();
     let by = request.common.identity().clone();
     let message = format!("policy '{name}' written");
+
     let allow: Vec<String> = rules.allow.0.into_iter().collect();
     let deny: Vec<String> = rules.deny.0.into_iter().collect();
     for (name, patterns) in [("allow", &allow), ("deny", &deny)] {
@@ -97,9 +105,11 @@ pub(crate) async fn write(
             .common
             .add_detail(name, Detail::List(patterns.clone()));
     }
+
     let write = async move {
         let policy = Policy::new(allow.clone(), deny.clone());
         policies.write(&name, allow, deny, &by).await?;
+
         for right in implied_permissions(&policy) {
             tracing::warn!("policy '{name}': {right}");
         }
@@ -108,6 +118,7 @@ pub(crate) async fn write(
         }
         Ok(())
     };
+
     run_audited(api, request, message, write).await
 }
 
@@ -122,6 +133,7 @@ pub(crate) async fn assign(
     if !parsed.identity.is_empty() && !is_valid_name(&parsed.identity) {
         return Err(ApiError::InvalidIdentity(parsed.identity));
     }
+
     let identity = Identity::from_user_input(&parsed.identity);
     let policies = policy_admin(api)?.clone();
     let by = request.common.identity().clone();
@@ -129,6 +141,7 @@ pub(crate) async fn assign(
     request
         .common
         .add_detail("assignee", Detail::text(identity.as_str()));
+
     let assign = async move { Ok(policies.assign(&name, &identity, &by).await?) };
     run_audited(api, request, message, assign).await
 }
@@ -137,6 +150,7 @@ pub(crate) async fn delete(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     let name = policy_name(request)?.to_owned();
     let policies = policy_admin(api)?.clone();
     let only_unused = request.head.has_flag(ONLY_UNUSED);
+
     let deleted = format!("policy '{name}' deleted");
     let message = |assignees: &AssignedIdentities| deleted + &assignees.effect_of_deletion();
     let delete = async move { Ok(policies.delete(&name, only_unused).await?) };
@@ -174,6 +188,7 @@ pub(crate) async fn policies_for_lookup(
     let Some(cluster) = cluster.filter(|_| found != Some(Source::Configuration)) else {
         return Ok(known);
     };
+
     match cluster.catch_up().await {
         Err(_) if found.is_some() && !cluster.is_stale() => Ok(known),
         caught_up => Ok(caught_up.map(|()| api.authorizer.policies())?),

@@ -18,6 +18,7 @@ pub(crate) async fn reload(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     let server = api.clone();
     let work = async move {
         let mut report = identify_server(&server, server.reloader.reload().await?);
+
         // A node whose startup is blocked doesn't know the policies of its cluster.
         if server.policies.is_some() {
             let policies = server.authorizer.policies();
@@ -26,6 +27,7 @@ pub(crate) async fn reload(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
                 format!("this node does not have {policy}, so that role has no access")
             }));
         }
+
         match report.result {
             ReloadResult::Applied => Ok(report),
             ReloadResult::Partial | ReloadResult::Failed => {
@@ -33,6 +35,7 @@ pub(crate) async fn reload(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
             }
         }
     };
+
     let message = |_: &ReloadReport| "configuration reloaded".to_owned();
     let report = run_audited_with(api, request, message, work).await?;
     Ok(Reply::json(to_go_json(&report)))
@@ -45,6 +48,7 @@ fn identify_server(api: &Api, mut report: ReloadReport) -> ReloadReport {
     report.host.clone_from(&config.host);
     report.node.clone_from(&config.node);
     report.settings.clone_from(&config.shared);
+
     if let Some(cluster) = &api.cluster {
         let (_, view) = cluster.own_view();
         (report.node_id, report.members) = node_and_members(&view);
@@ -53,6 +57,7 @@ fn identify_server(api: &Api, mut report: ReloadReport) -> ReloadReport {
             report.warnings.push(warning.to_owned());
         }
     }
+
     report
 }
 

@@ -25,10 +25,12 @@ pub(crate) async fn create(
     if has_dots(request.resource()) {
         dotted_names::check(api, request, Operation::Create).await?;
     }
+
     let CreateSigningKeyRequest { key_type } = parse(request, body).await?;
     let key_type = SigningKeyType::parse(&key_type).ok_or_else(|| {
         ApiError::Unusable(format!("'type' must be one of {}", SigningKeyType::all_names()).into())
     })?;
+
     api.keys()
         .change(permission, CreateSigning(KeyEdit::default(), key_type))
         .await?;
@@ -61,6 +63,7 @@ pub(crate) async fn verify(
             "'version' is missing; it is in the response that had the signature".into(),
         ));
     }
+
     let valid = api.keys().verify(permission, Verify(body)).await?;
     Ok(Reply::json(to_go_json(&VerifyResponse { valid })))
 }
@@ -73,6 +76,7 @@ async fn parse<T: DeserializeOwned + Send + 'static>(
         Body::TooLarge => return Err(ApiError::BodyTooLarge(request.route.body_bytes_max)),
         body => body.complete()?,
     };
+
     let parsed = offload_if_large(body.len(), move || serde_json::from_slice(&body)).await?;
     parsed.map_err(|error| {
         ApiError::Unusable(

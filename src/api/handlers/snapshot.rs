@@ -35,6 +35,7 @@ pub(crate) async fn save_local(api: &Api, request: &RoutedRequest<'_>) -> Result
     let message =
         |_: &(SnapshotStream, Option<Timestamp>)| "snapshot of this node alone taken".to_owned();
     let (backup, complete_until) = run_audited_with(api, request, message, begun).await?;
+
     let mut reply = snapshot_reply(backup);
     if let Some(time) = complete_until {
         reply.headers.push(("Last-Modified", time.to_http_date()));
@@ -47,6 +48,7 @@ fn snapshot_reply(backup: SnapshotStream) -> Reply {
         let piece = backup.next().await?;
         Some((piece.map_err(|_broken_off| StreamAborted), backup))
     });
+
     Reply {
         content_type: Some(SNAPSHOT_CONTENT_TYPE),
         body: ReplyBody::Stream(StreamBody::new(pieces)),
@@ -59,8 +61,10 @@ pub(crate) fn inspect(api: &Api, body: &Body) -> Result<Reply, ApiError> {
     let Body::Complete(head) = body else {
         return Err(ApiError::InvalidBody);
     };
+
     let backups = cluster(api)?.backups();
     let found = backups.inspect(head).map_err(RestoreError::Open)?;
+
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     Ok(Reply::json(to_go_json(&SnapshotSummary {
         cluster_id: found.cluster_id.to_string(),
@@ -83,6 +87,7 @@ pub(crate) async fn begin_restore(
     let begun = async move { Ok(restores.begin().await?) };
     let message = |id: &RestoreId| format!("snapshot upload '{}' started", to_text(*id));
     let id = run_audited_with(api, request, message, begun).await?;
+
     Ok(Reply::json(to_go_json(&RestoreBeginResponse {
         id: to_text(id),
     })))
@@ -96,10 +101,12 @@ pub(crate) async fn upload_chunk(
     let Body::Complete(piece) = body else {
         return Err(ApiError::InvalidBody);
     };
+
     let place = request.resource().split_once('/');
     let (id, offset) = place.ok_or(ApiError::UnknownRestore)?;
     let id = parse(id).ok_or(ApiError::UnknownRestore)?;
     let offset = parse_offset(offset).ok_or(ApiError::InvalidOffset)?;
+
     cluster(api)?
         .restores()
         .write_chunk(id, offset, piece)
@@ -113,10 +120,12 @@ pub(crate) async fn commit_restore(
 ) -> Result<Reply, ApiError> {
     let id = parse(request.resource()).ok_or(ApiError::UnknownRestore)?;
     let restores = cluster(api)?.restores().clone();
+
     let restored = async move {
         let counts = restores.commit(id).await.inspect_err(|error| {
             tracing::warn!(%error, "failed to restore the snapshot");
         })?;
+
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         Ok(RestoreSummary {
             keys: count(counts.keys),
@@ -124,12 +133,14 @@ pub(crate) async fn commit_restore(
             identities: count(counts.identities),
         })
     };
+
     let message = |restored: &RestoreSummary| {
         format!(
             "snapshot restored: {} keys, {} policies, {} identities",
             restored.keys, restored.policies, restored.identities
         )
     };
+
     let restored = run_audited_with(api, request, message, restored).await?;
     Ok(Reply::json(to_go_json(&restored)))
 }
@@ -161,10 +172,12 @@ pub(crate) async fn commit_merge(
     let id = parse(request.resource()).ok_or(ApiError::UnknownRestore)?;
     let restores = cluster(api)?.restores().clone();
     let recorder = api.audit.own_changes().clone();
+
     let merged = async move {
         let merged = restores.merge(id, &recorder).await;
         Ok(merged.inspect_err(|error| tracing::warn!(%error, "failed to merge the snapshot"))?)
     };
+
     let message =
         |merged: &MergeReport| format!("snapshot merged: {} keys added", merged.missing.len());
     let merged = run_audited_with(api, request, message, merged).await?;

@@ -64,6 +64,7 @@ pub(crate) async fn ready(api: &Api, request: &RoutedRequest<'_>) -> Result<Repl
     if is_enough(last_known) || (serves_keys && request.head.has_flag(DECRYPT_ONLY)) {
         return Ok(Reply::empty());
     }
+
     match phase::current(api).await {
         (phase, _) if phase == Phase::Ready || is_enough(phase) => Ok(Reply::empty()),
         (_, Some(Err(error))) => Err(not_ready(api, error)),
@@ -80,6 +81,7 @@ fn not_ready(api: &Api, error: StoreError) -> ApiError {
     if !is_bound && api.gateway.record_failure(&error) {
         tracing::warn!("{error}");
     }
+
     match error {
         StoreError::Unreachable { .. } => ApiError::NotReachable,
         error @ StoreError::Unavailable { .. } => KeyError::store(StoreCall::Get, error).into(),
@@ -104,6 +106,7 @@ pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
         mem_stack_used: figures.stack_bytes,
         ..StatusResponse::default()
     };
+
     let (phase, probed) = phase::current(api).await;
     match (phase, &probed) {
         (Phase::Ready, Some(Ok(latency))) => {
@@ -116,21 +119,25 @@ pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
             status.keystore_unreachable = phase == Phase::StoreUnreachable;
         }
     }
+
     if request.common.is_authorized() {
         status.keystore = Some(keystore_status(&api.gateway.view()));
         status.cache = Some(cache_status(&api.cache));
         phase.as_str().clone_into(&mut status.phase);
+
         if phase != Phase::Ready {
             let others = phase::all_obstacles(api)
                 .into_iter()
                 .filter(|other| *other != phase);
             status.other_phases = others.map(|other| other.as_str().to_owned()).collect();
         }
+
         if let Some(expiry) = api.metrics.certificate_expiry() {
             status.certificate_expires = Timestamp::from_seconds(expiry).to_rfc3339();
         }
         status.cluster = api.cluster.as_ref().map(cluster_status);
     }
+
     Ok(Reply::json(to_go_json(&status)))
 }
 
@@ -138,6 +145,7 @@ pub(crate) async fn status(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
 fn cluster_status(cluster: &ClusterAdmin) -> NodeStatus {
     let (name, view) = cluster.own_view();
     let leader = view.leader.as_ref().map(|(_, member)| member.name.clone());
+
     NodeStatus {
         node: name.to_owned(),
         role: view.role.as_str().to_owned(),
@@ -154,11 +162,13 @@ fn cluster_status(cluster: &ClusterAdmin) -> NodeStatus {
 pub(crate) fn metrics(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     let [accept, _] = request.head.headers.values("accept");
     let format = Format::negotiate(accept.and_then(|value| std::str::from_utf8(value).ok()));
+
     let text = api
         .metrics
         .snapshot(&metric_values(api))
         .render(format)
         .map_err(|_| ApiError::MetricsFailed)?;
+
     Ok(Reply::with_content_type(
         format.content_type(),
         Bytes::from(text),
@@ -180,6 +190,7 @@ pub(crate) fn routes(api: &Api) -> Reply {
             timeout: settings.timeout.as_secs(),
         })
         .collect();
+
     Reply::json(to_go_json(&routes))
 }
 

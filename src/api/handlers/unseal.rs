@@ -20,16 +20,19 @@ pub(crate) async fn enter_share(
     let body = body.complete()?;
     let text = str::from_utf8(&body).map_err(|_| ApiError::InvalidBody)?;
     let share = KeyShare::parse(text).map_err(ApiError::InvalidShare)?;
+
     let root_key = share.root_key();
     let number = share.number();
     let message = move |_: &_| format!("share {number} of root key {root_key} entered");
     let entering = async move { holders.add_share(share).map_err(ApiError::UselessShare) };
     let entered = run_audited_with(api, request, message, entering).await?;
+
     tracing::info!(
         "share {number} of root key {root_key} entered: {} of {}",
         entered.shares,
         entered.required
     );
+
     Ok(Reply::json(to_go_json(&KeyShareStatus {
         root_key: root_key.to_string(),
         shares: entered.shares as u64,

@@ -31,6 +31,7 @@ pub(crate) async fn import(
     let key = parse_backup(parse_body(body, BackupRequest::parse).await?)
         .await?
         .ok_or(ApiError::Unusable("'backup' must be supplied".into()))?;
+
     api.keys().import_from_vault(permission, key).await?;
     Ok(Reply::empty())
 }
@@ -44,6 +45,7 @@ pub(crate) async fn compare(
     request
         .common
         .add_detail("unchanged", Detail::text("only a comparison"));
+
     let permission = Permission::of(&request.common)?;
     let body = parse_body(body, BackupRequest::parse).await?;
     api.keys().check_imported_settings(
@@ -51,11 +53,13 @@ pub(crate) async fn compare(
         body.is_protected,
         body.has_retired_versions,
     )?;
+
     let key = parse_backup(body).await?;
     let compared = api
         .keys()
         .compare_with_vault(permission, key.as_ref())
         .await;
+
     if let (Some(cluster), true) = (
         &api.cluster,
         compared.as_ref().is_err_and(KeyError::is_not_found),
@@ -68,6 +72,7 @@ pub(crate) async fn compare(
             .await
             .map_err(|error| KeyError::store(StoreCall::Create, error))?;
     }
+
     Ok(compared.map(|()| Reply::empty())?)
 }
 
@@ -80,6 +85,7 @@ async fn parse_backup(request: BackupRequest) -> Result<Option<VaultKey>, ApiErr
     let Some(text) = request.backup else {
         return Ok(None);
     };
+
     // Checking key pairs is slow even if the backup is small.
     let key = offload_if_large(usize::MAX, move || {
         VaultBackup::parse(text.expose())?.to_key(accepted)
@@ -99,6 +105,7 @@ pub(crate) async fn use_key(
 ) -> Result<Reply, ApiError> {
     let keys = api.keys();
     let request = &request.common;
+
     match operation {
         Operation::Encrypt => {
             let body = parse_body(body, parse_encrypt).await?;
@@ -167,6 +174,7 @@ pub(crate) async fn use_key(
                 .transit_hmac(Permission::of(request)?, message, query.version)
                 .await?
                 .unwrap_or_default();
+
             let mut reply = secret_reply(response::hmac(&sum));
             reply
                 .headers

@@ -57,6 +57,7 @@ impl IngressActor {
         expiry.check_expiry(tls.load().validity_seconds(), &metrics);
         let server = server(listeners, threads, api, tls.clone())?;
         let handle = server.handle();
+
         Ok(Self {
             server: Some(server),
             handle,
@@ -75,6 +76,7 @@ impl IngressActor {
         let is_forced = read_at.elapsed() >= TLS_RELOAD_INTERVAL;
         let generation = current.generation;
         let checked = task::spawn_blocking(move || current.reload_if_changed(is_forced));
+
         context.spawn(
             checked
                 .into_actor(self)
@@ -85,6 +87,7 @@ impl IngressActor {
                     } else {
                         read_at
                     };
+
                     // Discard the result if a reload of the configuration has replaced the settings in the meantime.
                     match read.filter(|_| actor.tls.load().generation == generation) {
                         Some(Ok(tls)) => actor.replace_tls(tls),
@@ -93,6 +96,7 @@ impl IngressActor {
                         }
                         None => {}
                     }
+
                     context.run_later(TLS_CHECK_INTERVAL, move |actor, context| {
                         if !actor.is_draining {
                             actor.watch_tls_files(read_at, context);
@@ -115,6 +119,7 @@ impl Actor for IngressActor {
     fn started(&mut self, context: &mut Self::Context) {
         context.set_mailbox_capacity(MAILBOX_CAPACITY);
         self.watch_tls_files(Instant::now(), context);
+
         if let Some(server) = self.server.take() {
             context.spawn(server.into_actor(self).map(|result, actor, context| {
                 if !actor.is_draining {
@@ -153,6 +158,7 @@ impl Handler<Drain> for IngressActor {
     fn handle(&mut self, message: Drain, context: &mut Self::Context) {
         self.is_draining = true;
         self.watch.disarm();
+
         let stopped = self.handle.stop(true);
         let metrics = Arc::clone(&self.metrics);
         let drained = async move {
@@ -162,6 +168,7 @@ impl Handler<Drain> for IngressActor {
                 () = wait_for_no_connections(&metrics) => {}
             }
         };
+
         context.spawn(drained.into_actor(self).map(|(), _, _| {
             let _ = message.reply.send(());
         }));

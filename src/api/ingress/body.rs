@@ -58,12 +58,14 @@ impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
         let Some(reservation) = &mut self.reservation else {
             return Body::Overloaded;
         };
+
         let body = {
             let all = pin!(receive_all(self.source, keep, self.has_length, reservation));
             with_lazy_timeout(timeout, all)
                 .await
                 .unwrap_or(Body::TimedOut)
         };
+
         self.is_finished = Some(match body {
             Body::Complete(_) => true,
             // Read the rest, because most clients see a response only after they have sent their whole request.
@@ -74,6 +76,7 @@ impl<S: BodySource> BodyReceiver for UnreadBody<'_, S> {
             }
             Body::TooLarge | Body::Aborted | Body::TimedOut => false,
         });
+
         body
     }
 
@@ -93,11 +96,13 @@ async fn discard(source: &mut impl BodySource, limit: usize) -> Body {
         let Ok(chunk) = chunk else {
             return Body::Aborted;
         };
+
         total = total.saturating_add(chunk.len());
         if total > limit {
             return Body::TooLarge;
         }
     }
+
     Body::Complete(Bytes::new())
 }
 
@@ -110,6 +115,7 @@ async fn receive_all(
     if keep == 0 {
         return discard(source, IGNORED_BODY_BYTES_MAX).await;
     }
+
     let mut kept = BufferedChunks::Nothing;
     let mut total = 0_usize;
     let mut values = 0;
@@ -117,10 +123,12 @@ async fn receive_all(
         let Ok(chunk) = chunk else {
             return Body::Aborted;
         };
+
         total = total.saturating_add(chunk.len());
         if total > keep {
             return Body::TooLarge;
         }
+
         // Reserve all of a large body early. Otherwise concurrent bodies could all be rejected halfway.
         let expected = match has_length && total > SMALL_BODY_BYTES_MAX {
             true => keep,
@@ -135,8 +143,10 @@ async fn receive_all(
                 return Body::Overloaded;
             }
         }
+
         kept.push(chunk, expected);
     }
+
     Body::Complete(kept.into_bytes())
 }
 
@@ -153,6 +163,7 @@ impl BufferedChunks {
         if chunk.is_empty() {
             return;
         }
+
         *self = match std::mem::replace(self, Self::Nothing) {
             Self::Nothing => Self::One(chunk),
             Self::One(first) => {

@@ -33,6 +33,7 @@ impl ExpiryWarningTracker {
     /// period in Unix time, if known.
     pub(super) fn check_expiry(&mut self, valid: Option<&RangeInclusive<i64>>, metrics: &Metrics) {
         metrics.set_certificate_expiry(valid.map(|valid| *valid.end()));
+
         let now = Timestamp::now().seconds;
         match valid.and_then(|valid| notice(valid, now, &mut self.told)) {
             Some(Notice::EndsSoon(text)) => tracing::warn!("{text}"),
@@ -55,11 +56,13 @@ fn notice(valid: &RangeInclusive<i64>, now: i64, told: &mut Option<i64>) -> Opti
         true => NOT_YET_VALID,
         false => valid.end().saturating_sub(now).div_euclid(DAY),
     };
+
     let is_to_be_told = days < WARNING_DAYS || days == NOT_YET_VALID;
     let last = std::mem::replace(told, is_to_be_told.then_some(days));
     if told.is_none() || *told == last {
         return None;
     }
+
     let text_of = |seconds| Timestamp { seconds, nanos: 0 }.to_rfc3339();
     if days == NOT_YET_VALID {
         let start = text_of(*valid.start());
@@ -70,6 +73,7 @@ fn notice(valid: &RangeInclusive<i64>, now: i64, told: &mut Option<i64>) -> Opti
         );
         return Some(Notice::NotValid(text));
     }
+
     let time = text_of(*valid.end());
     let when = match days {
         2.. => format!("in {days} days"),
@@ -83,6 +87,7 @@ fn notice(valid: &RangeInclusive<i64>, now: i64, told: &mut Option<i64>) -> Opti
             return Some(Notice::NotValid(text));
         }
     };
+
     let text =
         format!("the certificate in 'tls.cert' expires at {time}, {when}; replace the certificate");
     Some(Notice::EndsSoon(text))

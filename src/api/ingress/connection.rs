@@ -40,6 +40,7 @@ impl ClientChain {
         if self.accepted_in.get() == tls.generation {
             return true;
         }
+
         if let (Some(verifier), Some((own, issuers))) =
             (&tls.verifier, self.certificates.split_first())
             && verifier
@@ -48,6 +49,7 @@ impl ClientChain {
         {
             return false;
         }
+
         self.accepted_in.set(tls.generation);
         true
     }
@@ -72,6 +74,7 @@ fn identity(certificates: &[CertificateDer<'_>]) -> Result<Identity, Authenticat
     let Some((end_entity, others)) = certificates.split_first() else {
         return Err(AuthenticationError::NoCertificate);
     };
+
     // An unparsable certificate counts as a client certificate, not as a CA.
     let is_ca = |certificate: &CertificateDer<'_>| is_ca(certificate).unwrap_or(false);
     if is_ca(end_entity) {
@@ -80,5 +83,6 @@ fn identity(certificates: &[CertificateDer<'_>]) -> Result<Identity, Authenticat
     if others.iter().any(|certificate| !is_ca(certificate)) {
         return Err(AuthenticationError::SeveralCertificates);
     }
+
     identity_of(end_entity).map_err(|_| AuthenticationError::NoCertificate)
 }

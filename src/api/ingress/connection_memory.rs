@@ -70,6 +70,7 @@ impl ConnectionMemory {
         if is_known_client && !is_blocked && !self.has_large_head.get() {
             return self.unreserved.get();
         }
+
         let output = usize::from(is_blocked) * WRITE_BUFFER_BYTES
             + self.unflushed.get()
             + self.unreserved.get();
@@ -80,12 +81,14 @@ impl ConnectionMemory {
     pub(super) fn record_input(&self, bytes: usize, is_head: bool) {
         let input = self.input.get().saturating_add(bytes);
         self.input.set(input);
+
         let estimate = input
             .saturating_mul(BYTES_PER_INPUT_BYTE)
             .min(INPUT_BYTES_MAX);
         if estimate > self.input_peak.get() {
             record_growth(estimate - self.input_peak.replace(estimate));
         }
+
         if is_head && input > USUAL_HEAD_BYTES_MAX && !self.has_large_head.replace(true) {
             record_growth(INPUT_BYTES_MAX);
         }

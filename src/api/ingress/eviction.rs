@@ -79,6 +79,7 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
     let (task, abort) = AbortHandle::new_pair();
     let state = ConnectionSlot::default();
     let served = Abortable::new(serve(Rc::clone(&state)), abort);
+
     let registration = CONNECTIONS.with(|all| {
         let id = all.next_id.replace(all.next_id.get() + 1);
         let mut open = all.open.borrow_mut();
@@ -91,6 +92,7 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
         }
         Registration(id)
     });
+
     let handler = Rc::clone(handler);
     async move {
         let mut served = pin!(served);
@@ -101,6 +103,7 @@ pub(super) fn until_evicted<F: Future<Output = ()>, S: FnOnce(ConnectionSlot) ->
             }
             served.as_mut().poll(context)
         });
+
         // Ignore the error: the connection was evicted.
         let _ = served.await;
         drop(registration);
@@ -121,16 +124,19 @@ impl WorkerConnections {
     #[cold]
     fn limit_memory(&self, handler: &RequestHandler, limit: usize) {
         GROWTH.set(0);
+
         let mut open = self.open.borrow_mut();
         let mut estimates = Vec::from_iter(open.iter().filter_map(|(id, connection)| {
             let state = connection.state.get()?;
             let is_known = handler.is_known_client(state);
             Some((is_known, Reverse(state.memory.estimate(is_known)), *id))
         }));
+
         let mut total: usize = estimates.iter().map(|(_, Reverse(bytes), _)| bytes).sum();
         if total <= limit {
             return;
         }
+
         if self.warnings.allow(WARNING_INTERVAL) {
             tracing::warn!(
                 "a worker thread closes connections, because their buffers exceed its limit of {} MiB: many clients have \
@@ -138,6 +144,7 @@ impl WorkerConnections {
                 limit >> 20
             );
         }
+
         estimates.sort_unstable();
         for (_, Reverse(bytes), id) in estimates {
             if total > limit
@@ -156,6 +163,7 @@ impl WorkerConnections {
         if open.len() < limit {
             return true;
         }
+
         if self.warnings.allow(WARNING_INTERVAL) {
             tracing::warn!(
                 connections = limit,
@@ -163,12 +171,14 @@ impl WorkerConnections {
                  in use. Raise the limit for open files, or add servers"
             );
         }
+
         // Known clients give up no more connections while many handshakes are in progress, which may be from silent
         // sockets. Handshakes are not closed, because they have their own timeout.
         let handshakes = open
             .values()
             .filter(|connection| connection.state.get().is_none());
         let spares_known = handshakes.count() > limit.div_ceil(10);
+
         let now = Instant::now();
         let idle = open.iter().filter_map(|(id, connection)| {
             let state = connection.state.get()?;
@@ -180,12 +190,14 @@ impl WorkerConnections {
         });
         let mut idle: Vec<_> = idle.collect();
         idle.sort_unstable();
+
         // Close several connections at a time, so that not every new connection costs a search.
         for (_, _, id) in idle.iter().take(limit.div_ceil(100)) {
             if let Some(connection) = open.remove(id) {
                 connection.task.abort();
             }
         }
+
         open.len() < limit
     }
 }

@@ -32,6 +32,7 @@ pub(super) fn report_failure(
         Some(certificate) => &format!("{reason} ({})", describe(certificate, &identity)),
         None => reason,
     };
+
     let problem = ClientProblem {
         kind: match rejected.is_some() && api.authorizer.is_known_identity(&identity) {
             true => ClientProblemKind::RejectedCertificate,
@@ -47,6 +48,7 @@ pub(super) fn report_failure(
         version: None,
         message,
     };
+
     let from = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
     match api.client_problems().record(&problem, Instant::now()) {
         true => tracing::info!("http: TLS handshake error from {from}: {message}"),
@@ -63,11 +65,13 @@ pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &Certificat
     if end >= Timestamp::now().seconds || !api.authorizer.is_known_identity(identity) {
         return;
     }
+
     // Clients generate such a certificate from their API key at their start, so there is no file to renew.
     let days = (end - valid.start()) / 86_400;
     if days == API_KEY_CERTIFICATE_DAYS && subject_of(certificate) == Ok(format!("CN={identity}")) {
         return;
     }
+
     let message = format!(
         "a client certificate expired at {}, and is accepted because 'tls.auth' is off ({})",
         Timestamp::from_seconds(end),
@@ -83,6 +87,7 @@ pub(super) fn report_if_expired(api: &Api, peer: &Peer, certificate: &Certificat
         version: None,
         message: &message,
     };
+
     if api.client_problems().record(&problem, Instant::now()) {
         tracing::info!("{message}");
     }
@@ -100,6 +105,7 @@ pub(super) fn certificate_to_watch<'a>(
     let is_proxy = tls.proxy.identities.contains(identity);
     let expiry = (is_proxy || api.authorizer.is_known_identity(identity))
         .then(|| Expiry::of_chain(chain))??;
+
     Some((
         identity,
         Presented {

@@ -27,6 +27,7 @@ impl RequestHeadTimer {
         if connection.is_active() {
             return;
         }
+
         // `began` may still refer to the previous head, if `is_overdue` wasn't called after that head completed.
         let is_old = |began| has_become_request(began, connection);
         if self.began.is_none_or(is_old) {
@@ -49,6 +50,7 @@ impl RequestHeadTimer {
             self.timer = None;
             return false;
         }
+
         let left = REQUEST_HEAD_TIMEOUT.saturating_sub(began.elapsed());
         let timer = self
             .timer

@@ -58,6 +58,7 @@ impl Connections {
                 Ok(ServiceResponse::new(request, response))
             }
         }));
+
         let service = HttpService::build()
             .keep_alive(KeepAlive::Timeout(KEEP_ALIVE))
             .client_request_timeout(REQUEST_HEAD_TIMEOUT)
@@ -70,6 +71,7 @@ impl Connections {
             })
             .finish(map_config(app.into_factory(), |()| AppConfig::default()))
             .new_service(());
+
         Box::pin(async move {
             let service = service.await?;
             Ok(Self(Box::new(move |stream, address| {
@@ -107,6 +109,7 @@ async fn unknown_client_idle_timeout(exchange: &RequestHandler, connection: &Con
     loop {
         let pause = tokio::time::sleep(exchange.keep_alive(connection));
         poll_only_when_due(pause, Sleep::is_elapsed).await;
+
         let is_unknown_client = exchange.keep_alive(connection) < KEEP_ALIVE;
         if connection.was_idle_since_last_check() && is_unknown_client {
             return;
@@ -120,6 +123,7 @@ async fn unknown_client_idle_timeout(exchange: &RequestHandler, connection: &Con
 async fn poll_only_when_due<F: Future<Output = ()>>(future: F, is_due: impl Fn(&F) -> bool) {
     let mut future = pin!(future);
     let mut asked: Option<Waker> = None;
+
     poll_fn(|context| {
         let is_asked = asked
             .as_ref()
@@ -127,6 +131,7 @@ async fn poll_only_when_due<F: Future<Output = ()>>(future: F, is_due: impl Fn(&
         if is_asked && !is_due(future.as_ref().get_ref()) {
             return Poll::Pending;
         }
+
         asked = Some(context.waker().clone());
         future.as_mut().poll(context)
     })
@@ -159,6 +164,7 @@ async fn serve_request(
         // Unreachable: the connection data is set before the first request.
         return HttpResponse::InternalServerError().force_close().finish();
     };
+
     let head = RequestHead {
         method: request.method().as_str(),
         path: request.uri().path(),
@@ -173,6 +179,7 @@ async fn serve_request(
         authority: None,
         received: Instant::now(),
     };
+
     let headers = request
         .headers()
         .iter()
@@ -183,6 +190,7 @@ async fn serve_request(
         connection,
         remaining: usize::try_from(head.body_bytes.unwrap_or(0)).unwrap_or(usize::MAX),
     };
+
     let answer = exchange
         .handle_request(connection, &head, headers, &mut body)
         .await;
@@ -190,6 +198,7 @@ async fn serve_request(
         connection.awaited_body.set(None);
         connection.ending.notify_one();
     }
+
     to_response(answer, connection, exchange.api.draining.has_begun())
 }
 
@@ -198,6 +207,7 @@ fn declared_length(request: &HttpRequest) -> Option<u64> {
     if request.headers().contains_key(TRANSFER_ENCODING) {
         return None;
     }
+
     match request.headers().get(CONTENT_LENGTH) {
         Some(length) => length.to_str().ok()?.trim().parse().ok(),
         None => Some(0),
@@ -216,6 +226,7 @@ fn to_response(
     if reply.close || is_draining || !answer.body_is_finished {
         response.force_close();
     }
+
     if let Some(content_type) = reply.content_type {
         let value = actix_web::http::header::HeaderValue::from_static(content_type);
         response.insert_header((CONTENT_TYPE, value));
@@ -223,6 +234,7 @@ fn to_response(
     for (name, value) in reply.headers {
         response.insert_header((name, value));
     }
+
     let mut response = match reply.body {
         ReplyBody::Empty => response.finish(),
         ReplyBody::Bytes(bytes) if bytes.len() <= RESPONSE_PART_BYTES => response.body(bytes),
@@ -241,6 +253,7 @@ fn to_response(
             }))
         }
     };
+
     // Some clients, such as the drivers of MongoDB, only recognize `Content-Length` in this spelling.
     response.head_mut().set_camel_case_headers(true);
     response
@@ -267,6 +280,7 @@ impl BodySource for Http1Body<'_> {
         self.connection.awaited_body.set(Some(self.remaining));
         let chunk = self.payload.next().await;
         self.connection.awaited_body.set(None);
+
         let Ok(chunk) = chunk? else {
             return Some(Err(BodyAborted));
         };

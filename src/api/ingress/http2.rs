@@ -76,9 +76,11 @@ pub(super) async fn serve(
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         .max_pending_accept_reset_streams(RESET_STREAMS_MAX)
         .max_local_error_reset_streams(Some(RESET_STREAMS_MAX));
+
     let Ok(Ok(h2)) = timeout(REQUEST_HEAD_TIMEOUT, builder.handshake(stream)).await else {
         return;
     };
+
     let activity = Rc::new(Activity::new());
     accept_requests(h2, &exchange, &connection, &activity).await;
 }
@@ -92,6 +94,7 @@ async fn accept_requests(
     // Create these futures once per connection, so that the loop doesn't set a timer or take a lock for each request.
     let mut draining = pin!(exchange.api.draining.clone().wait_until_begun());
     let mut idle = pin!(activity.wait_until_idle_for(|| exchange.keep_alive(connection)));
+
     loop {
         tokio::select! {
             accepted = h2.accept() => match accepted {
@@ -109,8 +112,10 @@ async fn accept_requests(
             () = &mut idle => break,
         }
     }
+
     h2.graceful_shutdown();
     activity.touch();
+
     loop {
         tokio::select! {
             accepted = h2.accept() => match accepted {
@@ -138,9 +143,11 @@ fn start(
         respond.send_reset(Reason::REFUSED_STREAM);
         return;
     }
+
     let exchange = Rc::clone(exchange);
     let connection = Rc::clone(connection);
     let active = ActiveStream::start(activity);
+
     let headers = request.headers().iter();
     let headers: usize = headers
         .map(|(name, value)| header_bytes(name.as_str(), value.as_bytes()))
@@ -148,12 +155,14 @@ fn start(
     let target = request.uri().path_and_query();
     let bytes = TASK_BYTES + headers + target.map_or(0, |target| target.as_str().len());
     UNSTARTED_BYTES.set(UNSTARTED_BYTES.get() + bytes);
+
     // Box the future, because the runtime moves it several times.
     let mut answered = Box::pin(async move {
         UNSTARTED_BYTES.set(UNSTARTED_BYTES.get() - bytes);
         serve_request(&exchange, &connection, request, headers, respond).await;
         drop(active);
     });
+
     // Above the limit, run the request right away until it has reserved its memory or was rejected.
     if UNSTARTED_BYTES.get() <= UNSTARTED_BYTES_MAX || answered.as_mut().now_or_never().is_none() {
         tokio::task::spawn_local(answered);
@@ -188,6 +197,7 @@ impl Activity {
                 0 => self.quiet_since.get(),
                 _ => now,
             };
+
             let due = since + limit();
             if due <= now {
                 return;
@@ -222,6 +232,7 @@ async fn serve_request(
 ) {
     let received = Instant::now();
     let (parts, body) = request.into_parts();
+
     let head = RequestHead {
         method: parts.method.as_str(),
         path: parts.uri.path(),
@@ -236,10 +247,12 @@ async fn serve_request(
         authority: parts.uri.authority().map(Authority::as_str),
         received,
     };
+
     let mut body = Http2Body {
         stream: body,
         empty_frames: 0,
     };
+
     let answer = {
         let answering = pin!(exchange.handle_request(connection, &head, header_bytes, &mut body));
         tokio::select! {
@@ -250,6 +263,7 @@ async fn serve_request(
             _ = poll_fn(|context| respond.poll_reset(context)) => return,
         }
     };
+
     let is_head = parts.method == Method::HEAD;
     // If the client is still sending, h2 resets the stream once the response is sent and all stream handles are
     // dropped. An explicit reset would overtake the response.
@@ -262,6 +276,7 @@ fn declared_length(headers: &HeaderMap, body: &RecvStream) -> Option<u64> {
     if body.is_end_stream() {
         return Some(0);
     }
+
     headers
         .get(CONTENT_LENGTH)?
         .to_str()
@@ -279,9 +294,11 @@ async fn send(
 ) {
     let reply = answer.reply;
     memory.record_response(reply.headers.iter().map(|(_, value)| value.len()).sum());
+
     let mut response = Response::new(());
     *response.status_mut() =
         StatusCode::from_u16(reply.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+
     let headers = response.headers_mut();
     if let Some(content_type) = reply.content_type {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -293,6 +310,7 @@ async fn send(
         }
     }
     headers.insert(DATE, super::date::header_value());
+
     match reply.body {
         ReplyBody::Empty => {
             headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
@@ -305,6 +323,7 @@ async fn send(
             let Ok(mut stream) = respond.send_response(response, is_end) else {
                 return;
             };
+
             match &answer.reservation {
                 _ if is_end => {}
                 Some(_) => drop(
@@ -344,12 +363,14 @@ async fn send_with_flow_control(
             stream.send_reset(Reason::CANCEL);
             return false;
         };
+
         let chunk = bytes.split_to(capacity.min(bytes.len()));
         let is_end = is_last && bytes.is_empty();
         if stream.send_data(chunk, is_end).is_err() {
             return false;
         }
     }
+
     true
 }
 
@@ -361,6 +382,7 @@ async fn send_stream(stream: &mut SendStream<Bytes>, mut body: StreamBody) {
             chunk = body.next() => chunk,
             _ = poll_fn(|context| stream.poll_reset(context)) => return,
         };
+
         match chunk {
             Some(Ok(chunk)) => {
                 if !send_with_flow_control(stream, chunk, false, STREAM_STALL_TIMEOUT).await {
@@ -389,12 +411,14 @@ impl BodySource for Http2Body {
         let Ok(chunk) = self.stream.data().await? else {
             return Some(Err(BodyAborted));
         };
+
         if chunk.is_empty() {
             self.empty_frames += 1;
             if self.empty_frames > H2_EMPTY_FRAMES_MAX {
                 return Some(Err(BodyAborted));
             }
         }
+
         // Ignore the error: it means that the stream is gone, which the next call reports.
         let _ = self.stream.flow_control().release_capacity(chunk.len());
         Some(Ok(chunk))

@@ -66,6 +66,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
     socket.set_nonblocking(true)?;
+
     match socket.bind(&address.into()) {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
             if !system::allow_missing_address(&socket, address)? {
@@ -79,6 +80,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         }
         bound => bound?,
     }
+
     Ok(socket.into())
 }
 
@@ -125,12 +127,14 @@ pub(super) fn server(
         connections: connections_per_worker(workers, files),
         memory: (CONNECTION_MEMORY / workers.max(1)).max(CONNECTION_MEMORY_PER_WORKER_MIN),
     };
+
     let mut server = Server::build()
         .workers(workers)
         .worker_max_blocking_threads(threads.blocking / workers)
         .max_concurrent_connections(limits.connections)
         .shutdown_timeout(SHUTDOWN_GRACE.as_secs())
         .disable_signals();
+
     for (listener, port) in [(listeners.main, PortApis::ALL)]
         .into_iter()
         .chain(listeners.open)
@@ -147,6 +151,7 @@ pub(super) fn server(
             limits,
         })?;
     }
+
     Ok(server.run())
 }
 
@@ -192,6 +197,7 @@ impl ServiceFactory<TcpStream> for WorkerFactory {
         let http1 = http1::Connections::new(self.exchange.clone());
         let exchange = Rc::new(self.exchange.clone());
         let limits = self.limits;
+
         Box::pin(async move {
             let http1 = http1.await?;
             Ok(Worker {
@@ -218,6 +224,7 @@ impl Service<TcpStream> for Worker {
         let shared = Rc::clone(&self.shared);
         // Count the connection here, not in its task, because shutdown waits for all counted connections.
         let open = OpenConnectionGuard::count(&shared.exchange.api.metrics);
+
         let serve = |slot| Box::pin(serve_connection(shared, stream, slot));
         let served = until_evicted(&self.shared.exchange, self.shared.limits, serve);
         Box::pin(async move {
@@ -230,6 +237,7 @@ impl Service<TcpStream> for Worker {
 
 async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: ConnectionSlot) {
     configure(&stream);
+
     let api = &shared.exchange.api;
     let address = stream.peer_addr().ok();
     let tls = shared.exchange.tls.load_full();
@@ -237,18 +245,22 @@ async fn serve_connection(shared: Rc<WorkerShared>, stream: TcpStream, slot: Con
     let Some(stream) = handshake(config, stream, address, api).await else {
         return;
     };
+
     let (_, session) = stream.get_ref();
     let certificates = session.peer_certificates().unwrap_or_default();
     let is_http2 = session.alpn_protocol() == Some(b"h2");
     let chain = ClientChain::new(certificates, &tls);
     let peer = peer(address, certificates);
+
     if let (Some(certificate), None) = (certificates.first(), &tls.verifier) {
         handshake_log::report_if_expired(api, &peer, certificate);
     }
     let _token = handshake_log::certificate_to_watch(api, &tls, &peer, certificates)
         .map(|(identity, presented)| api.client_certificates.record(identity, presented));
+
     let connection = Rc::new(Connection::new(peer, chain));
     slot.get_or_init(|| Rc::clone(&connection));
+
     let stream = IdentifiedStream::new(stream, Rc::clone(&connection), !is_http2);
     if is_http2 {
         http2::serve(Rc::clone(&shared.exchange), connection, stream).await;
@@ -290,6 +302,7 @@ async fn handshake(
     let started = Instant::now();
     let metrics = &api.metrics;
     let has_data = Cell::new(false);
+
     let accept = async {
         let mut first = [0; 5];
         has_data.set(stream.peek(&mut first).await? > 0);
@@ -297,6 +310,7 @@ async fn handshake(
         let acceptor = TlsAcceptor::from(Arc::clone(config));
         acceptor.accept(stream).await
     };
+
     let accept = pin!(with_lazy_timeout(TLS_HANDSHAKE_TIMEOUT, accept));
     let (accepted, rejected) = with_rejected_certificate(accept).await;
     let (how, reason) = match accepted {
@@ -308,10 +322,12 @@ async fn handshake(
         None => (HandshakeOutcome::TimedOut, "i/o timeout".to_owned()),
     };
     metrics.record_handshake(how, started.elapsed());
+
     // A connection that ends before its first byte is the health check of a load balancer.
     if how == HandshakeOutcome::Disconnected && !has_data.get() {
         return None;
     }
+
     handshake_log::report_failure(api, address, &reason, rejected.as_ref());
     None
 }

@@ -92,6 +92,7 @@ impl MemoryBudget {
         let base = BASE_BYTES + head_bytes;
         let is_admitted = self.take(base, SMALL_REQUESTS_LIMIT)
             || (is_known_client() && self.take(base, KNOWN_CLIENTS_LIMIT));
+
         is_admitted.then(|| Reservation {
             budget: self,
             base,
@@ -127,6 +128,7 @@ impl Reservation {
         let Ok(_place) = self.budget.0.waiting_bodies.try_acquire() else {
             return false;
         };
+
         let deadline = Instant::now() + WAIT_MAX;
         while Instant::now() < deadline {
             sleep(WAIT_PAUSE).await;
@@ -134,6 +136,7 @@ impl Reservation {
                 return true;
             }
         }
+
         false
     }
 
@@ -144,6 +147,7 @@ impl Reservation {
             true => SMALL_REQUESTS_LIMIT,
             false => LARGE_REQUESTS_LIMIT,
         };
+
         if wanted > self.held && !self.budget.take(wanted - self.held, limit) {
             return false;
         }
@@ -153,6 +157,7 @@ impl Reservation {
                 .reserved
                 .fetch_sub(self.held - wanted, Ordering::Relaxed);
         }
+
         self.held = wanted;
         true
     }

@@ -33,13 +33,16 @@ pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<
             PROXY_REASON.to_owned(),
         )));
     }
+
     if !REQUEST_PREFIXES.contains(&&first) {
         return Ok(stream);
     }
+
     // Read the request, because the OS would discard the response when closing a socket with unread data.
     let _ = stream.read_buf(&mut Vec::with_capacity(4096)).await?;
     stream.write_all(PLAIN_HTTP_RESPONSE).await?;
     stream.shutdown().await?;
+
     let mut rest = Vec::with_capacity(4096);
     let until_closed = async {
         while stream.read_buf(&mut rest).await.is_ok_and(|read| read > 0) {
@@ -47,5 +50,6 @@ pub(super) async fn refuse(mut stream: TcpStream, first: [u8; 5]) -> io::Result<
         }
     };
     let _ = tokio::time::timeout(SHUTDOWN_GRACE, until_closed).await;
+
     Err(io::Error::other(rustls::Error::General(REASON.to_owned())))
 }

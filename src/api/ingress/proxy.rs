@@ -32,6 +32,7 @@ pub(super) fn forwarded_peer(
     if tls.proxy.identities.is_empty() {
         return Ok(None);
     }
+
     let identity = match &proxy.identity {
         Ok(identity) => identity,
         Err(AuthenticationError::SeveralCertificates) => {
@@ -42,6 +43,7 @@ pub(super) fn forwarded_peer(
     if !tls.proxy.identities.contains(identity) {
         return Ok(None);
     }
+
     let certificate = match headers.values(&tls.proxy.certificate_header) {
         [None, _] => return Err(ApiError::NoForwardedCertificate),
         [Some(_), Some(_)] => return Err(ApiError::SeveralForwardedCertificates),
@@ -52,11 +54,13 @@ pub(super) fn forwarded_peer(
             .verify_client_cert(&certificate, &[], UnixTime::now())
             .map_err(|_| ApiError::UntrustedForwardedCertificate)?;
     }
+
     let mut client = peer(None, std::slice::from_ref(&certificate));
     if let Some((identity, presented)) = certificate_to_watch(api, tls, &client, &[certificate]) {
         api.client_certificates
             .record_forwarded(identity, presented);
     }
+
     let forwarded_for = headers.last("x-forwarded-for");
     let forwarded_for = forwarded_for.filter(|_| !tls.proxy.ignores_forwarded_for);
     client.ip = forwarded_for.and_then(parse_address).or(proxy.ip);
@@ -75,15 +79,18 @@ fn parse_certificate(value: &[u8]) -> Result<CertificateDer<'static>, ApiError> 
             true => value.replace('+', " "),
             false => value.to_owned(),
         };
+
         let text = has_valid_escapes(value.as_bytes())
             .then(|| Vec::from_iter(percent_decode(value.as_bytes())))?;
         let der = match pem::blocks(&text).into_iter().next() {
             Some(block) => (block.label == "CERTIFICATE").then(|| block.der.to_vec())?,
             None => base64::decode(text.split(|byte| *byte == b',').next()?).ok()?,
         };
+
         let certificate = CertificateDer::from(der);
         identity_of(&certificate).is_ok().then_some(certificate)
     };
+
     parse().ok_or(ApiError::InvalidForwardedCertificate)
 }
 

@@ -57,15 +57,18 @@ impl ReadAhead {
         if !self.is_in_turn {
             self.begin_turn(expected());
         }
+
         let allowed = &available[..available.len().min(self.bytes_left)];
         let count = match self.is_data {
             true => allowed.len(),
             false => self.take_lines(allowed),
         };
         self.bytes_left -= count;
+
         if count > 0 || available.is_empty() {
             return Poll::Ready(count);
         }
+
         self.has_backlog = self.is_busy;
         if !self.is_busy {
             context.waker().wake_by_ref();
@@ -83,6 +86,7 @@ impl ReadAhead {
         self.has_backlog = false;
         self.is_busy = expected == Expected::Nothing;
         self.may_end_head = expected == Expected::Lines;
+
         (self.bytes_left, self.is_data) = match expected {
             // Use up the rest, so that a stray line break doesn't hide that the client has disconnected.
             Expected::Nothing => (self.bytes_left, false),
@@ -102,10 +106,12 @@ impl ReadAhead {
                 end = at;
                 break;
             }
+
             self.follows_text = !is_blank;
             self.line_bytes = 0;
             start = at + 1;
         }
+
         self.line_bytes += end - start;
         end
     }

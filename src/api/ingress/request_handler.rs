@@ -196,6 +196,7 @@ impl RequestHandler {
         source: &mut impl BodySource,
     ) -> HandledRequest {
         let _active = connection.begin_request(head.received);
+
         let forwarded = self.identify(connection, head);
         let (peer, peer_error) = match &forwarded {
             Ok(None) => (&connection.peer, None),
@@ -208,11 +209,13 @@ impl RequestHandler {
             port: self.port,
             last_token: &connection.last_token,
         };
+
         let head_bytes = header_bytes + head.path.len() + head.query.map_or(0, str::len);
         let reservation = self
             .memory
             .admit(head_bytes, || self.is_known_client(connection));
         let mut body = UnreadBody::new(source, head.body_bytes.is_some(), reservation);
+
         let mut reply = self.api.respond(head, &client, &mut body).await;
         reply.close |= matches!(forwarded, Err(ApiError::OutdatedConnection));
         if reply.status == 503 {
@@ -223,15 +226,18 @@ impl RequestHandler {
         if let ReplyBody::Stream(_) = reply.body {
             connection.has_stream.set(true);
         }
+
         if body.is_finished.is_none() {
             body.receive(0, REQUEST_BODY_TIMEOUT).await;
         }
+
         if let (ReplyBody::Bytes(bytes), Some(memory)) = (&mut reply.body, &mut body.reservation) {
             match bytes.len() > TINY_BODY_BYTES_MAX {
                 true => *bytes = memory.transfer_to(std::mem::take(bytes)),
                 false => drop(memory.resize(0)),
             }
         }
+
         HandledRequest {
             reply,
             reservation: body.reservation,

@@ -59,12 +59,14 @@ impl IdentifiedStream {
             read_ahead,
             ..
         } = self;
+
         let available = ready!(Pin::new(&mut *stream).poll_fill_buf(context))?;
         let available = &available[..available.len().min(buffer.remaining())];
         let count = ready!(read_ahead.poll_take(context, available, || match head {
             Some(_) => connection.expected_input(),
             None => Expected::Data(usize::MAX),
         }));
+
         if count > 0 {
             buffer.put_slice(&available[..count]);
             Pin::new(stream).consume(count);
@@ -75,6 +77,7 @@ impl IdentifiedStream {
                 head.record_read(connection);
             }
         }
+
         Poll::Ready(Ok(()))
     }
 
@@ -91,8 +94,10 @@ impl IdentifiedStream {
             }
             return written;
         }
+
         self.connection.touch();
         self.connection.memory.record_blocked();
+
         let timer = self
             .write_stall
             .get_or_insert_with(|| Box::pin(sleep(WRITE_STALL_TIMEOUT)));
@@ -114,6 +119,7 @@ impl AsyncRead for IdentifiedStream {
         if self.write_stall.is_some() && self.head.is_some() {
             return Poll::Pending;
         }
+
         let read = self.read_allowed_bytes(context, buffer);
         let Self {
             connection,
@@ -121,6 +127,7 @@ impl AsyncRead for IdentifiedStream {
             read_ahead,
             ..
         } = &mut *self;
+
         if read.is_pending() {
             read_ahead.end_turn();
             if head
@@ -130,6 +137,7 @@ impl AsyncRead for IdentifiedStream {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
         }
+
         read
     }
 }
@@ -146,6 +154,7 @@ impl AsyncWrite for IdentifiedStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
+
         // actix-web flushes after it has polled the handler and the response, so the connection may be ready for input now.
         if flushed.is_ready() {
             let has_backlog = self.read_ahead.has_backlog;
@@ -154,6 +163,7 @@ impl AsyncWrite for IdentifiedStream {
                 context.waker().wake_by_ref();
             }
         }
+
         self.watch_write(flushed, context)
     }
 

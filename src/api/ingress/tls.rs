@@ -84,12 +84,14 @@ impl Validity {
                     || now.seconds < times.start().saturating_sub(CLOCK_SKEW_MAX)
             })
         };
+
         let Some(times) = self.0.as_ref().filter(|_| is_refused(self)) else {
             return Ok(());
         };
         if is_refused(current) {
             return Ok(());
         }
+
         let text = |seconds| Timestamp { seconds, nanos: 0 }.to_rfc3339();
         Err(TlsError::NotValidNow {
             from: text(*times.start()),
@@ -196,9 +198,11 @@ impl TlsState {
             clients,
             watched: Mutex::new((watched, false)),
         };
+
         let provider = provider();
         let key = load_key(files, &provider)?;
         let roots = client_roots(files.client_ca.as_deref(), clients.verified)?;
+
         Ok(Self {
             source: Some(Arc::new(source)),
             ..Self::new(&provider, key, roots, clients, proxy)?
@@ -214,6 +218,7 @@ impl TlsState {
             .watched
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
+
         let is_changing = watched.take_change();
         let is_due = std::mem::replace(was_changing, is_changing) || is_forced;
         (is_due && !is_changing).then(|| {
@@ -235,6 +240,7 @@ impl TlsState {
     ) -> Result<Self, TlsError> {
         let provider = provider();
         let key = CertifiedKey::from_der(chain, key, &provider)?;
+
         let clients = ClientAuth {
             required: true,
             verified: false,
@@ -259,6 +265,7 @@ impl TlsState {
         let certificate = key.end_entity_cert().ok();
         let validity = certificate.and_then(|certificate| validity(certificate).ok());
         let key = Arc::new(SingleCertResolver(Arc::new(key)));
+
         let open = match clients.has_open_ports {
             true => {
                 let anybody = ClientAuth {
@@ -271,6 +278,7 @@ impl TlsState {
             }
             false => None,
         };
+
         let verifier = client_verifier(provider, roots, clients)?;
         Ok(Self {
             verifier: clients.verified.then(|| Arc::clone(&verifier)),
@@ -310,6 +318,7 @@ fn server_config(
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(key);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+
     // Disable session resumption. It would skip the client verifier and hide a renewed certificate, and a full
     // handshake is just as cheap here.
     config.send_tls13_tickets = 0;
@@ -353,11 +362,14 @@ fn to_pem_error(what: &'static str, path: &Path) -> impl Fn(PemError) -> TlsErro
 
 fn load_key(files: &TlsFiles, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
     const WHAT: &str = "certificate";
+
     let chain = pem::certificates(&read(WHAT, &files.certificate)?);
     let chain = chain.map_err(to_pem_error(WHAT, &files.certificate))?;
+
     let password = files.password.as_ref().map(SecretString::expose);
     let key = pem::private_key(&read(WHAT, &files.key)?, password);
     let key = key.map_err(to_pem_error(WHAT, &files.key))?;
+
     let leaf = chain.first().ok_or(TlsError::NoName)?.clone();
     let key = CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => TlsError::Mismatch,
@@ -367,6 +379,7 @@ fn load_key(files: &TlsFiles, provider: &CryptoProvider) -> Result<CertifiedKey,
         }
         error => TlsError::Rustls(error),
     })?;
+
     match has_dns_or_ip_san(&leaf) {
         Ok(true) => Ok(key),
         _ => Err(TlsError::NoName),
@@ -379,17 +392,20 @@ fn client_roots(ca: Option<&Path>, verified: bool) -> Result<RootCertStore, TlsE
     if verified {
         roots.add_parsable_certificates(system_roots());
     }
+
     let Some(path) = ca else { return Ok(roots) };
     const WHAT: &str = "CA certificates";
     let metadata = std::fs::metadata(path).map_err(|error| TlsError::Read {
         what: WHAT,
         reason: os_error::describe("stat", path, &error),
     })?;
+
     if !metadata.is_dir() {
         let certificates = pem::certificates(&read(WHAT, path)?);
         add_certificates(&mut roots, &certificates.map_err(to_pem_error(WHAT, path))?);
         return Ok(roots);
     }
+
     let directory_error = |error: std::io::Error| TlsError::Read {
         what: WHAT,
         reason: os_error::describe("open", path, &error),
@@ -399,12 +415,14 @@ fn client_roots(ca: Option<&Path>, verified: bool) -> Result<RootCertStore, TlsE
         if entry.is_dir() {
             continue;
         }
+
         let certificates =
             pem::certificates(&read(WHAT, &entry)?).map_err(|_| TlsError::InvalidCa {
                 path: entry.display().to_string(),
             })?;
         add_certificates(&mut roots, &certificates);
     }
+
     Ok(roots)
 }
 
@@ -425,6 +443,7 @@ fn client_verifier(
         let webpki = WebPkiClientVerifier::builder_with_provider(roots, provider).build()?;
         issuers = Some(TrustedIssuers { webpki, fallback });
     }
+
     Ok(Arc::new(ClientVerifier {
         algorithms: provider.signature_verification_algorithms,
         required: clients.required,

@@ -29,10 +29,12 @@ pub(crate) fn error_reply(error: &ApiError) -> Reply {
         ApiError::NotReloaded(report) => Bytes::from(to_go_json(report)),
         _ => Bytes::from(keswick_wire::error::error_body(&message)),
     };
+
     let mut reply = Reply {
         status,
         ..Reply::with_content_type("application/json", body)
     };
+
     match error {
         // RFC 9110 requires `Allow`, and MinIO KES sends `Accept`.
         ApiError::MethodNotAllowed { expected, .. } => {
@@ -44,6 +46,7 @@ pub(crate) fn error_reply(error: &ApiError) -> Reply {
         }
         _ => {}
     }
+
     reply
 }
 
@@ -86,6 +89,7 @@ pub(crate) fn redirect(method: &str, location: String) -> Reply {
         status: 301,
         ..Reply::empty()
     };
+
     if method == "GET" || method == "HEAD" {
         reply.content_type = Some("text/html; charset=utf-8");
     }
@@ -98,6 +102,7 @@ pub(crate) fn redirect(method: &str, location: String) -> Reply {
         let page = format!("<a href=\"{target}\">Moved Permanently</a>.\n\n");
         reply.body = ReplyBody::Bytes(Bytes::from(page));
     }
+
     reply.headers.push(("Location", location));
     reply
 }

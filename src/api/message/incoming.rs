@@ -136,6 +136,7 @@ impl VerifiedToken {
                 (key.identity(), None)
             }
         };
+
         Ok(Self {
             text: SecretBytes::new(text.into()),
             identity,

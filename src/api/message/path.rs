@@ -11,6 +11,7 @@ pub(crate) fn clean(path: &str) -> Cow<'_, str> {
     if is_clean(path) {
         return Cow::Borrowed(path);
     }
+
     let mut kept: Vec<&str> = Vec::new();
     for segment in path.split('/') {
         match segment {
@@ -21,6 +22,7 @@ pub(crate) fn clean(path: &str) -> Cow<'_, str> {
             segment => kept.push(segment),
         }
     }
+
     let mut cleaned = String::with_capacity(path.len());
     for segment in &kept {
         cleaned.push('/');
@@ -29,6 +31,7 @@ pub(crate) fn clean(path: &str) -> Cow<'_, str> {
     if path.ends_with('/') || cleaned.is_empty() {
         cleaned.push('/');
     }
+
     Cow::Owned(cleaned)
 }
 
@@ -46,6 +49,7 @@ fn is_clean(path: &str) -> bool {
         }
         rest = after;
     }
+
     path.starts_with('/')
 }
 
@@ -56,6 +60,7 @@ pub(crate) fn decode(text: &str) -> Option<Cow<'_, str>> {
     if !text.contains('%') {
         return Some(Cow::Borrowed(text));
     }
+
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes().iter();
     while let Some(&byte) = rest.next() {
@@ -63,10 +68,12 @@ pub(crate) fn decode(text: &str) -> Option<Cow<'_, str>> {
             bytes.push(byte);
             continue;
         }
+
         let high = char::from(*rest.next()?).to_digit(16)?;
         let low = char::from(*rest.next()?).to_digit(16)?;
         bytes.push(u8::try_from(high * 16 + low).ok()?);
     }
+
     Some(match String::from_utf8(bytes) {
         Ok(text) => Cow::Owned(text),
         Err(error) => Cow::Owned(String::from_utf8_lossy(error.as_bytes()).into_owned()),

@@ -76,6 +76,7 @@ pub(crate) async fn dispatch(
         return refuse(api, call, request, &error);
     }
     span::identify(&request.common);
+
     let timeout = request.settings.timeout;
     let longest = call.body_bytes_max(request.route);
     let declared =
@@ -95,6 +96,7 @@ pub(crate) async fn dispatch(
         active.status = Some(reply.status);
         return reply;
     }
+
     let request = &*request;
     let result = match (body, api.seal_status()) {
         (Body::TimedOut, _) => Err(ApiError::BodyTimedOut),
@@ -109,6 +111,7 @@ pub(crate) async fn dispatch(
                 request.common.info.trace,
                 call.serve(api, request, body)
             ));
+
             let span = &request.common.info.span;
             let result = match span.is_disabled() {
                 true => with_lazy_timeout(timeout, handler).await,
@@ -121,6 +124,7 @@ pub(crate) async fn dispatch(
             result.unwrap_or(Err(ApiError::TimedOut))
         }
     };
+
     let result = match result {
         Ok(Reply {
             body: ReplyBody::Bytes(bytes),
@@ -134,6 +138,7 @@ pub(crate) async fn dispatch(
         Err(error) if is_body_lost && error.is_about_body() => Err(ApiError::LostBody),
         Err(error) => Err(error),
     };
+
     let reply = match result {
         Ok(mut reply) => {
             cluster_id::report_required_root_keys(api, request.head, &mut reply);
@@ -143,6 +148,7 @@ pub(crate) async fn dispatch(
         Err(error) => {
             let span = &request.common.info.span;
             span.in_scope(|| log_failure(api, &request.common, &error));
+
             let mut reply = refuse(api, call, request, &error);
             // Close the connection, because the unread rest of an oversized body would be parsed as the next request.
             reply.close |= matches!(
@@ -152,6 +158,7 @@ pub(crate) async fn dispatch(
             reply
         }
     };
+
     active.status = Some(reply.status);
     reply
 }
@@ -174,6 +181,7 @@ pub(crate) fn refuse(
     if let Some(rejection) = error.rejection() {
         api.metrics.count_rejection(rejection);
     }
+
     let reply = call.error_reply(error);
     span::identify(&request.common);
     span::end(&request.common, reply.status);
@@ -205,6 +213,7 @@ pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
             None => api.keys().log_failure(request, error),
         };
     }
+
     let Some(cause) = error.cause() else { return };
     let is_logged = match error {
         // Rate-limit the logging of errors that can affect every request, so that they don't flood the log.
@@ -217,6 +226,7 @@ pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
         }
         _ => true,
     };
+
     if is_logged {
         request.log_failure(&cause);
     }
@@ -238,6 +248,7 @@ impl<'a> ActiveRequest<'a> {
         if counted {
             metrics.request_started();
         }
+
         Self {
             metrics,
             route: request.route_index,
@@ -253,6 +264,7 @@ impl Drop for ActiveRequest<'_> {
         if self.counted {
             self.metrics.request_ended(self.status);
         }
+
         if let Some(status) = self.status {
             self.metrics
                 .record_response(self.route, status, self.started.elapsed());

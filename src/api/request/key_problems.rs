@@ -23,6 +23,7 @@ pub(crate) fn explain(
     let name = USES
         .iter()
         .find_map(|operation| path.strip_prefix(operation.path()))?;
+
     Some(match error {
         KeyError::Store(_, error) => match **error {
             StoreError::NotFound => missing_key(api, name),
@@ -100,6 +101,7 @@ fn retain_missing_keys(api: &Api, summary: &mut ClientProblemSummary) -> bool {
         };
         summary.message = missing_key_message(name);
     }
+
     true
 }
 
@@ -142,6 +144,7 @@ fn update_removed_key(api: &Api, summary: &mut ClientProblemSummary) {
     {
         return;
     }
+
     summary.is_resolved = cluster.latest_removal(name).is_none();
     summary.message = match summary.is_resolved {
         true => format!("key '{name}' was requested while it was removed, and exists again"),
@@ -170,6 +173,7 @@ fn missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
     let Some((at, hours)) = removal(api, name) else {
         return (ClientProblemKind::MissingKey, missing_key_message(name));
     };
+
     let text = format!(
         "key '{name}' was removed at {at}; 'kes key restore {name}' brings it back within {hours} hours"
     );

@@ -33,6 +33,7 @@ impl<'a> RoutedRequest<'a> {
         let route = &ROUTES[index];
         let trace = RequestTrace::begin(head.traceparent);
         let span = span::begin(&api.traces, &trace, head, peer, route, &path);
+
         Self {
             common: api.guard().receive(RequestInfo {
                 method: head.method,

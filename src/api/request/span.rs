@@ -30,12 +30,14 @@ pub(crate) fn begin(
         let resource = if pattern.ends_with('/') { "{name}" } else { "" };
         let key = matches!(route.operation, Operation::Key(_));
         let key = key.then(|| path.get(pattern.len()..)).flatten();
+
         let route = format!("{pattern}{resource}");
         let method = match head.method {
             known @ ("GET" | "POST" | "PUT" | "DELETE" | "HEAD" | "PATCH" | "OPTIONS") => known,
             _ => "_OTHER",
         };
         let name = format!("{method} {route}");
+
         entry_span!(
             "request",
             otel.name = name,
@@ -73,6 +75,7 @@ pub(crate) fn end(request: &Request<'_>, status: u16) {
     if span.is_disabled() {
         return;
     }
+
     span.record("http.response.status_code", i64::from(status));
     // The OpenTelemetry conventions don't count client errors (4xx) as errors of a server span.
     if status >= 500 {

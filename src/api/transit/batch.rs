@@ -35,6 +35,7 @@ pub(super) async fn respond(
 ) -> Result<Reply, ApiError> {
     let items = take_items(&mut body)?;
     let partial_status = partial_failure_status(&body)?;
+
     let mut results = Vec::with_capacity(items.len());
     let mut failures = 0;
     let mut bytes = 0;
@@ -52,19 +53,23 @@ pub(super) async fn respond(
             }
             result => result?,
         };
+
         bytes += ITEM_COST_BYTES + result.bytes() + item.reference.len();
         results.push((result, item.reference));
+
         // With a cached key, `run` never waits. Let the other connections of this thread continue.
         if bytes - yielded_at > YIELD_AFTER_BYTES {
             yielded_at = bytes;
             tokio::task::yield_now().await;
         }
     }
+
     for (name, count) in [("items", results.len()), ("failed_items", failures)] {
         request
             .common
             .add_detail(name, Detail::Text(count.to_string()));
     }
+
     let status = match failures {
         0 => 200,
         // Vault reports the failures of other operations only in the results.
@@ -72,6 +77,7 @@ pub(super) async fn respond(
         all if all == results.len() => 400,
         _ => partial_status,
     };
+
     let id = request.common.info.trace.request;
     let write = move || secret_reply(batch_response(&id, &results));
     let reply = offload_if_large(bytes, write).await?;
@@ -85,6 +91,7 @@ fn take_items(body: &mut TransitRequest) -> Result<Vec<BatchItem>, ApiError> {
             "with batch_input, set context and associated_data in each item",
         ));
     }
+
     match body.batch.take().unwrap_or_default() {
         items if items.is_empty() => Err(invalid_request("missing batch input to process")),
         items if items.len() > TRANSIT_BATCH_ITEMS_MAX => {
@@ -100,6 +107,7 @@ fn partial_failure_status(body: &TransitRequest) -> Result<u16, ApiError> {
     let Some(requested) = &body.partial_failure_status else {
         return Ok(400);
     };
+
     let status = requested.0.and_then(|status| u16::try_from(status).ok());
     status
         .filter(|status| (200..600).contains(status) && ![204, 205, 304].contains(status))

@@ -44,6 +44,7 @@ pub(super) async fn hmac(
 ) -> Result<Reply, ApiError> {
     Permission::<Hmac>::of(&request.common)?;
     let body = parse_body(body, parse_digest_request).await?;
+
     let algorithm = arguments
         .of(request.head)
         .next()
@@ -53,9 +54,11 @@ pub(super) async fn hmac(
             format!("unsupported algorithm '{other}'; HMACs use {SHA_256}").into(),
         ));
     }
+
     let data = validate_request(body.data)?;
     let version = key_version(&data, 0)?;
     let verifies = matches!(call, TransitOperation::Verify(_));
+
     if data.batch.is_some() {
         let run = async |item| match verifies {
             true => verify(api, request, validate_request(item)?)
@@ -67,6 +70,7 @@ pub(super) async fn hmac(
         };
         return batch::respond(api, request, call, data, run).await;
     }
+
     Ok(match verifies {
         true => data_reply(
             request,
@@ -102,9 +106,11 @@ async fn compute(
     let input = item
         .plaintext
         .ok_or_else(|| invalid_request("missing input for HMAC"))?;
+
     let (version, sum) = sum(api, request, input.expose(), version)
         .await?
         .ok_or_else(|| invalid_request(OTHER_VERSION))?;
+
     let sum = SecretString::new(base64::encode(&sum));
     Ok(SecretString::new(
         [&format!("vault:v{version}:"), sum.expose()].concat(),
@@ -130,6 +136,7 @@ async fn verify(
         }
         Some(hmac) => hmac,
     };
+
     let actual = sum(
         api,
         request,
@@ -160,6 +167,7 @@ pub(super) async fn hash(
     body: Body,
 ) -> Result<Reply, ApiError> {
     let body = parse_body(body, parse_digest_request).await?;
+
     let algorithm = arguments
         .of(request.head)
         .next()
@@ -168,6 +176,7 @@ pub(super) async fn hash(
     let hash = HashAlgorithm::parse(algorithm)
         .ok_or_else(|| ApiError::Unusable(format!("unsupported algorithm {algorithm}").into()))?;
     let encode = encoder(body.format.as_deref().unwrap_or("hex"))?;
+
     let input = match validate_request(body.data)? {
         TransitRequest {
             plaintext: None, ..
@@ -180,6 +189,7 @@ pub(super) async fn hash(
             ..
         } => input,
     };
+
     let sum = offload_if_large(input.expose().len(), move || hash.digest(input.expose())).await?;
     Ok(text_reply(request, "sum", &SecretString::new(encode(&sum))))
 }
@@ -191,11 +201,13 @@ pub(super) fn random(
     body: Body,
 ) -> Result<Reply, ApiError> {
     let settings: RandomSettings = settings(body)?;
+
     let mut arguments = arguments.of(request.head).peekable();
     let count = arguments.next_if(|last| last.starts_with(|c: char| c.is_ascii_digit()));
     let count = count
         .map(|count| count.parse().unwrap_or(u64::MAX))
         .or(settings.bytes);
+
     // The operating system is the only source, so `all` is the same as `platform`.
     if let Some(other) = arguments
         .chain(settings.source.as_deref())
@@ -205,6 +217,7 @@ pub(super) fn random(
             format!("unsupported entropy source \"{other}\"; must be \"platform\" or \"all\"");
         return Err(ApiError::Unusable(text.into()));
     }
+
     let encode = encoder(settings.format.as_deref().unwrap_or("base64"))?;
     let bytes = match count.unwrap_or(RANDOM_BYTES_DEFAULT) {
         0 => return Err(invalid_request("'bytes' cannot be less than 1")),
@@ -215,6 +228,7 @@ pub(super) fn random(
             ));
         }
     };
+
     Ok(text_reply(
         request,
         "random_bytes",

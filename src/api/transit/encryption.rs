@@ -33,6 +33,7 @@ pub(super) async fn encrypt(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Transit<Encrypt>>::of(&request.common)?;
     let body = parse_request(body).await?;
+
     if body.batch.is_some() {
         return respond_to_batch(
             api,
@@ -44,6 +45,7 @@ pub(super) async fn encrypt(
         )
         .await;
     }
+
     let version = requested_version(&body)?;
     let output = api.keys().use_key(permission, encrypt_input(body)?).await?;
     check_version(api, request, version, &output.ciphertext)?;
@@ -57,6 +59,7 @@ pub(super) async fn decrypt(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Transit<Decrypt>>::of(&request.common)?;
     let body = parse_request(body).await?;
+
     if body.batch.is_some() {
         return respond_to_batch(
             api,
@@ -68,7 +71,9 @@ pub(super) async fn decrypt(
         )
         .await;
     }
+
     let output = api.keys().use_key(permission, decrypt_input(body)?).await?;
+
     let id = request.common.info.trace.request;
     let plaintext = output.plaintext;
     let bytes = plaintext.expose().len();
@@ -83,6 +88,7 @@ pub(super) async fn rewrap(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<Transit<Rewrap>>::of(&request.common)?;
     let body = parse_request(body).await?;
+
     if body.batch.is_some() {
         return respond_to_batch(
             api,
@@ -94,6 +100,7 @@ pub(super) async fn rewrap(
         )
         .await;
     }
+
     let version = requested_version(&body)?;
     let output = api.keys().use_key(permission, rewrap_input(body)?).await?;
     check_version(api, request, version, &output.ciphertext)?;
@@ -113,9 +120,11 @@ pub(super) async fn data_key(
             "batch_input is not supported for data keys; send one request for each",
         ));
     }
+
     let requested = requested_version(&body)?;
     let bits = body.bits.map(|bits| bits.0);
     let (context, query) = context_of(body, 0);
+
     let (plaintext, ciphertext) = match bits {
         None | Some(Some(256)) => {
             let key = api.keys().use_key(
@@ -141,6 +150,7 @@ pub(super) async fn data_key(
         Some(_) => return Err(invalid_request("invalid bit length")),
     };
     check_version(api, request, requested, &ciphertext)?;
+
     let id = request.common.info.trace.request;
     let version = version_of(&ciphertext);
     let plaintext = with_plaintext.then(|| plaintext.expose());
@@ -209,12 +219,14 @@ where
     } else {
         None
     };
+
     let run = async |item: TransitRequest| {
         let version = if encrypts {
             requested_version(&item)?.or(default_version)
         } else {
             None
         };
+
         let input = input(validate_request(item)?)?;
         let permission = Permission::<R>::of(&request.common)?;
         let result = result(api.keys().use_key(permission, input).await?);
@@ -223,6 +235,7 @@ where
         }
         Ok(result)
     };
+
     // Box the future, so that it doesn't enlarge the future of requests for a single item.
     Box::pin(batch::respond(api, request, call, body, run)).await
 }
@@ -276,6 +289,7 @@ fn check_version(
     let Some(requested) = requested.filter(|version| *version != version_of(ciphertext)) else {
         return Ok(());
     };
+
     let latest = version_of(ciphertext);
     // During a rotation, all nodes have the new version before any of them reports it to a client.
     let stage = api
@@ -293,6 +307,7 @@ fn check_version(
         )
         .into());
     }
+
     Err(ApiError::Unusable(
         format!("key_version must be the latest version, {latest}; no other version encrypts")
             .into(),

@@ -28,11 +28,13 @@ pub(super) async fn log_in(
     // A reload may have removed the mount while the body arrived.
     let mount = login_mount(&routes.logins, request.head.path).ok_or(ApiError::LoginUnavailable)?;
     let login = JwtLogin::parse(&body.complete()?).map_err(|_| ApiError::InvalidBody)?;
+
     let mut context = "login failed".to_owned();
     if mount.has_role(&login.role) {
         request.common.add_detail("role", Detail::text(&login.role));
         context += &format!(" for the role '{}'", login.role);
     }
+
     let (token, metadata) = verify(api, request, mount, &login).await.map_err(|error| {
         let (result, kind) = match error {
             LoginError::Unavailable(_) => ("unavailable", ClientProblemKind::Other),
@@ -41,6 +43,7 @@ pub(super) async fn log_in(
         api.metrics.count_login(mount.name(), result);
         api.guard()
             .log_failed_login(&request.common, kind, &format!("{context}: {error}"));
+
         match error {
             LoginError::InvalidRequest(text) => ApiError::Unusable(text.into()),
             // Vault's two methods differ in the status.
@@ -50,11 +53,13 @@ pub(super) async fn log_in(
             LoginError::Unavailable(_) => ApiError::LoginUnavailable,
         }
     })?;
+
     let text = routes
         .logins
         .sign(&token)
         .ok_or(ApiError::LoginUnavailable)?;
     api.metrics.count_login(mount.name(), "ok");
+
     let id = &request.common.info.trace.request;
     Ok(secret_reply(login_response(
         id,
@@ -76,6 +81,7 @@ async fn verify(
         .await?;
     api.guard()
         .set_login_identity(&request.common, &token.identity);
+
     match is_known(api, &token.identity).await {
         Ok(true) => Ok((token, metadata)),
         Ok(false) => Err(LoginError::Rejected("its policy does not exist".to_owned())),

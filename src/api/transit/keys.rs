@@ -50,6 +50,7 @@ pub(super) async fn create(
 ) -> Result<Reply, ApiError> {
     let permission = Permission::<CreateWith>::of(&request.common)?;
     let settings: TransitKeySettings = settings(body)?;
+
     let kind = settings.kind.as_deref().filter(|kind| !kind.is_empty());
     let signing_type = kind.and_then(SigningKeyType::parse);
     if signing_type.is_some() && settings.derived == Some(true) {
@@ -57,6 +58,7 @@ pub(super) async fn create(
             "key derivation is not supported for signing keys",
         ));
     }
+
     let cipher = match kind.filter(|_| signing_type.is_none()) {
         None => Cipher::preferred(),
         Some("aes256-gcm96") => Cipher::Aes256,
@@ -69,18 +71,21 @@ pub(super) async fn create(
             return Err(ApiError::Unusable(text.into()));
         }
     };
+
     if settings.convergent_encryption == Some(true) {
         return Err(invalid_request("convergent encryption is not supported"));
     }
     if settings.min_decryption_version > Some(1) {
         return Err(invalid_request(VERSIONS_ONE_BY_ONE));
     }
+
     let edit = KeyEdit {
         rotate_every: check_settings(&settings)?.filter(|hours| *hours > 0),
         is_protected: (settings.deletion_allowed == Some(false)).then_some(true),
         ..KeyEdit::default()
     };
     permission.check_deny_rules(api.guard(), &edit)?;
+
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();
     let created = match signing_type {
@@ -98,6 +103,7 @@ pub(super) async fn create(
                 .await
         }
     };
+
     match created {
         Err(KeyError::Store(_, error)) if matches!(*error, StoreError::Exists) => {
             request
@@ -107,6 +113,7 @@ pub(super) async fn create(
         }
         created => drop(created?),
     }
+
     let data = describe_after_change(api, describe)
         .await
         .unwrap_or_default();
@@ -115,10 +122,12 @@ pub(super) async fn create(
     {
         warnings.push(format!("the key has the type {actual}"));
     }
+
     // Ceph requests `derived` for the key of every bucket, so the setting can't be rejected.
     if settings.derived == Some(true) {
         warnings.push(DERIVED_WARNING.to_owned());
     }
+
     let id = &request.common.info.trace.request;
     Ok(Reply::json(data_response(id, &data, &warnings)))
 }
@@ -140,6 +149,7 @@ pub(super) async fn rotate(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
     let permission = Permission::<Rotate>::of(&request.common)?;
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let version = api.keys().change(permission, Rotate).await?.version;
+
     let data = describe_after_change(api, describe).await;
     let data = data.unwrap_or_else(|| json!({ "latest_version": version }));
     Ok(data_reply(request, &data))
@@ -157,10 +167,12 @@ pub(super) async fn configure(
         every: check_settings(&settings)?,
         is_protected: settings.deletion_allowed.map(|is_allowed| !is_allowed),
     };
+
     // Ceph 18 and 19 delete a key only after an empty response, as older releases of Vault sent it. Other clients read the
     // key from the response, and unlike Ceph they send a user agent.
     let is_ceph = (wanted.every, wanted.is_protected) == (None, Some(false))
         && request.head.headers.text("user-agent").is_none();
+
     let describe = permission.additional_if_allowed::<Describe>(api.guard());
     let mut warnings = Vec::new();
     // A request that changes nothing must not report success for a missing key either.
@@ -171,12 +183,14 @@ pub(super) async fn configure(
         check_min_decryption_version(settings.min_decryption_version, key.as_ref())?;
         warnings.extend(key.is_none().then(|| UNCHECKED_WARNING.to_owned()));
     }
+
     let needed = api.keys().needed_settings(&permission, wanted).await?;
     let may_stay_protected = needed.is_none() && wanted.is_protected == Some(false);
     let needed = needed.unwrap_or(Configure {
         is_protected: wanted.is_protected.filter(|protects| *protects),
         ..wanted
     });
+
     if needed.every.is_some() || needed.is_protected.is_some() {
         let edit = KeyEdit {
             is_protected: needed.is_protected,
@@ -185,9 +199,11 @@ pub(super) async fn configure(
         permission.check_deny_rules(api.guard(), &edit)?;
         api.keys().change(permission, needed).await?;
     }
+
     if is_ceph {
         return Ok(no_content());
     }
+
     let data = describe_after_change(api, describe).await;
     warnings.extend(may_stay_protected.then(|| PROTECTION_WARNING.to_owned()));
     let id = &request.common.info.trace.request;
@@ -209,6 +225,7 @@ fn check_min_decryption_version(
         .map(|(version, _)| *version)
         .min()
         .unwrap_or(1);
+
     // As in Vault, 0 stands for 1.
     match requested.map(|version| version.max(1)) {
         Some(version) if version < u64::from(current) => Err(ApiError::Unusable(
@@ -223,11 +240,13 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
     let permission = Permission::<List>::of(&request.common)?;
     let listing = api.keys().list_usable(permission, usize::MAX).await?;
     let mut names = listing.names;
+
     // A KES listing includes the start name, but a Vault listing begins after it.
     let after = parameter(request.head.query, "after");
     if after.is_some() && names.first().map(String::as_str) == after {
         names.remove(0);
     }
+
     let limit = parameter(request.head.query, "limit").and_then(|limit| limit.parse().ok());
     // As in OpenBao, 0 means no limit.
     match limit.filter(|limit: &usize| *limit > 0) {
@@ -239,11 +258,13 @@ pub(super) async fn list(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply
             ));
         }
     }
+
     if names.is_empty() {
         return Err(
             KeyError::store(keswick_keys::gateway::StoreCall::List, StoreError::NotFound).into(),
         );
     }
+
     Ok(data_reply(request, &json!({ "keys": names })))
 }
 
@@ -263,10 +284,12 @@ fn check_settings(settings: &TransitKeySettings) -> Result<Option<u32>, ApiError
     if settings.exportable == Some(true) || settings.allow_plaintext_backup == Some(true) {
         return Err(invalid_request("keys cannot be exported"));
     }
+
     // Accept a minimum version of 0 or 1, which restricts nothing.
     if settings.min_encryption_version > Some(1) {
         return Err(invalid_request(VERSIONS_ONE_BY_ONE));
     }
+
     match settings.auto_rotate_period {
         None => Ok(None),
         Some(0) => Ok(Some(0)),
@@ -289,6 +312,7 @@ fn usable_versions(known: &KeyDescription) -> Vec<(u32, i64)> {
     let mut versions: Vec<(u32, i64)> = usable
         .map(|version| (version.version, seconds(&version.created_at)))
         .collect();
+
     if known.versions.is_empty() {
         versions.push((1, seconds(&known.created_at)));
     }
@@ -302,12 +326,14 @@ fn key_data(known: &KeyDescription) -> Value {
     let times = versions
         .iter()
         .map(|(version, time)| (version.to_string(), Value::from(*time)));
+
     let kind = key_type_name(&known.algorithm);
     let signing_type = SigningKeyType::parse(&known.algorithm);
     let keys = signing_type.map_or_else(
         || times.collect(),
         |key_type| describe_versions(known, key_type),
     );
+
     let encrypts = signing_type.is_none();
     let imported = known.imported.as_ref();
     let every = known.rotate_every_hours.map_or(0, u64::from);

@@ -56,6 +56,7 @@ pub(super) fn api_key_token(headers: &dyn Headers) -> Option<&str> {
             .strip_prefix(b"Bearer ")
             .or((value == b"Bearer").then_some(b""))
     };
+
     let mut tokens = first.into_iter().chain(second);
     let token = tokens.find(|token| !token.is_empty());
     let token = token.or_else(bearer).or(first)?;
@@ -77,6 +78,7 @@ pub(super) fn check_login_after_delay(
             .verify(current_token(request))
             .map_err(|_| Refusal::NotAllowed)?;
     }
+
     Ok(())
 }
 
@@ -89,15 +91,18 @@ pub(super) async fn approle_login(
     let body = body.complete()?;
     let login = serde_json::from_slice::<AppRoleLogin>(&body);
     let mut login = login.map_err(|_| ApiError::InvalidBody)?;
+
     let key = ApiKey::parse(login.take_secret().expose());
     let key = key.map_err(|_| ApiError::Unusable(INVALID_ROLE.into()))?;
     let identity = key.identity();
+
     let is_accepted =
         Identity::from_user_input(&login.role_id) == identity && is_known(api, &identity).await?;
     api.guard().set_login_identity(&request.common, &identity);
     if !is_accepted {
         return Err(ApiError::Unusable(INVALID_ROLE.into()));
     }
+
     Ok(token_reply(api, request, key.to_text().expose(), &identity))
 }
 
@@ -118,6 +123,7 @@ pub(super) async fn create_token(
     let seconds = token_lifetime(&settings(body)?)?;
     let parent = current_token(request);
     let expires_at = Timestamp::now().seconds.saturating_add_unsigned(seconds);
+
     if identity.login_role().is_some() {
         let logins = &api.routes.load().logins;
         let mut child = logins.verify(parent).map_err(|_| Refusal::NotAllowed)?;
@@ -125,10 +131,12 @@ pub(super) async fn create_token(
         let child = logins.sign(&child).ok_or(Refusal::NotAllowed)?;
         return Ok(token_reply(api, request, child.expose(), identity));
     }
+
     if let Ok(key) = ApiKey::parse(parent) {
         let child = ChildToken::issue(&key, expires_at);
         return Ok(token_reply(api, request, child.expose(), identity));
     }
+
     // A client with a certificate or a child token gets its current token back. The placeholder for a certificate grants
     // nothing on its own, and a child token is acceptable if it expires within the requested lifetime.
     match ChildToken::verify(parent) {
@@ -149,6 +157,7 @@ fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
         ("id", is_set(&settings.id)),
         ("entity_alias", is_set(&settings.entity_alias)),
     ];
+
     if let Some((name, _)) = unsupported.iter().find(|(_, is_requested)| *is_requested) {
         let text = format!(
             "'{name}' is not supported: a new token has the rights of its parent until it expires; for other rights, \
@@ -156,6 +165,7 @@ fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
         );
         return Err(ApiError::Unusable(text.into()));
     }
+
     let limits = [settings.ttl, settings.lease, settings.explicit_max_ttl];
     let limits = limits.into_iter().flatten().filter(|seconds| *seconds > 0);
     Ok(limits.fold(TOKEN_LEASE_SECONDS, u64::min))
@@ -172,6 +182,7 @@ fn expiry(api: &Api, token: &str) -> Option<i64> {
     if !token.starts_with(LOGIN_TOKEN_PREFIX) {
         return Some(ChildToken::verify(token)?.expires_at);
     }
+
     // The verification fails if a reload has ended the token during this request.
     let verified = api.routes.load().logins.verify(token);
     Some(verified.map_or(Timestamp::now().seconds, |token| token.expires_at))
@@ -189,6 +200,7 @@ pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Resul
     let identity = require_known_identity(api, request).await?;
     let token = current_token(request);
     let expiry = expiry(api, token);
+
     let data = serde_json::json!({
         "accessor": "",
         "creation_time": 0,
@@ -206,6 +218,7 @@ pub(super) async fn lookup_self(api: &Api, request: &RoutedRequest<'_>) -> Resul
         "ttl": expiry.map_or(0, seconds_until),
         "type": "batch",
     });
+
     let id = &request.common.info.trace.request;
     Ok(secret_reply(token_lookup_response(id, token, &data)))
 }
@@ -227,6 +240,7 @@ pub(super) async fn is_known(api: &Api, identity: &Identity) -> Result<bool, Api
     if api.authorizer.is_known_identity(identity) {
         return Ok(true);
     }
+
     // Another node may have assigned a policy in the meantime.
     match api.authorizer.catch_up().await {
         true => Ok(api.authorizer.is_known_identity(identity)),

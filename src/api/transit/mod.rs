@@ -51,6 +51,7 @@ pub(crate) fn find<'a>(api: &Api, head: &RequestHead<'a>) -> Option<Option<Trans
     let settings = routes
         .transit()
         .filter(|settings| settings.has(head.path) || is_for_another_engine(api, head))?;
+
     let namespace = head.headers.text("x-vault-namespace").unwrap_or_default();
     let is_root = matches!(namespace.trim_matches('/'), "" | "root");
     let found = settings
@@ -85,6 +86,7 @@ pub(crate) async fn respond(
     body: &mut impl BodyReceiver,
 ) -> Reply {
     let mut peer = client.peer_or_anonymous();
+
     // A client that logs in with its certificate has no token yet, and may send an empty one.
     let logs_in =
         found.as_ref().map(|found| found.call) == Some(TransitOperation::LogInByCertificate);
@@ -95,17 +97,20 @@ pub(crate) async fn respond(
         let identity = client.last_token.identify(token, &api.routes.load().logins);
         peer = Cow::Owned(Peer { ip, identity });
     }
+
     let Some((index, found)) = found.and_then(|found| Some((index_of(found.operation)?, found)))
     else {
         api.metrics.count_rejection(Rejection::Route);
         return error::no_route(head.path);
     };
+
     if let TransitOperation::Verify(arguments) = found.call {
         return Box::pin(verify_route::respond(
             api, found, arguments, head, &peer, body,
         ))
         .await;
     }
+
     let mut request = RoutedRequest::new(api, head, &peer, index, found.path);
     request.settings.access = match found.call.access().unwrap_or(request.settings.access) {
         // Reject the client before a login can accept an API key from the body.
@@ -159,16 +164,19 @@ impl FrontEndOperation for TransitOperation {
         body: Body,
     ) -> Result<Reply, ApiError> {
         login::check_login_after_delay(api, request)?;
+
         // A route with the limit 0 ignores its body.
         if let (Body::TooLarge, limit @ 1..) = (&body, self.body_bytes_max(request.route)) {
             return Err(ApiError::BodyTooLarge(limit));
         }
+
         // Public routes return no secrets, and clients that are configured to wrap responses call them too.
         if wants_wrapped_response(request.head) && self.access() != Some(Access::Public) {
             return Err(invalid_request(
                 "response wrapping is not supported; send the request without a wrap TTL",
             ));
         }
+
         match self {
             Self::Decrypt => encryption::decrypt(api, request, body).await,
             Self::DataKey { with_plaintext } => {

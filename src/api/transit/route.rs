@@ -160,6 +160,7 @@ pub(crate) fn listed_routes() -> impl Iterator<Item = ListedRoute> {
         "/v1/auth/NAME/login".to_owned(),
         TransitOperation::LogInByJwt,
     );
+
     let all = of_server
         .into_iter()
         .chain([login])
@@ -281,6 +282,7 @@ impl TransitSettings {
             true => call,
             false => TransitOperation::Unsupported,
         };
+
         let Some(below) = self.strip_mount(path) else {
             let &(expected, _, call) = SERVER_ROUTES.iter().find(|(_, known, _)| *known == path)?;
             let is_allowed = method == expected || (method, expected) == ("HEAD", "GET");
@@ -291,11 +293,13 @@ impl TransitSettings {
             }
             return Some(route);
         };
+
         if matches!(below, "keys" | "keys/") {
             let lists = method == "LIST" || (method == "GET" && wants_list(head));
             let call = only_if(lists, TransitOperation::ListKeys);
             return Some(transit_route(call, &pattern(head)));
         }
+
         let mut found = None;
         for (expected, before, after, call) in KEY_ROUTES {
             let name = below.strip_prefix(before);
@@ -307,6 +311,7 @@ impl TransitSettings {
                 }
             }
         }
+
         let (call, name) = found.or_else(|| {
             let (call, name) = route_with_arguments(below)?;
             let expected = match call {
@@ -327,6 +332,7 @@ pub(super) fn login_mount<'a>(logins: &'a Logins, path: &str) -> Option<&'a Moun
 /// Returns the route of a login with a JWT, or `None` for other requests. Logs and audit records show its real path.
 pub(super) fn find_login<'a>(logins: &Logins, head: &RequestHead<'a>) -> Option<TransitRoute<'a>> {
     login_mount(logins, head.path)?;
+
     let call = match head.method {
         "PUT" | "POST" => TransitOperation::LogInByJwt,
         _ => TransitOperation::Unsupported,
@@ -365,6 +371,7 @@ pub(super) fn transit_route<'a>(call: TransitOperation, name: &str) -> TransitRo
                 .unwrap_or("/v1/identity/self/describe"),
         ),
     };
+
     TransitRoute {
         call,
         operation,

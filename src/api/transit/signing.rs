@@ -38,9 +38,11 @@ pub(super) async fn sign_or_verify(
     if body.has_hmac && !signs {
         return Err(invalid_request("provide one of 'signature' or 'hmac'"));
     }
+
     let data = validate_request(body.data)?;
     let hash = arguments.of(request.head).next().map(str::to_owned);
     let hash = hash.or(body.options.hash_algorithm).or(body.algorithm);
+
     // Vault's defaults differ from those of the KES API.
     let options = SignatureRequest {
         version: requested_version(&data)?,
@@ -49,6 +51,7 @@ pub(super) async fn sign_or_verify(
         ..body.options
     };
     let is_jws = signature_options(&options)?.is_jws;
+
     match &data.batch {
         None if signs => {
             let (version, signature) = sign(api, request, data, options, is_jws).await?;
@@ -69,6 +72,7 @@ pub(super) async fn sign_or_verify(
             let run = async |item| {
                 // Quick signatures are made on this thread. Let its other connections continue between them.
                 tokio::task::yield_now().await;
+
                 let item = validate_request(item)?;
                 let options = options.clone();
                 match signs {
@@ -98,10 +102,12 @@ async fn sign(
         message: input(item)?,
         ..options
     });
+
     let signed = api
         .keys()
         .sign(Permission::of(&request.common)?, sign)
         .await?;
+
     Ok((
         signed.version,
         signature_text(signed.version, &signed.signature, is_jws),
@@ -120,12 +126,14 @@ async fn verify(
     if version < FIRST_VERSION {
         return Err(invalid_request("invalid signature: version is too old"));
     }
+
     let verify = Verify(SignatureRequest {
         version: Some(version),
         signature,
         message: input(item)?,
         ..options
     });
+
     Ok(api
         .keys()
         .verify(Permission::of(&request.common)?, verify)
@@ -152,16 +160,19 @@ pub(super) async fn export_public_key(
         Some("der") => |key| base64::encode(&key.der),
         Some(_) => return Err(invalid_request("format must be pem or der")),
     };
+
     let wanted = arguments.of(request.head).next();
     let export = |known: KeyDescription| {
         let key_type = SigningKeyType::parse(&known.algorithm)
             .ok_or(KeyError::WrongPurpose(known.algorithm))?;
+
         let latest = known.public_keys.last().map(|key| key.version);
         let selected = known.public_keys.into_iter().filter(|key| match wanted {
             None => true,
             Some("latest") => Some(key.version) == latest,
             Some(number) => number.trim_start_matches('v').parse() == Ok(key.version),
         });
+
         let keys = Map::from_iter(selected.map(|key| {
             (
                 key.version.to_string(),
@@ -172,6 +183,7 @@ pub(super) async fn export_public_key(
                 .into(),
             )
         }));
+
         match keys.is_empty() {
             true => Err(KeyError::Signature(SignatureError::InvalidInput(
                 "version does not exist or is disabled",
@@ -179,6 +191,7 @@ pub(super) async fn export_public_key(
             false => Ok(json!({ "name": known.name, "type": key_type.as_str(), "keys": keys })),
         }
     };
+
     Ok(data_reply(
         request,
         &api.keys().read_description(permission, export).await?,
@@ -196,6 +209,7 @@ pub(super) fn describe_versions(
         SigningKeyType::P521 => "P-521",
         other => other.as_str(),
     };
+
     let versions = known.public_keys.iter().map(|key| {
         let index = known.versions.binary_search_by_key(&key.version, |version| version.version);
         let public_key = PublicKey { key_type, der: key.der.clone() };

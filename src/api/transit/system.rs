@@ -21,6 +21,7 @@ pub(super) fn health(api: &Api, query: Option<&str>) -> Reply {
     let phase = phase::last_known(api);
     let is_ready = phase == Phase::Ready;
     let is_sealed = api.seal_status().is_some();
+
     let health = json!({
         "initialized": true,
         "sealed": is_sealed,
@@ -30,6 +31,7 @@ pub(super) fn health(api: &Api, query: Option<&str>) -> Reply {
         "server_time_utc": Timestamp::now().seconds,
         "version": VERSION,
     });
+
     match health_status(phase, query) {
         status @ (204 | 205 | 304) => Reply {
             status,
@@ -52,6 +54,7 @@ fn health_status(phase: Phase, query: Option<&str>) -> u16 {
     };
     let is_standby_ok = weak::boolean(&parameter(query, "standbyok").into()) == Some(true)
         || query.is_some_and(|query| query.split('&').any(|pair| pair == "standbyok"));
+
     match (phase, phase::still_decrypts(phase), is_standby_ok) {
         (Phase::Ready, ..) | (_, true, true) => code("activecode").unwrap_or(200),
         (_, true, false) => code("standbycode").unwrap_or(503),
@@ -95,6 +98,7 @@ pub(super) fn leader() -> Reply {
 /// Handles `sys/mounts`, which lists each mount of the transit API.
 pub(super) async fn mounts(api: &Api, request: &RoutedRequest<'_>) -> Result<Reply, ApiError> {
     require_known_identity(api, request).await?;
+
     let engine = json!({
         "type": "transit",
         "description": "Keswick",
@@ -105,6 +109,7 @@ pub(super) async fn mounts(api: &Api, request: &RoutedRequest<'_>) -> Result<Rep
         "seal_wrap": false,
         "external_entropy_access": false,
     });
+
     let routes = api.routes.load();
     let mounts = routes
         .transit()

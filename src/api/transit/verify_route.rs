@@ -36,11 +36,13 @@ pub(super) async fn respond(
     else {
         return no_route(head.path);
     };
+
     let allows = |route: &TransitRoute<'_>| {
         peer.identity
             .as_ref()
             .is_ok_and(|client| api.authorizer.authorize(client, &route.path).is_ok())
     };
+
     let declared = usize::try_from(head.body_bytes.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
     let keeps_body = match &peer.identity {
         Err(_) => false,
@@ -52,6 +54,7 @@ pub(super) async fn respond(
         let mut request = RoutedRequest::new(api, head, peer, hmac_index, hmac.path);
         return dispatch(api, hmac.call, &mut request, receiver).await;
     }
+
     let timeout = body_timeout(api.routes.load().settings(hmac_index).timeout);
     let (body, fields) = match receiver
         .receive(declared.min(TRANSIT_BODY_BYTES_MAX), timeout)
@@ -66,12 +69,14 @@ pub(super) async fn respond(
         }
         body => (body, VerifiedFields::default()),
     };
+
     // A body without either field is invalid. Report that instead of a missing right.
     let (index, route) =
         match fields.has_signature || (!fields.has_hmac && !allows(&hmac) && allows(&signature)) {
             true => (signature_index, signature),
             false => (hmac_index, hmac),
         };
+
     let mut request = RoutedRequest::new(api, head, peer, index, route.path);
     dispatch(
         api,

@@ -35,6 +35,7 @@ impl CertificateFacts {
         let Self {
             source, subject, ..
         } = self;
+
         let certificate = match &*self.kind {
             Self::SERVER_ISSUER => {
                 format!("the issuer '{subject}' of the certificate in '{source}'")
@@ -47,6 +48,7 @@ impl CertificateFacts {
         } else {
             "expires"
         };
+
         format!(
             "{certificate} {verb} at {}",
             Timestamp::from_seconds(self.expires)

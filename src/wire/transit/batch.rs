@@ -41,6 +41,7 @@ impl<'de> Members<'de> for BatchItem {
             self.reference = object::text(map)?;
             return Ok(true);
         }
+
         if is_field(name, "plaintext") {
             // As in Vault, `null` is an empty plaintext in a request for a single item, but not in a batch.
             self.request.plaintext = None;
@@ -49,6 +50,7 @@ impl<'de> Members<'de> for BatchItem {
             }
             return Ok(true);
         }
+
         self.request.read_item_field(name, map)
     }
 }
@@ -93,6 +95,7 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
         "" => Cow::Borrowed(r#""""#),
         text => Value::from(text).to_string().into(),
     };
+
     let bytes = results.iter().map(|(result, reference)| {
         let value = match result {
             BatchResult::Ciphertext(_, ciphertext) => encoded_length(ciphertext),
@@ -104,6 +107,7 @@ pub fn batch_response(request: &impl Display, results: &[(BatchResult, String)])
         };
         RESULT_BYTES + value + quote(reference).len()
     });
+
     encode_envelope(request, RESULT_BYTES + bytes.sum::<usize>(), |text| {
         text.push_str(r#"{"batch_results":["#);
         for (index, (result, reference)) in results.iter().enumerate() {

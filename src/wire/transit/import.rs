@@ -20,6 +20,7 @@ pub fn parse_mounts(body: &[u8]) -> Result<Vec<String>, serde_json::Error> {
     struct Mounts {
         data: std::collections::BTreeMap<String, serde::de::IgnoredAny>,
     }
+
     let mounts: Mounts = serde_json::from_slice(body)?;
     Ok(mounts
         .data
@@ -68,6 +69,7 @@ impl BackupRequest {
             r#"{{"allow_convergent":{},"allow_sign_only":{}"#,
             self.allow_convergent, self.allow_sign_only
         );
+
         match &self.backup {
             Some(backup) => [&start, r#","backup":""#, backup.expose(), r#""}"#]
                 .concat()

@@ -15,15 +15,18 @@ pub fn parse_settings<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, S
     if body.trim_ascii().is_empty() {
         return Ok(T::default());
     }
+
     let fields = serde_json::from_slice::<Option<Map<String, Value>>>(body);
     let fields = fields
         .map_err(|_| "failed to decode JSON input")?
         .unwrap_or_default();
+
     // Check each field on its own, because the errors of serde don't name the field.
     for (name, value) in &fields {
         let only = Map::from_iter([(name.clone(), value.clone())]);
         T::deserialize(only).map_err(|error| format!("invalid value of '{name}': {error}"))?;
     }
+
     T::deserialize(fields).map_err(|error| error.to_string())
 }
 

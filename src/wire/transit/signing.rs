@@ -51,6 +51,7 @@ impl<'de> Members<'de> for SigningRequest {
     fn read<A: MapAccess<'de>>(&mut self, name: &[u8], map: &mut A) -> Result<bool, A::Error> {
         let text =
             |map: &mut A| Ok::<_, A::Error>(short_text(map)?.filter(|text| !text.is_empty()));
+
         if is_field(name, "batch_input") {
             let items: Option<Vec<Item>> = object::objects(map, TRANSIT_BATCH_ITEMS_MAX + 1)?;
             self.has_hmac |= items.iter().flatten().any(|item| item.has_hmac);
@@ -78,6 +79,7 @@ impl<'de> Members<'de> for SigningRequest {
         } else {
             return read_item_field(&mut self.data, &mut self.has_hmac, name, map);
         }
+
         Ok(true)
     }
 }

@@ -54,11 +54,13 @@ impl RotatedFileArchiver {
         if self.is_busy.swap(true, Ordering::Relaxed) {
             return;
         }
+
         let path = self.path.clone();
         let compress = self.compress;
         let keep_files = self.keep_files;
         let keep_bytes = self.keep_bytes;
         let is_busy = Arc::clone(&self.is_busy);
+
         let started = background::spawn("audit-archive", move || {
             let tidied = compress_and_prune(&path, compress, keep_files, keep_bytes);
             is_busy.store(false, Ordering::Relaxed);
@@ -80,6 +82,7 @@ fn compress_and_prune(
 ) -> io::Result<()> {
     // Delete excess files first, because the disk may be too full to compress anything.
     remove_oldest(path, keep_files, keep_bytes)?;
+
     if compress {
         for file in rotated_files(path)? {
             if !file.is_compressed {
@@ -88,6 +91,7 @@ fn compress_and_prune(
         }
         remove_oldest(path, keep_files, keep_bytes)?;
     }
+
     Ok(())
 }
 
@@ -95,15 +99,18 @@ fn remove_oldest(path: &Path, keep_files: usize, keep_bytes: u64) -> io::Result<
     let files = rotated_files(path)?;
     let mut bytes: u64 = files.iter().map(|file| file.bytes).sum();
     let mut count = files.len();
+
     for file in files {
         if count <= keep_files && bytes <= keep_bytes {
             break;
         }
+
         std::fs::remove_file(&file.path)?;
         tracing::info!(file = %file.path.display(), "deleted a rotated audit file");
         count -= 1;
         bytes = bytes.saturating_sub(file.bytes);
     }
+
     Ok(())
 }
 
@@ -119,12 +126,14 @@ pub fn log_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
         path.extension()
             .is_some_and(|extension| extension == "head")
     });
+
     let [head] = heads.as_slice() else {
         return Err(io::Error::other(format!(
             "expected one file '*.head', found {}; name the files of the audit log instead",
             heads.len()
         )));
     };
+
     let current = head.with_extension("");
     let rotated = rotated_files(&current)?.into_iter().map(|file| file.path);
     Ok(rotated.chain([current]).collect())
@@ -145,6 +154,7 @@ pub(in crate::audit) fn highest_rotated_number(path: &Path) -> io::Result<Option
         let (_, digits) = name.to_str()?.trim_end_matches(".zst").rsplit_once('.')?;
         digits.parse().ok()
     };
+
     Ok(rotated_entries(path)?.iter().filter_map(number).max())
 }
 
@@ -158,6 +168,7 @@ fn rotated_files(path: &Path) -> io::Result<Vec<RotatedFile>> {
             is_compressed,
         });
     }
+
     files.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(files)
 }
@@ -170,6 +181,7 @@ fn rotated_entries(path: &Path) -> io::Result<Vec<(DirEntry, bool)>> {
     };
     let mut prefix = path.file_name().unwrap_or_default().to_owned();
     prefix.push(".");
+
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
@@ -177,6 +189,7 @@ fn rotated_entries(path: &Path) -> io::Result<Vec<(DirEntry, bool)>> {
             files.push((entry, is_compressed));
         }
     }
+
     Ok(files)
 }
 
@@ -187,6 +200,7 @@ fn rotated_file_is_compressed(name: &OsString, prefix: &OsString) -> Option<bool
         Some(number) => (number, true),
         None => (number, false),
     };
+
     let is_number = number.len() >= 16 && number.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then_some(is_compressed)
 }
@@ -196,6 +210,7 @@ fn compress_file(path: &Path) -> io::Result<()> {
     let temporary = with_suffix(path, ".zst.new");
     let target = with_suffix(path, ".zst");
     let mut source = File::open(path)?;
+
     let copied = atomic_file::replace(&target, &temporary, 0o640, |out| {
         compress(&mut source, out)?;
         out.sync_all()
@@ -205,6 +220,7 @@ fn compress_file(path: &Path) -> io::Result<()> {
         let _ = std::fs::remove_file(&temporary);
         return Err(error);
     }
+
     std::fs::remove_file(path)
 }
 

@@ -18,6 +18,7 @@ pub fn check(settings: &AuditLogSettings) -> Result<(), AuditLogError> {
     let Some((_, key)) = key::find(&settings.key, log)? else {
         return Ok(());
     };
+
     let found = recovery::inspect_log(log, &key.public_key())?;
     match found.file.map(|file| file.end) {
         // An unclosed log file must be writable, because the server appends to it. Any other log file is only renamed.

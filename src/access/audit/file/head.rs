@@ -34,14 +34,17 @@ impl Head {
         if !line.starts_with(b"{\"type\":\"head\",") || !is_line_signed_by(line, public_key) {
             return None;
         }
+
         let fields: serde_json::Map<String, serde_json::Value> =
             serde_json::from_slice(line).ok()?;
         let text = |name: &str| fields.get(name)?.as_str().map(str::as_bytes);
+
         let mut chain = [0; 16];
         let mut hash = [0; 32];
         from_hex(text("chain")?, &mut chain)?;
         from_hex(text("hash")?, &mut hash)?;
         let seq = fields.get("seq")?.as_u64()?;
+
         Some(Self { chain, seq, hash })
     }
 }
@@ -54,6 +57,7 @@ pub(in crate::audit) fn replace(path: &Path, line: &[u8], is_synced: bool) -> io
         file.write_all(b"\n")?;
         if is_synced { file.sync_data() } else { Ok(()) }
     })?;
+
     if is_synced {
         sync_directory(parent_of(path))?;
     }

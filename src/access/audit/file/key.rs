@@ -47,6 +47,7 @@ impl KeyFile {
                 (text, key)
             }
         };
+
         let file = Self {
             path: path.to_owned(),
             text,
@@ -68,6 +69,7 @@ impl KeyFile {
             self.is_lost = false;
             return;
         }
+
         let file = self.path.display();
         match write(&self.path, &self.text) {
             Ok(()) => {
@@ -122,10 +124,12 @@ pub fn load_key(path: &Path) -> Result<SigningKey, AuditLogError> {
 fn read(path: &Path) -> Result<(SecretBytes, SigningKey), AuditLogError> {
     let failed = |source| AuditLogError::io("read", path, source);
     let text = SecretBytes::new(std::fs::read(path).map_err(failed)?);
+
     let mode = std::fs::metadata(path).map_err(failed)?.mode();
     if mode & 0o007 != 0 {
         return Err(AuditLogError::OpenKey(path.to_owned()));
     }
+
     let key = SigningKey::from_pem(text.expose()).map_err(|source| AuditLogError::Key {
         path: path.to_owned(),
         source,
@@ -143,6 +147,7 @@ fn remove_group_access(path: &Path) {
     else {
         return;
     };
+
     let file = path.display();
     match std::fs::set_permissions(path, Permissions::from_mode(mode & 0o700)) {
         Ok(()) => tracing::warn!(

@@ -34,16 +34,19 @@ impl LogLocation {
             .into_iter()
             .chain([configured.clone(), own.clone()])
             .chain(numbered);
+
         let chosen = candidates.find_map(|path| match try_lock(&path) {
             Err(TryLockError::WouldBlock) => None,
             // A read-only disk, or one without locks, must not prevent the start.
             locked => Some((path, locked.ok())),
         });
         let (path, lock) = chosen.unwrap_or((configured.clone(), None));
+
         if settings.key == with_suffix(&configured, ".key") {
             settings.key = with_suffix(&path, ".key");
         }
         settings.file.path.clone_from(&path);
+
         Self {
             id: fastrand::u64(..),
             path,
@@ -72,6 +75,7 @@ impl LogLocation {
             .into_iter()
             .flatten()
             .flatten();
+
         let logs = entries.filter_map(|entry| {
             let name = entry.file_name();
             let suffix = name
@@ -82,6 +86,7 @@ impl LogLocation {
             (is_related && Some(entry.metadata().ok()?.mtime()) >= since)
                 .then(|| with_suffix(&self.configured, suffix))
         });
+
         logs.filter(|log| *log != self.path).collect()
     }
 }
@@ -92,6 +97,7 @@ fn try_lock(log: &Path) -> Result<File, TryLockError> {
         ".{}.lock",
         log.file_name().unwrap_or_default().display()
     ));
+
     let file = File::options()
         .append(true)
         .create(true)

@@ -92,6 +92,7 @@ impl LogFile {
             Some(id) => id,
             None => random::array()?,
         };
+
         let mut log = Self {
             chain: Chain::new(id, found.place, key, node),
             settings,
@@ -111,6 +112,7 @@ impl LogFile {
         };
         log.resume_existing(&found)
             .map_err(|source| AuditLogError::io("open", &log.settings.path, source))?;
+
         if found.file.is_some()
             && log.settings.sync != SyncPolicy::Never
             && let Err(error) = unwritten::rewrite_lost_pages(&log.settings.path)
@@ -120,6 +122,7 @@ impl LogFile {
                 "failed to check whether all records in the audit log are on the disk: {error}"
             );
         }
+
         Ok(log)
     }
 
@@ -139,16 +142,19 @@ impl LogFile {
             }
             return Ok(());
         };
+
         // If the node crashed after creating the log file but before writing the head file, the log contains only a
         // header.
         let is_new = found.head == HeadFileState::Missing && found.place.next == file.first + 1;
         let is_well = found.missing.is_none() && (found.head == HeadFileState::Agrees || is_new);
+
         // The head file may lag behind the log.
         self.is_dirty = true;
         if file.end == FileEnding::Closed && is_well {
             self.aside = Some(file.first);
             return Ok(());
         }
+
         let cut_bytes = match file.end {
             FileEnding::Torn(bytes) => bytes,
             _ => 0,
@@ -162,6 +168,7 @@ impl LogFile {
                 found.head
             },
         });
+
         if matches!(file.end, FileEnding::Closed | FileEnding::Damaged) {
             self.reason = match file.end {
                 FileEnding::Damaged => "damaged",
@@ -170,6 +177,7 @@ impl LogFile {
             self.aside = Some(file.first);
             return Ok(());
         }
+
         let mut open = self.open_file()?;
         open.bytes = file.good_bytes;
         open.is_torn = true;
@@ -199,11 +207,13 @@ impl LogFile {
         lines: impl FnOnce(&mut Chain, &mut Vec<u8>),
     ) -> io::Result<()> {
         self.prepare()?;
+
         let before = self.chain.place;
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
         self.preamble(&mut buffer);
         lines(&mut self.chain, &mut buffer);
+
         let written = self.append(&buffer);
         match written {
             Ok(()) => {
@@ -212,6 +222,7 @@ impl LogFile {
             }
             Err(_) => self.chain.place = before,
         }
+
         // Release the memory that an unusually large batch has allocated.
         buffer.shrink_to(1 << 20);
         self.buffer = buffer;
@@ -234,6 +245,7 @@ impl LogFile {
                 None => Ok(()),
             };
         };
+
         let first = open.first;
         let synced = open.file.sync_data();
         if synced.is_err() {
@@ -242,6 +254,7 @@ impl LogFile {
             self.abandon_file("sync failed");
             self.aside = Some(first);
         }
+
         synced
     }
 
@@ -265,6 +278,7 @@ impl LogFile {
         let Some(open) = &mut self.open else {
             return Ok(false);
         };
+
         let neighbor = self.settings.neighbor.as_deref();
         open.room
             .ensure(&open.file, (open.bytes, next), mode, neighbor)
@@ -280,15 +294,18 @@ impl LogFile {
         if !self.is_dirty {
             return Ok(());
         }
+
         let is_synced = self.settings.sync != SyncPolicy::Never;
         if is_synced {
             self.sync_data()?;
         }
+
         let name = self.settings.path.file_name().unwrap_or_default();
         let ChainPosition { next, last, .. } = self.chain.place;
         let seq = next.saturating_sub(1);
         let head = self.chain.head(seq, &last, &name.to_string_lossy());
         head::replace(&self.settings.path, &head, is_synced)?;
+
         self.is_dirty = false;
         Ok(())
     }
@@ -303,6 +320,7 @@ impl LogFile {
                 PathState::Own if due && open.bytes > 0 && !open.is_torn => {
                     let first = open.first;
                     self.end_file("rotated")?;
+
                     // The `close` line has been written, so nothing may be appended even if the head file update fails.
                     let synced = self.sync_sealed();
                     if self.open.is_some() {
@@ -347,6 +365,7 @@ impl LogFile {
                 }
             }
         }
+
         if self.open.is_none()
             && let Some((moved, first)) = self.moved
             && let Ok(there) = std::fs::metadata(&self.settings.path)
@@ -354,6 +373,7 @@ impl LogFile {
         {
             self.aside = Some(first);
         }
+
         if let Some(first) = self.aside {
             // Update the head file first. Until the next file has a header, only the head file records where the chain
             // continues.
@@ -362,9 +382,11 @@ impl LogFile {
             self.aside = None;
             self.archive.start_cleanup();
         }
+
         if self.open.is_none() {
             self.open = Some(self.open_new()?);
         }
+
         let Some(open) = &mut self.open else {
             return Ok(());
         };
@@ -384,11 +406,13 @@ impl LogFile {
         let Some(open) = &self.open else {
             return Ok(PathState::Own);
         };
+
         let there = match std::fs::metadata(&self.settings.path) {
             Ok(there) => Some(there),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
+
         if let Some(there) = &there
             && inode(there) == open.inode
         {
@@ -399,6 +423,7 @@ impl LogFile {
                 false => PathState::Own,
             });
         }
+
         Ok(match open.file.metadata()?.nlink() {
             // Editors such as `sed -i` replace the file with an edited copy.
             0 if there.is_some_and(|there| there.is_file() && there.len() > 0) => {
@@ -428,9 +453,11 @@ impl LogFile {
             .mode(0o640)
             .open(path)?;
         let metadata = file.metadata()?;
+
         if self.settings.sync != SyncPolicy::Never {
             sync_directory(parent_of(path))?;
         }
+
         Ok(OpenFile {
             inode: inode(&metadata),
             is_torn: metadata.len() > 0,
@@ -452,6 +479,7 @@ impl LogFile {
                 open.first = first;
             }
         }
+
         let Some(finding) = &self.finding else { return };
         self.chain
             .append_signed(buffer, LineType::Recovered, |out| {
@@ -460,6 +488,7 @@ impl LogFile {
                     line::number_field(out, "missing_from", from);
                     line::number_field(out, "missing_to", to);
                 }
+
                 let head = match finding.head {
                     HeadFileState::Agrees => "agrees",
                     HeadFileState::Missing => "missing",
@@ -477,12 +506,14 @@ impl LogFile {
         if buffer.is_empty() {
             return Ok(());
         }
+
         if let Err(error) = open.file.write_all(buffer) {
             open.is_torn = true;
             // Ignore the error: the truncation is retried before the next write.
             let _ = open.truncate_to_valid();
             return Err(error);
         }
+
         open.bytes += u64::try_from(buffer.len()).unwrap_or(u64::MAX);
         self.is_dirty = true;
         Ok(())
@@ -493,11 +524,13 @@ impl LogFile {
         if self.open.as_ref().is_none_or(|open| open.bytes == 0) {
             return Ok(());
         }
+
         if let Some(open) = &mut self.open
             && open.is_torn
         {
             open.truncate_to_valid()?;
         }
+
         let before = self.chain.place;
         let mut buffer = Vec::new();
         self.chain.close(&mut buffer, reason);
@@ -506,6 +539,7 @@ impl LogFile {
             return Err(error);
         }
         self.copy_to_syslog(&buffer);
+
         if let Some(open) = &mut self.open {
             // Ignore the error: leftover preallocated space is harmless.
             let _ = open.truncate_to_valid();
@@ -527,6 +561,7 @@ impl LogFile {
         // would otherwise overwrite. The cleanup also deletes the lowest numbers first.
         let highest = highest_rotated_number(&self.settings.path)?;
         let number = highest.map_or(first, |highest| first.max(highest.saturating_add(1)));
+
         std::fs::rename(
             &self.settings.path,
             rotated_name(&self.settings.path, number),
@@ -534,6 +569,7 @@ impl LogFile {
         if self.settings.sync != SyncPolicy::Never {
             sync_directory(parent_of(&self.settings.path))?;
         }
+
         Ok(())
     }
 }
@@ -566,6 +602,7 @@ fn is_torn_start(path: &Path) -> io::Result<bool> {
     File::open(path)?
         .take(TORN_START_BYTES)
         .read_to_end(&mut start)?;
+
     let is_short = start.len() < usize::try_from(TORN_START_BYTES).unwrap_or(usize::MAX);
     let begins = start.starts_with(b"{\"seq\":") || b"{\"seq\":".starts_with(&start);
     Ok(is_short && begins && !start.contains(&b'\n'))

@@ -42,6 +42,7 @@ impl Preallocation {
         if end.saturating_add(AUDIT_PREALLOCATED_BYTES_MIN) <= self.end {
             return Ok(mode == Mode::Required);
         }
+
         let free = free_bytes(&fstatvfs(file)?);
         // Check the free space first, because a failed `fallocate` can use up what is left.
         let piece = PREALLOCATION_STEP_BYTES.saturating_add(next);
@@ -50,9 +51,11 @@ impl Preallocation {
             let message = format!("only {free} bytes free on its disk, {needed} required");
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
+
         if mode == Mode::Required && !system::preallocate(file, used, piece)? {
             return Ok(false);
         }
+
         self.end = used.saturating_add(piece);
         Ok(mode == Mode::Required)
     }
@@ -71,6 +74,7 @@ fn bytes_in(directory: &Path, levels: u32) -> u64 {
     let Ok(entries) = std::fs::read_dir(directory) else {
         return 0;
     };
+
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() && levels > 0 => bytes_in(&entry.path(), levels - 1),
         Ok(metadata) if metadata.is_file() => metadata.len(),

@@ -73,11 +73,13 @@ pub(in crate::audit) fn inspect_log(
         Err(error) if error.kind() == io::ErrorKind::NotFound => (None, HeadFileState::Missing),
         Err(error) => return Err(AuditLogError::io("read", &head_file, error)),
     };
+
     let scan = match File::open(path) {
         Ok(file) => scan(path, file, public_key, head.as_ref())?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(AuditLogError::io("open", path, error)),
     };
+
     let mut found = ExistingLog {
         chain: None,
         place: ChainPosition::START,
@@ -93,13 +95,16 @@ pub(in crate::audit) fn inspect_log(
             found_head = HeadFileState::Contradicts;
         }
     }
+
     let Some(head) = head else { return Ok(found) };
     found.head = found_head;
+
     // The chain IDs can differ if an earlier audit log was moved away without its head file.
     if found.chain.is_some_and(|chain| chain != head.chain) {
         found.head = HeadFileState::Contradicts;
         return Ok(found);
     }
+
     if head.seq >= found.place.next {
         if found.chain.is_some() {
             found.missing = Some((found.place.next, head.seq));
@@ -110,6 +115,7 @@ pub(in crate::audit) fn inspect_log(
         }
         found.chain = Some(head.chain);
     }
+
     Ok(found)
 }
 
@@ -134,6 +140,7 @@ fn scan(
         line.clear();
         reader.read_until(b'\n', line).map_err(failed)
     };
+
     if read_line(&mut line)? == 0 {
         return Ok(None);
     }
@@ -141,6 +148,7 @@ fn scan(
         // The first write was interrupted, so treat the file as empty.
         return Ok(None);
     }
+
     let not_a_log = || AuditLogError::NotALog(path.to_owned());
     let header = line.strip_suffix(b"\n").ok_or_else(not_a_log)?;
     let header = ChainedLine::parse(header).ok_or_else(not_a_log)?;
@@ -150,10 +158,12 @@ fn scan(
     if !header.is_signed_by(public_key) {
         return Err(AuditLogError::OtherKey(path.to_owned()));
     }
+
     let mut chain = [0; 16];
     let fields = header.fields().ok_or_else(not_a_log)?;
     let id = fields.get("chain").and_then(|id| id.as_str());
     from_hex(id.unwrap_or_default().as_bytes(), &mut chain).ok_or_else(not_a_log)?;
+
     let mut scan = Scan {
         chain,
         place: ChainPosition {
@@ -168,8 +178,10 @@ fn scan(
         },
         contradicts: false,
     };
+
     let differs = |seq: u64, hash| head.is_some_and(|head| head.seq == seq && head.hash != hash);
     scan.contradicts = differs(header.seq, scan.place.last);
+
     loop {
         if read_line(&mut line)? == 0 {
             return Ok(Some(scan));
@@ -178,6 +190,7 @@ fn scan(
             scan.file.end = FileEnding::Torn(length(&line));
             return Ok(Some(scan));
         };
+
         let next = ChainedLine::parse(text).filter(|next| {
             let follows = next.seq == scan.place.next && next.previous == scan.place.last;
             follows && scan.file.end == FileEnding::Open
@@ -186,12 +199,14 @@ fn scan(
             scan.file.end = FileEnding::Damaged;
             return Ok(Some(scan));
         };
+
         scan.place.next += 1;
         scan.place.last = next.hash();
         scan.place.unsealed = match next.kind.is_signed() {
             true => 0,
             false => scan.place.unsealed + 1,
         };
+
         scan.contradicts |= differs(next.seq, scan.place.last);
         scan.file.good_bytes += length(&line);
         if next.kind == LineType::Close {

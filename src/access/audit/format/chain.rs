@@ -46,6 +46,7 @@ impl Chain {
     ) -> Self {
         let mut quoted = Vec::new();
         line::string(&mut quoted, node);
+
         Self {
             id,
             place,
@@ -70,6 +71,7 @@ impl Chain {
         line::begin(out, self.place.next, &self.place.last, LineType::Request);
         out.extend_from_slice(text);
         line::end_request(out, answer);
+
         self.advance(out, from);
         self.place.unsealed += 1;
     }
@@ -79,6 +81,7 @@ impl Chain {
         let id = self.id;
         let key = self.public_key();
         let node = self.node.clone();
+
         self.append_signed(out, LineType::Header, |out| {
             line::number_field(out, "format", 1);
             line::hex_field(out, "chain", &id);
@@ -116,6 +119,7 @@ impl Chain {
         self.time(out);
         fields(out);
         self.sign(out, from);
+
         self.advance(out, from);
         self.place.unsealed = 0;
     }
@@ -129,6 +133,7 @@ impl Chain {
         line::hex_field(&mut out, "hash", last);
         line::text_field(&mut out, "file", file);
         self.time(&mut out);
+
         self.sign(&mut out, 0);
         out
     }

@@ -25,16 +25,19 @@ impl<'a> ChainedLine<'a> {
     pub(in crate::audit) fn parse(line: &'a [u8]) -> Option<Self> {
         let rest = line.strip_prefix(b"{\"seq\":")?;
         let (seq, rest) = parse_number(rest)?;
+
         let rest = rest.strip_prefix(b",\"prev\":\"")?;
         let (digits, rest) = rest.split_at_checked(64)?;
         let mut previous = [0; 32];
         from_hex(digits, &mut previous)?;
+
         let rest = rest.strip_prefix(b"\",\"type\":\"")?;
         let length = rest.iter().position(|byte| *byte == b'"')?;
         let (word, rest) = rest.split_at(length);
         let kind = LineType::ALL
             .into_iter()
             .find(|kind| kind.as_str().as_bytes() == word)?;
+
         let is_whole =
             rest.starts_with(b"\",") && rest.ends_with(b"}") && !contains_another_line(rest);
         is_whole.then_some(Self {
@@ -73,10 +76,12 @@ pub(in crate::audit) fn is_line_signed_by(line: &[u8], public_key: &[u8; 32]) ->
     let Some(digits_at) = rest.len().checked_sub(2 * SIGNATURE_BYTES) else {
         return false;
     };
+
     let (rest, digits) = rest.split_at(digits_at);
     let Some(signed) = rest.strip_suffix(SIGNATURE_FIELD.as_bytes()) else {
         return false;
     };
+
     let mut signature = [0; SIGNATURE_BYTES];
     from_hex(digits, &mut signature).is_some()
         && is_signed_by(public_key, &[SIGNED_CONTEXT, signed].concat(), &signature)
@@ -97,6 +102,7 @@ fn parse_number(text: &[u8]) -> Option<(u64, &[u8])> {
     if digits.is_empty() || (digits.len() > 1 && digits[0] == b'0') {
         return None;
     }
+
     let value = digits.iter().try_fold(0_u64, |value, digit| {
         value.checked_mul(10)?.checked_add(u64::from(digit - b'0'))
     })?;

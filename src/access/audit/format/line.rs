@@ -90,11 +90,13 @@ pub(in crate::audit) fn request(
     clock.write(out, record.time);
     out.extend_from_slice(b"\",\"node\":");
     out.extend_from_slice(node);
+
     out.extend_from_slice(b",\"identity\":");
     string(out, &record.identity);
     if let Some(policy) = &record.policy {
         text_field(out, "policy", policy);
     }
+
     out.extend_from_slice(b",\"method\":");
     string(out, &record.method);
     out.extend_from_slice(b",\"path\":");
@@ -103,6 +105,7 @@ pub(in crate::audit) fn request(
         out.extend_from_slice(b",\"path_bytes\":");
         number(out, as_u64(record.path.len()));
     }
+
     if let Some(key) = record.key_at.and_then(|at| record.path.get(at..)) {
         out.extend_from_slice(b",\"key\":");
         client_text(out, key);
@@ -110,6 +113,7 @@ pub(in crate::audit) fn request(
     for (name, detail) in &record.details {
         detail_field(out, name, detail);
     }
+
     out.extend_from_slice(b",\"outcome\":\"");
     out.extend_from_slice(record.outcome.as_str().as_bytes());
     out.extend_from_slice(b"\",\"status\":");
@@ -117,11 +121,13 @@ pub(in crate::audit) fn request(
     out.extend_from_slice(b",\"latency_ns\":");
     let nanos = u64::try_from(record.latency.as_nanos()).unwrap_or(u64::MAX);
     number(out, nanos);
+
     if let Some(remote) = record.remote {
         out.extend_from_slice(b",\"remote\":\"");
         address(out, remote);
         out.push(b'"');
     }
+
     out.extend_from_slice(b",\"request\":\"");
     hex(out, &record.trace.request.to_bytes());
     out.extend_from_slice(b"\",\"trace\":\"");
@@ -157,6 +163,7 @@ fn detail_field(out: &mut Vec<u8>, name: &str, detail: &Detail) {
                 client_text(out, text);
             }
             out.push(b']');
+
             if texts.len() > LIST_ITEMS_MAX {
                 number_field(out, &format!("{name}_count"), as_u64(texts.len()));
             }
@@ -219,6 +226,7 @@ pub(in crate::audit) fn number(out: &mut Vec<u8>, mut value: u64) {
             break;
         }
     }
+
     out.extend_from_slice(&digits[at..]);
 }
 
@@ -290,6 +298,7 @@ impl TimestampFormatter {
             self.second = Some(time.seconds);
         }
         out.extend_from_slice(&self.text);
+
         let mut digits = *b".000000000Z";
         let mut nanos = time.nanos;
         for digit in digits[1..10].iter_mut().rev() {

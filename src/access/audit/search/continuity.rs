@@ -65,6 +65,7 @@ impl Continuity {
         let LineStart {
             seq, kind, time, ..
         } = *start;
+
         if let Some(problem) = self.unreadable.take() {
             self.gap_until(time, &problem);
         } else if seq != self.next_seq {
@@ -79,6 +80,7 @@ impl Continuity {
         } else if seq == 0 && !self.since.is_empty() && *self.since < *time {
             push(&mut self.notes, format!("the log began only at {time}Z"));
         }
+
         let record = || serde_json::from_slice::<Value>(line).unwrap_or_default();
         if kind == b"header" {
             record()["chain"]
@@ -86,6 +88,7 @@ impl Continuity {
                 .unwrap_or_default()
                 .clone_into(&mut self.chain);
         }
+
         match kind {
             b"request" if MEMBER_REMOVAL.find(start.rest).is_some() && *self.since <= *time => {
                 let record = record();
@@ -116,6 +119,7 @@ impl Continuity {
             }
             _ => {}
         }
+
         self.next_seq = seq.saturating_add(1);
         self.is_closed = kind == b"close";
         if self.previous != time {
@@ -130,6 +134,7 @@ impl Continuity {
         let [lost, refused, denied, within] = ["lost", "refused", "denied", "within_s"]
             .map(|name| record[name].as_u64().unwrap_or(0));
         let from = time_text((seconds(time) - 1).saturating_sub_unsigned(within));
+
         if self.overlaps(&from, time) {
             self.rate_limited = self.rate_limited.saturating_add(denied);
             if lost > 0 || refused > 0 || denied == 0 {
@@ -169,6 +174,7 @@ impl Continuity {
             mut notes,
             since,
         } = std::mem::take(self);
+
         let is_cut_off = head >= Some(next_seq) || next_seq == 0;
         match unreadable.or(is_cut_off.then(|| "the end of the log is missing".to_owned())) {
             Some(problem) if previous.is_empty() => gaps.push(problem),
@@ -181,9 +187,11 @@ impl Continuity {
             _ if covered.last < since => notes.push("the log ends before the period".to_owned()),
             _ => {}
         }
+
         if rate_limited > 0 {
             notes.push(format!("{rate_limited} requests of clients without a policy have no record, because of the rate limit"));
         }
+
         SearchPart {
             gaps,
             notes,

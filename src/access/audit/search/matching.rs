@@ -56,6 +56,7 @@ impl<'a> Matcher<'a> {
             Some(start) => format!(r#"key":"{start}"#),
             None => format!(r#"key":"{key}""#),
         });
+
         Self {
             query,
             key: key.map(|text| Finder::new(&text).into_owned()),
@@ -76,9 +77,11 @@ impl<'a> Matcher<'a> {
         {
             return Some(());
         }
+
         let members = start
             .rest
             .get(self.bounds[0].find(start.rest)?..self.bounds[1].find(start.rest)?)?;
+
         let known = match self.known.get_mut(members) {
             Some(known) => known,
             None => {
@@ -93,6 +96,7 @@ impl<'a> Matcher<'a> {
                 self.known.entry(members.to_owned()).or_insert(count)
             }
         };
+
         match known {
             None => {}
             Some(_) if self.query.records => {
@@ -104,6 +108,7 @@ impl<'a> Matcher<'a> {
                 known.period.include(start.time);
             }
         }
+
         Some(())
     }
 
@@ -115,6 +120,7 @@ impl<'a> Matcher<'a> {
             outcome,
             ..
         } = self.query;
+
         let has_key = |wanted: &str| {
             let mut names = [&activity.key, &activity.other_key].into_iter();
             names.any(|name| {
@@ -123,6 +129,7 @@ impl<'a> Matcher<'a> {
                     .map_or(name == wanted, |start| name.starts_with(start))
             })
         };
+
         key.as_deref().is_none_or(has_key)
             && operation
                 .as_ref()
@@ -143,6 +150,7 @@ impl<'a> Matcher<'a> {
             && activity.policy.is_empty()
             && !activity.key.is_empty()
             && activity.outcome == "allowed";
+
         activity.policy == wanted
             || (&*activity.policy, wanted) == (ADMIN_POLICY, "admin")
             || is_long && activity.identity.starts_with(wanted)

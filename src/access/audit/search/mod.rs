@@ -45,12 +45,14 @@ impl<'a> LineStart<'a> {
     fn parse(line: &'a [u8]) -> Option<Self> {
         let split =
             |text: &'a [u8], end| Some(text.split_at(text.iter().position(|byte| *byte == end)?));
+
         let (seq, rest) = split(line.strip_prefix(br#"{"seq":"#)?, b',')?;
         let rest = rest.strip_prefix(br#","prev":""#)?.get(64..)?;
         let (kind, rest) = split(rest.strip_prefix(br#"","type":""#)?, b'"')?;
         let rest = rest
             .strip_prefix(br#"","time":""#)
             .filter(|rest| rest.ends_with(b"}"))?;
+
         Some(Self {
             seq: str::from_utf8(seq).ok()?.parse().ok()?,
             kind,
@@ -84,6 +86,7 @@ pub fn logs_at(path: &Path) -> io::Result<BTreeSet<PathBuf>> {
     if !path.metadata()?.is_dir() {
         return Ok(BTreeSet::from_iter(log_of(path)));
     }
+
     std::fs::read_dir(path)?
         .filter_map(|entry| entry.map(|entry| log_of(&entry.path())).transpose())
         .collect()
@@ -94,6 +97,7 @@ fn log_of(file: &Path) -> Option<PathBuf> {
         .file_name()?
         .to_str()
         .filter(|name| !name.ends_with(".new") && file.is_file())?;
+
     match name.trim_end_matches(".zst").rsplit_once('.') {
         Some((log, "head")) => Some(file.with_file_name(log)),
         Some((log, "key")) => {
@@ -150,23 +154,28 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
                 .unreadable(os_error::describe("list the files of", log, &error));
             Vec::new()
         });
+
         let skipped = rotated
             .iter()
             .skip(1)
             .take_while(|next| self.continuity.is_before_period(|| first_time(next)))
             .count();
+
         if let Some(time) = rotated.first().and_then(|file| first_time(file)) {
             self.continuity.covered.include(&time);
         }
+
         for file in &rotated[skipped..] {
             self.read_file(file, open(file))?;
         }
+
         // During a rotation there is no current file. The head shows whether records are missing.
         if head.is_none()
             || !matches!(&current, Err(error) if error.kind() == io::ErrorKind::NotFound)
         {
             self.read_file(log, current)?;
         }
+
         self.send_part()?;
         let mut last = self.continuity.finish(head);
         last.gaps.extend(self.matcher.gap());
@@ -209,12 +218,14 @@ impl<F: FnMut(SearchPart) -> bool> Search<'_, F> {
                 self.continuity
                     .unreadable(format!("line {number} of {} is damaged", file.display()));
             }
+
             let is_due = self.matcher.is_full()
                 || number % 1024 == 1 && self.sent_at.elapsed() > PART_INTERVAL;
             if is_due && self.send_part().is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
+
         Ok(ControlFlow::Continue(()))
     }
 

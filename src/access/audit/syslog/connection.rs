@@ -76,6 +76,7 @@ impl Connection {
             Self::Udp(udp) => udp.send(&[head, line].concat())?,
             Self::Stream(stream) => return stream.send(head, lines),
         }
+
         *lines = rest;
         Ok(())
     }
@@ -125,6 +126,7 @@ impl Udp {
             Ok(socket)
         })?;
         socket.set_read_timeout(Some(REFUSAL_TIME))?;
+
         Ok(Self {
             socket,
             is_proven: false,
@@ -136,6 +138,7 @@ impl Udp {
         if self.is_proven {
             return Ok(());
         }
+
         // Wait for a "connection refused" error after the first datagram. Otherwise, with no listener on the port,
         // every other send would appear to succeed.
         match self.socket.recv(&mut [0]) {
@@ -172,9 +175,11 @@ impl Stream {
         // Send immediately, because data that waits in the socket is lost if this host goes down.
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE))?;
+
         if let Some(session) = &mut tls {
             session.complete_io(&mut socket)?;
         }
+
         Ok(Self {
             socket,
             tls,
@@ -188,6 +193,7 @@ impl Stream {
         if self.ends.is_empty() {
             self.begin_chunk(head, lines)?;
         }
+
         while !self.ends.is_empty() {
             match &mut self.tls {
                 None => match self.socket.write(&self.chunk[self.written..])? {
@@ -201,17 +207,20 @@ impl Stream {
                     self.written = self.chunk.len();
                 }
             }
+
             while self.ends.front().is_some_and(|end| *end <= self.written) {
                 self.ends.pop_front();
                 *lines = split_line(lines).1;
             }
         }
+
         Ok(())
     }
 
     fn begin_chunk(&mut self, head: &[u8], mut lines: &[u8]) -> io::Result<()> {
         self.chunk.clear();
         self.written = 0;
+
         while !lines.is_empty() {
             let (line, rest) = split_line(lines);
             let length = head.len() + line.len();
@@ -219,12 +228,14 @@ impl Stream {
             if !self.ends.is_empty() && self.chunk.len() + 21 + length > CHUNK_BYTES {
                 break;
             }
+
             write!(self.chunk, "{length} ")?;
             self.chunk.extend_from_slice(head);
             self.chunk.extend_from_slice(line);
             self.ends.push_back(self.chunk.len());
             lines = rest;
         }
+
         match &mut self.tls {
             Some(session) => session.writer().write_all(&self.chunk),
             None => Ok(()),
@@ -235,6 +246,7 @@ impl Stream {
         if let Some(error) = self.socket.take_error()? {
             return Err(error);
         }
+
         self.socket.set_nonblocking(true)?;
         let is_ended = self.read();
         self.socket.set_nonblocking(false)?;
@@ -256,6 +268,7 @@ impl Stream {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
+
             if let Some(session) = &mut self.tls {
                 let state = session.process_new_packets().map_err(io::Error::other)?;
                 if state.peer_has_closed() {
@@ -265,6 +278,7 @@ impl Stream {
                 while reader.read(&mut ignored).is_ok_and(|bytes| bytes > 0) {}
             }
         }
+
         Ok(false)
     }
 
@@ -273,6 +287,7 @@ impl Stream {
             session.send_close_notify();
             let _ = session.write_tls(&mut self.socket);
         }
+
         // Read first: closing a socket with unread data resets the connection, which can discard sent data.
         if self.socket.shutdown(std::net::Shutdown::Write).is_ok() {
             let _ = self.read();
@@ -299,6 +314,7 @@ fn tls_session(address: &str, ca: Option<&Path>) -> io::Result<ClientConnection>
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
     let name = name.map_err(io::Error::other)?;
+
     let mut session =
         ClientConnection::new(Arc::new(tls_config(ca)?), name).map_err(io::Error::other)?;
     // Remove rustls's buffer limit, which a long line can exceed. Only one chunk is buffered at a time anyway.
@@ -316,9 +332,11 @@ fn tls_config(ca: Option<&Path>) -> io::Result<ClientConfig> {
         }
         None => system_roots(),
     };
+
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let known =
         TrustedServerVerifier::new(roots, Vec::new(), &provider).map_err(io::Error::other)?;
+
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;

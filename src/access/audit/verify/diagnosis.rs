@@ -30,11 +30,13 @@ pub(super) fn broken_link(
         let detail = "it is no record".to_owned();
         return finding(at, Some(expected), Problem::Changed, detail);
     };
+
     let seq = envelope.seq;
     if envelope.previous == last.hash {
         let detail = format!("its number is {seq}, and should be {expected}");
         return finding(at, Some(expected), Problem::Changed, detail);
     }
+
     let rest = match collect_evidence(&envelope, expected, key, source) {
         Ok(rest) => rest,
         Err(error) => return finding(at, None, Problem::Unreadable, error.to_string()),
@@ -43,6 +45,7 @@ pub(super) fn broken_link(
         let detail = "it and what follows are of another chain, or forged".to_owned();
         return finding(at, Some(seq), Problem::Spliced, detail);
     }
+
     if seq == expected {
         if rest.is_confirmed == Some(false) {
             let detail = "it is not what the next record says it was".to_owned();
@@ -51,10 +54,12 @@ pub(super) fn broken_link(
         let detail = "it is not what the next record says it was".to_owned();
         return finding(&last.at, Some(last.seq), Problem::Changed, detail);
     }
+
     if seq < expected {
         let detail = format!("it comes after record {}", last.seq);
         return finding(at, Some(seq), Problem::Reordered, detail);
     }
+
     if let Some(place) = rest.expected_at {
         let detail = format!(
             "it should come before record {seq}, which is at line {}",
@@ -62,6 +67,7 @@ pub(super) fn broken_link(
         );
         return finding(&place, Some(expected), Problem::Reordered, detail);
     }
+
     let detail = match expected == seq - 1 {
         true => "it is missing before this line".to_owned(),
         false => format!(
@@ -83,12 +89,14 @@ fn collect_evidence(
         is_signed: first.kind.is_signed().then(|| first.is_signed_by(key)),
         expected_at: None,
     };
+
     let mut last: Option<(u64, Hash)> = Some((first.seq, first.hash()));
     while let Some(line) = source.next()? {
         let Some(next) = ChainedLine::parse(line.text).filter(|_| line.is_ended) else {
             last = None;
             continue;
         };
+
         if let Some((seq, hash)) = last {
             let follows = next.seq == seq + 1 && next.previous == hash;
             rest.is_confirmed.get_or_insert(next.previous == hash);
@@ -97,13 +105,16 @@ fn collect_evidence(
                 rest.is_signed = Some(next.is_signed_by(key));
             }
         }
+
         if next.seq == expected && first.seq != expected {
             rest.expected_at = Some(line.at.clone());
         }
+
         let is_known = rest.is_signed.is_some() || last.is_none();
         if is_known && (first.seq == expected || rest.expected_at.is_some()) {
             break;
         }
     }
+
     Ok(rest)
 }

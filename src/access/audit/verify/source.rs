@@ -33,14 +33,17 @@ pub(in crate::audit) struct Line<'a> {
 impl Source {
     pub(in crate::audit) fn open(path: &Path) -> io::Result<Self> {
         let mut file = File::open(path)?;
+
         let mut magic = Vec::new();
         (&mut file).take(4).read_to_end(&mut magic)?;
         let is_compressed = magic == ZSTD_MAGIC;
         file.seek(SeekFrom::Start(0))?;
+
         let reader: Box<dyn BufRead> = match is_compressed {
             true => Box::new(BufReader::with_capacity(1 << 18, Decoder::new(file)?)),
             false => Box::new(BufReader::with_capacity(1 << 18, file)),
         };
+
         Ok(Self {
             reader,
             buffer: Vec::new(),
@@ -65,6 +68,7 @@ impl Source {
         if read == 0 {
             return Ok(None);
         }
+
         self.at.line += 1;
         let ended = self.buffer.strip_suffix(b"\n");
         Ok(Some(Line {

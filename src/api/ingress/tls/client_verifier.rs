@@ -67,16 +67,19 @@ impl ClientCertVerifier for ClientVerifier {
         let Some(TrustedIssuers { webpki, fallback }) = &self.issuers else {
             return spki(end_entity).map(|_| ClientCertVerified::assertion());
         };
+
         let verified = webpki.verify_client_cert(end_entity, intermediates, now);
         let verified = verified.or_else(|refusal| {
             fallback.verify_rejected(refusal, end_entity, intermediates, Purpose::Client, now)?;
             Ok(ClientCertVerified::assertion())
         });
+
         if verified.is_err() {
             // Ignore the error: it occurs if the certificate is verified outside of a handshake.
             let _ =
                 REJECTED.try_with(|rejected| rejected.set(Some(end_entity.clone().into_owned())));
         }
+
         verified.map_err(|error| unsupported::explain(error, end_entity))
     }
 
@@ -89,12 +92,14 @@ impl ClientCertVerifier for ClientVerifier {
         let spki = spki(certificate)?;
         let bad_signature = || Error::InvalidCertificate(CertificateError::BadSignature);
         let key = webpki::RawPublicKeyEntity::try_from(&spki).map_err(|_| bad_signature())?;
+
         let algorithms = self
             .algorithms
             .mapping
             .iter()
             .find_map(|(scheme, algorithms)| (*scheme == signed.scheme).then_some(*algorithms))
             .ok_or_else(bad_signature)?;
+
         let is_valid = algorithms.iter().any(|algorithm| {
             key.verify_signature(*algorithm, message, signed.signature())
                 .is_ok()
