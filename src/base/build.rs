@@ -24,6 +24,7 @@ fn tell_commit() {
     if std::env::var_os("KES_COMMIT").is_some() || !Path::new(ROOT).join(".git").exists() {
         return;
     }
+
     // The log of HEAD changes with every commit, and whenever another one is checked out.
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"]);
     for path in log.iter().map(String::as_str).chain(SOURCES) {
@@ -32,6 +33,7 @@ fn tell_commit() {
             println!("cargo::rerun-if-changed={}", path.display());
         }
     }
+
     let Some(commit) = git(&["rev-parse", "HEAD"]).or_else(commit_without_git) else {
         return;
     };

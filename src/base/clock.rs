@@ -67,12 +67,14 @@ impl Timestamp {
         let Some(zoned) = self.to_jiff().map(|time| time.to_zoned(zone.clone())) else {
             return "0001-01-01T00:00:00Z".to_owned();
         };
+
         let mut text = zoned.strftime("%Y-%m-%dT%H:%M:%S").to_string();
         if self.nanos != 0 {
             let digits = format!("{:09}", self.nanos);
             text.push('.');
             text.push_str(digits.trim_end_matches('0'));
         }
+
         if zoned.offset().seconds() == 0 {
             text.push('Z');
         } else {
@@ -87,8 +89,10 @@ impl Timestamp {
         let Some(zoned) = self.to_jiff().map(|time| time.to_zoned(TimeZone::system())) else {
             return "0001-01-01T00:00:00.000Z".to_owned();
         };
+
         let mut text = zoned.strftime("%Y-%m-%dT%H:%M:%S").to_string();
         text.push_str(&format!(".{:03}", self.nanos / 1_000_000));
+
         if zoned.offset().seconds() == 0 {
             text.push('Z');
         } else {

@@ -104,6 +104,7 @@ pub fn entry_name(name: &str) -> Cow<'_, str> {
     if !has_dots(name) || !is_valid_key_name(name) {
         return Cow::Borrowed(name);
     }
+
     let dots = name
         .match_indices('.')
         .fold(0_u128, |dots, (position, _)| dots | 1 << position);
@@ -114,6 +115,7 @@ pub fn entry_name(name: &str) -> Cow<'_, str> {
 pub fn dotted_name_of_entry(entry: &str) -> Option<String> {
     let (hyphenated, dots) = entry.strip_suffix('-')?.rsplit_once(DOTS_SEPARATOR)?;
     let dots = u128::from_str_radix(dots, 16).ok()?;
+
     let characters = hyphenated.chars().take(NAME_BYTES_MAX).enumerate();
     let name: String = characters
         .map(|(position, character)| {
@@ -176,6 +178,7 @@ impl<'a> ListPattern<'a> {
         if let Some(prefix) = pattern.strip_suffix('*') {
             return is_valid_prefix(prefix, true).then_some(Self { prefix, rest: None });
         }
+
         match pattern.split_once(TOKEN_SEPARATOR) {
             None => is_valid_prefix(pattern, false).then_some(Self {
                 prefix: pattern,

@@ -107,6 +107,7 @@ impl TraceContext {
         let bytes = header.as_bytes();
         let fields = bytes.get(..TRACEPARENT_BYTES)?;
         let version = hex(fields.get(..2)?)?;
+
         let is_longer = bytes.len() > TRACEPARENT_BYTES;
         // Later versions may append fields, but version 0 may not. Version 255 is invalid.
         let is_wrong_length = match version {
@@ -118,6 +119,7 @@ impl TraceContext {
         if is_wrong_length || dashes != [Some(&b'-'); 3] {
             return None;
         }
+
         Some(Self {
             trace: TraceId(NonZeroU128::new(hex(fields.get(3..35)?)?)?),
             span: SpanId(NonZeroU64::new(

@@ -75,6 +75,7 @@ impl EnvironmentFile<'_> {
             Some(name) => format!("export {ca}=\"$kes_directory/{name}\""),
             None => format!("unset {ca}"),
         };
+
         format!(
             r#": "{purpose}"
 kes_directory=${{BASH_SOURCE:-${{ZSH_VERSION:+$0}}}}
@@ -166,6 +167,7 @@ pub(crate) fn with_server(text: &str, url: &str) -> Option<String> {
     if servers.contains(['\'', '"', '$', '`', ' ', '\\']) {
         return None;
     }
+
     Some(match servers.split(',').any(|server| server == url) {
         true => text.to_owned(),
         false => text.replace(

@@ -144,6 +144,7 @@ pub(crate) fn write_all_private(files: &[(&Path, &[u8])], replace: bool) -> Resu
         true => IfExists::Replace,
         false => IfExists::Fail,
     };
+
     let prepare = |(path, content): &(&Path, &[u8])| prepare(path, content, PRIVATE, if_exists);
     let files: Vec<OutputFile> = files.iter().map(prepare).collect::<Result<_, _>>()?;
     publish_all(files.into_iter())
@@ -176,6 +177,7 @@ pub(crate) fn create_tree_of_bytes(
     let [directory, rest @ ..] = directories else {
         return write_all_private(contents, false);
     };
+
     let created = DirBuilder::new().mode(0o700).create(directory);
     created.map_err(failed("mkdir", directory))?;
     sync_parent(directory)
@@ -210,6 +212,7 @@ pub(crate) fn rewrite_all(contents: &[(&Path, &str)]) -> Result<(), FileError> {
             .map_err(failed("keep the owner and permissions of", path))?;
         files.push(file);
     }
+
     publish_all(files.into_iter())
 }
 
@@ -244,10 +247,12 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
     let Some(file) = files.next() else {
         return Ok(());
     };
+
     let path = file.path().to_owned();
     let backup = output_file::temporary_sibling(&path);
     let existed = output_file::exists(&path).map_err(failed("open", &path))?;
     let has_snapshot = existed && fs::hard_link(&path, &backup).is_ok();
+
     let published = file.publish().map_err(failed("open", &path));
     let completed = published.and_then(|()| {
         let completed = sync_parent(&path).and_then(|()| publish_all(files));
@@ -260,6 +265,7 @@ fn publish_all(mut files: impl Iterator<Item = OutputFile>) -> Result<(), FileEr
             }
         })
     });
+
     if has_snapshot {
         // Ignore the error: the rollback has renamed the backup.
         let _ = fs::remove_file(&backup);

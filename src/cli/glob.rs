@@ -65,6 +65,7 @@ impl Glob {
         let mut at = 0;
         // Position to backtrack to if the last `*` has to consume one more character.
         let mut retry = None;
+
         loop {
             match (self.0.get(token), name.get(at)) {
                 (None, None) => return true,

@@ -54,6 +54,7 @@ pub fn run() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     // Ignore the error: it only occurs if a default provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+
     if let Some(candidates) =
         completion::candidates::requested_candidates(&|name| std::env::var(name).ok())
     {
@@ -63,10 +64,12 @@ pub fn run() -> ExitCode {
             .collect();
         return finish(Output::detect().print(&lines));
     }
+
     let cli = match args::usage::parse(&arguments) {
         Ok(cli) => cli,
         Err(failure) => return failure.report(),
     };
+
     match cli.command {
         Some(Command::Server(args)) => match check_server_arguments(&args) {
             Ok(()) => server::run(&args),
@@ -129,6 +132,7 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
         let message = "'--config' flag is not supported in development mode";
         return Err(Failure::Refused(message.to_owned()));
     }
+
     let without_effect = [
         ("--key", &args.key, "the private key"),
         ("--cert", &args.cert, "the certificate"),
@@ -143,6 +147,7 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
         );
         terminal::output::print_labeled_error("WARNING:", &message);
     }
+
     if !args.dev && args.config.is_none() {
         let message = "no configuration specified; use '--config' with a file such as 'kes init' writes, or '--dev'";
         return Err(Failure::usage("kes server", message));

@@ -13,11 +13,13 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
             source,
         })
     };
+
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
     // A handler would end the protection of `nohup`.
     let hangup = (!system::may_ignore_hangup()).then(|| listen(SignalKind::hangup()));
     let hangup = hangup.transpose()?;
+
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => {}

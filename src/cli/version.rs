@@ -25,6 +25,7 @@ pub(crate) fn rows() -> [[String; 3]; 4] {
         .next()
         .unwrap_or_default()
         .to_owned();
+
     let row =
         |label: &str, value: String, remark: &str| [label.to_owned(), value, remark.to_owned()];
     [
@@ -50,6 +51,7 @@ pub(crate) fn run(json: bool) -> Result<(), Failure> {
             ("license", env!("CARGO_PKG_LICENSE")),
         ]);
     }
+
     let line = |[label, value, remark]: [String; 3]| {
         let line = format!(
             "{label:<10} {value:<22} {}",

@@ -62,12 +62,14 @@ pub(crate) async fn wait_until<T>(
             sleep(PAUSE).await;
         }
     };
+
     let checks = async {
         tokio::select! {
             result = checks => result,
             never = report_changes(activity, &state) => match never {},
         }
     };
+
     match with_progress_details(activity, String::new, timeout(limit, checks)).await {
         Ok(result) => result.or_failure(""),
         Err(_) => Err(Failure::Refused(format!(
@@ -84,6 +86,7 @@ async fn report_changes(activity: &str, state: &RefCell<String>) -> Infallible {
     } else {
         ""
     };
+
     let mut reported = String::new();
     loop {
         sleep(REPORT_INTERVAL).await;

@@ -29,6 +29,7 @@ pub fn replace(
         }
         opened => opened?,
     };
+
     write(&mut file)?;
     fs::rename(temporary, path)
 }

@@ -65,6 +65,7 @@ pub fn lock_memory() -> bool {
     };
     // Ignore the error: if the limit can't be raised, the old one stays.
     let _ = setrlimit(Resource::Memlock, unlimited);
+
     let limit = getrlimit(Resource::Memlock);
     let nothing = Rlimit {
         current: Some(0),
@@ -73,6 +74,7 @@ pub fn lock_memory() -> bool {
     if limit.current.is_some() && setrlimit(Resource::Memlock, nothing).is_err() {
         return false;
     }
+
     // ONFAULT locks pages when they are first used, rather than all memory reserved for thread stacks.
     let all = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     let is_locked = mlockall(all).is_ok();
@@ -315,10 +317,12 @@ fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
     let files = groups
         .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|file| group.join(file)));
     let of_groups = files.filter_map(|file| read(&file).trim().parse().ok());
+
     let of_machine = read(Path::new("/proc/meminfo")).lines().find_map(|line| {
         let kib = line.strip_prefix("MemTotal:")?.split_whitespace().next()?;
         kib.parse::<u64>().ok()?.checked_mul(1024)
     });
+
     of_groups.chain(of_machine).min()
 }
 

@@ -21,6 +21,7 @@ pub fn strip_error_number(text: &str) -> String {
         Some(end) => &text[..end],
         None => text,
     };
+
     let mut chars = text.chars();
     match chars.next() {
         Some(first) => first.to_lowercase().chain(chars).collect(),

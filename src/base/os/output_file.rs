@@ -53,6 +53,7 @@ impl OutputFile {
             IfExists::Fail => path.to_owned(),
             IfExists::Replace => replaceable_target(path)?,
         };
+
         let temporary = temporary_sibling(&path);
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(mode);
@@ -161,6 +162,7 @@ pub fn rename_without_replacing(from: &Path, to: &Path) -> io::Result<()> {
         Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP | Errno::PERM) => {}
         renamed => return Ok(renamed?),
     }
+
     match fs::hard_link(from, to) {
         Ok(()) => fs::remove_file(from),
         // This file system has no hard links either, so the check can't be atomic.
@@ -217,6 +219,7 @@ fn is_regular_file(metadata: io::Result<fs::Metadata>) -> io::Result<bool> {
 pub fn replaceable_target(path: &Path) -> io::Result<PathBuf> {
     // Let the kernel follow the links first, because it refuses links that other users have placed in shared directories.
     is_regular_file(fs::metadata(path))?;
+
     let mut target = path.to_owned();
     for _ in 0..LINKS_MAX {
         if !target.is_symlink() {
@@ -224,6 +227,7 @@ pub fn replaceable_target(path: &Path) -> io::Result<PathBuf> {
         }
         target = target.with_file_name(fs::read_link(&target)?);
     }
+
     Err(Errno::LOOP.into())
 }
 

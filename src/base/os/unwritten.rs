@@ -45,6 +45,7 @@ fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io:
     // Sync first, because only clean pages can be evicted. Ignore the error: the comparison finds whatever wasn't
     // written.
     let _ = file.sync_all();
+
     let length = file.metadata()?.len();
     let mut cached = vec![0; PART_BYTES];
     let mut stored = vec![0; PART_BYTES];
@@ -55,6 +56,7 @@ fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io:
             usize::try_from(length - offset).map_or(PART_BYTES, |rest| rest.min(PART_BYTES));
         let cached = &mut cached[..bytes];
         let stored = &mut stored[..bytes];
+
         // Skip unreadable chunks, because the page cache has no copy to repair them from. The caller sees the error if
         // it reads such a chunk later.
         if file.read_exact_at(cached, offset).is_ok() {
@@ -66,8 +68,10 @@ fn rewrite_lost_pages_with(path: &Path, drop_cached: impl Fn(&File, u64)) -> io:
                 rewritten += bytes as u64;
             }
         }
+
         offset += bytes as u64;
     }
+
     file.sync_all()?;
     Ok(rewritten)
 }

@@ -41,6 +41,7 @@ fn versions(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
             file.ctime_nsec(),
         ))
     };
+
     let mut versions = Vec::new();
     for path in paths {
         versions.push(version(path));

@@ -19,6 +19,7 @@ impl Pool {
     pub fn start(name: &str, threads: usize, queue_length: usize) -> Self {
         let (queue, jobs) = sync_channel::<Job>(queue_length);
         let jobs = Arc::new(Mutex::new(jobs));
+
         for _ in 0..threads {
             let jobs = Arc::clone(&jobs);
             let next = move || {
@@ -32,6 +33,7 @@ impl Pool {
                 tracing::error!(%error, "failed to start the thread '{name}'");
             }
         }
+
         Self { queue }
     }
 
@@ -48,6 +50,7 @@ impl Pool {
                 let _ = sender.send(work());
             }
         };
+
         self.queue.try_send(Box::new(job)).ok()?;
         result.await.ok()
     }

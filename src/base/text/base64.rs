@@ -60,6 +60,7 @@ pub fn decode(text: &[u8]) -> Result<Vec<u8>, IllegalBase64> {
     if let Some(offset) = first_illegal(text) {
         return Err(IllegalBase64 { offset });
     }
+
     let stripped: Vec<u8> = text
         .iter()
         .copied()
@@ -99,6 +100,7 @@ fn first_illegal(text: &[u8]) -> Option<usize> {
         }
         at += 1;
     }
+
     (group != 0).then(|| at - group)
 }
 
@@ -110,6 +112,7 @@ fn illegal_padding(text: &[u8], at: usize, group: usize) -> Option<usize> {
             .find(|&index| !is_line_break(text[index]))
             .unwrap_or(text.len())
     };
+
     let mut next = next_after(at + 1);
     match group {
         2 if next == text.len() => return Some(text.len()),

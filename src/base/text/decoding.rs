@@ -38,6 +38,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<Vec<u8>>> {
     let (pairs, []) = bytes.as_chunks::<2>() else {
         return None;
     };
+
     // Reserve the maximum of three bytes per UTF-16 unit, so that no reallocation leaves an unwiped copy.
     let mut text = Zeroizing::new(Vec::with_capacity(pairs.len() * 3));
     for char in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {

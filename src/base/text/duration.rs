@@ -43,12 +43,14 @@ impl GoDuration {
         if rest.is_empty() {
             return None;
         }
+
         let mut nanos: i128 = 0;
         while !rest.is_empty() {
             let (group, after) = parse_group(rest)?;
             nanos = nanos.checked_add(group)?;
             rest = after;
         }
+
         let signed = if negative { -nanos } else { nanos };
         i64::try_from(signed).ok().map(Self)
     }
@@ -83,22 +85,26 @@ fn parse_group(text: &str) -> Option<(i128, &str)> {
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
+
     let (unit, rest) = UNITS.iter().find_map(|&(name, nanos)| {
         let rest = rest.strip_prefix(name)?;
         // The unit must extend to the next number, so that `m` doesn't match in `min`.
         let ends = rest.is_empty() || rest.starts_with(|c: char| c == '.' || c.is_ascii_digit());
         ends.then_some((i128::from(nanos), rest))
     })?;
+
     let mut nanos = match whole {
         "" => 0,
         digits => i128::from(digits.parse::<u64>().ok()?).checked_mul(unit)?,
     };
+
     // Every unit is less than 10^14 nanoseconds, so digits beyond the 18th are insignificant.
     let digits = &fraction[..fraction.len().min(18)];
     if !digits.is_empty() {
         let scale = 10_i128.checked_pow(u32::try_from(digits.len()).ok()?)?;
         nanos += i128::from(digits.parse::<u64>().ok()?) * unit / scale;
     }
+
     Some((nanos, rest))
 }
 
@@ -116,6 +122,7 @@ impl fmt::Display for GoDuration {
         if self.0 < 0 {
             f.write_str("-")?;
         }
+
         match nanos {
             0 => f.write_str("0s"),
             1..1_000 => write!(f, "{nanos}ns"),

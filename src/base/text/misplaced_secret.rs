@@ -13,6 +13,7 @@ pub fn looks_like_secret(text: &str) -> bool {
         .chars()
         .filter(|char| char.is_ascii_digit() || char.is_ascii_uppercase())
         .count();
+
     has_key_prefix(text)
         || text.contains("-----BEGIN")
         || text.ends_with('=')

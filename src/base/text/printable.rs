@@ -62,6 +62,7 @@ fn escape_with(
     if !text.contains(&is_escaped) {
         return Cow::Borrowed(text);
     }
+
     let mut out = String::with_capacity(text.len() + 16);
     for char in text.chars() {
         match is_escaped(char) {

@@ -13,16 +13,19 @@ pub fn redact_urls(text: &str) -> String {
     while let Some(at) = rest.find("://") {
         let (before, url) = rest.split_at(at + 3);
         kept.push_str(before);
+
         let is_end = |char: char| char.is_whitespace() || matches!(char, '"' | '`' | '<' | '>');
         let end = url.find(is_end).unwrap_or(url.len());
         // An apostrophe ends a quoted URL, but can also be part of a password.
         let host_at = url[..end].rfind('@').unwrap_or(0);
         let end = url[host_at..end].find('\'').map_or(end, |at| host_at + at);
+
         let (url, after) = url.split_at(end);
         kept.push_str(&redact_url(url));
         rest = after;
     }
     kept.push_str(rest);
+
     let line = kept.chars().take(CHARS_MAX);
     line.map(|char| if char.is_control() { ' ' } else { char })
         .collect()
@@ -72,6 +75,7 @@ pub fn redact_keys(text: &str) -> Cow<'_, str> {
     let Some(first) = text.find("kes:") else {
         return Cow::Borrowed(text);
     };
+
     let mut kept = text[..first].to_owned();
     let mut rest = &text[first..];
     while !rest.is_empty() {
@@ -81,6 +85,7 @@ pub fn redact_keys(text: &str) -> Cow<'_, str> {
         let plain = prefix.map_or(1, |prefix| prefix.len());
         let (before, after) = rest.split_at(plain);
         kept.push_str(before);
+
         let secret = match prefix {
             Some(_) => after.find(|char| !is_key_char(char)).unwrap_or(after.len()),
             None => 0,
@@ -89,10 +94,12 @@ pub fn redact_keys(text: &str) -> Cow<'_, str> {
             kept.push('…');
         }
         rest = &after[secret..];
+
         let next = rest.find("kes:").unwrap_or(rest.len());
         kept.push_str(&rest[..next]);
         rest = &rest[next..];
     }
+
     Cow::Owned(kept)
 }
 
@@ -109,6 +116,7 @@ fn redact_url(url: &str) -> String {
         Some(at) => (&url[..at], if url.ends_with(':') { ":" } else { "" }),
         None => (url, ""),
     };
+
     let path_at = url.find('/').unwrap_or(url.len());
     let host_at = match url[..path_at].rfind('@') {
         Some(at) => at + 1,

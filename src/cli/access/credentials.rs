@@ -56,6 +56,7 @@ impl Credentials {
                 )));
             }
         };
+
         Ok(Self {
             key,
             is_new,
@@ -263,6 +264,7 @@ impl Credentials {
         );
         let sets_default_key = |line: &&str| line.contains(DEFAULT_KEY) && !line.starts_with('#');
         kept.retain(|line| default_key.is_some() || !sets_default_key(line));
+
         let start = match default_key {
             None => file.for_kes(),
             Some(_) if kept.iter().any(sets_default_key) => file.for_object_store(),

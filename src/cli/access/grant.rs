@@ -26,6 +26,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes access grant", &args.rest);
     let name = application(&mut arguments)?;
     let keys = preset::key_patterns(&args.keys).map_err(|message| arguments.usage(message))?;
+
     let usual_directory = PathBuf::from(format!("{name}-access"));
     let directory = args.out.as_ref().unwrap_or(&usual_directory);
     let mut credentials = Credentials::read_or_generate(directory, args)?;
@@ -34,6 +35,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
             "there are no credentials in '{name}-access'; use '--keys' for a new application, or '--out' for another directory"
         )));
     }
+
     let identity = credentials.key.identity();
     let client = connect::connect(&args.connection)?.client;
     let grant = Grant {
@@ -42,10 +44,12 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         identity: identity.as_str(),
         context: format!("failed to give {} access: ", quote(name)),
     };
+
     let policy = match client.get_policy(name).await {
         Err(error) if error.is_api(404, POLICY_NOT_FOUND) => None,
         policy => Some(policy.or_failure(&grant.context)?),
     };
+
     // A further identity of the application gets the settings of the first one, if those are at hand.
     let usual = policy
         .as_ref()
@@ -55,6 +59,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     }
 
     let environment = credentials.environment.as_ref().or(usual.as_ref());
+
     let wanted = Wanted::new(args.preset, keys, policy.as_ref(), environment)
         .map_err(|message| arguments.usage(message))?;
     if credentials.sidecar.is_some() && wanted.default_key.is_none() {
@@ -93,9 +98,11 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
         let _ = client.delete_identity(identity.as_str()).await;
     }
     changes.extend(written?);
+
     wanted.warn_if_default_key_is_denied();
     wanted.warn_if_default_key_is_overridden();
     wanted.warn_of_wrong_purposes(&client).await;
+
     let roles = login_roles_of(&client, name).await;
     if !roles.is_empty() {
         let label = if has_rules { "NOTE:" } else { "WARNING:" };
@@ -128,6 +135,7 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     } else {
         output.print(&grant.configuration(&wanted.rules))?;
     }
+
     if !is_granted && connect::dev_trust::has_used_development_key() {
         let message = "the development server admits only its admin; for a server with policies, run 'kes init'";
         return Err(Failure::Refused(message.to_owned()));
@@ -160,10 +168,12 @@ impl Wanted {
             .or(policy.and_then(Preset::of))
             .or(object_store)
             .unwrap_or(Preset::Encrypt);
+
         let unchanged = policy.filter(|_| given.is_none() && keys.is_empty());
         if keys.is_empty() && preset != Preset::Monitor {
             keys = policy.map(preset::keys_of).unwrap_or_default();
         }
+
         let (allow, deny) = match (unchanged, preset, keys.is_empty()) {
             (Some(policy), ..) => (policy.allow.clone(), policy.deny.clone()),
             (None, Preset::Monitor, false) => {
@@ -176,6 +186,7 @@ impl Wanted {
             }
             (None, ..) => (preset.allowed_paths(&keys), Patterns::default()),
         };
+
         // Only '--preset' removes the variables of MinIO, whatever has happened to the policy.
         let default_key =
             (given.or(object_store).unwrap_or(preset) == Preset::ObjectStore).then(|| {
@@ -185,6 +196,7 @@ impl Wanted {
                     str::to_owned,
                 )
             });
+
         Ok(Self {
             rules: WritePolicyRequest { allow, deny },
             default_key,
@@ -238,6 +250,7 @@ impl Wanted {
                 "an encryption key, which cannot sign",
             ),
         ];
+
         for (route, signs, problem) in purposes {
             let names = self
                 .rules
@@ -285,6 +298,7 @@ impl Grant<'_> {
         let Some(policy) = policy else {
             return Ok(vec!["created the policy".to_owned()]);
         };
+
         let differences = [
             ("new rule", &rules.allow, &policy.allow),
             ("removed rule", &policy.allow, &rules.allow),
@@ -295,6 +309,7 @@ impl Grant<'_> {
                 .difference(&other.0)
                 .map(move |rule| format!("{kind} {rule}"))
         }));
+
         match changes.is_empty() || force {
             true => Ok(changes),
             false => Err(self.refused(&format!(
@@ -319,6 +334,7 @@ impl Grant<'_> {
                 false => self.client.assign_policy(self.name, self.identity).await,
             }
         };
+
         match changed.await {
             Err(ClientError::NotClustered) => Ok(false),
             changed => changed.map(|()| true).or_failure(&self.context),
@@ -339,6 +355,7 @@ impl Grant<'_> {
                 indented(changes)
             ),
         };
+
         let denied = (!wanted.rules.deny.is_empty())
             .then(|| format!("It denies:\n\n{}\n", indented(&wanted.rules.deny.0)));
         let default_key = wanted
@@ -349,6 +366,7 @@ impl Grant<'_> {
                  Give each bucket its own encryption rule, so that it never gets plain text:\n\n    \
                  mc encrypt set sse-kms {key} ALIAS/BUCKET\n\n"
             ));
+
         format!(
             "Identity {} has the policy {}, which allows:\n\n{}\n{}{changes}Keep its credentials secret. \
              A service reads them from 'service.env'. Load them into a shell with:\n\n    . {}\n",

@@ -35,10 +35,12 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
     let applications = fetch(&client)
         .await
         .or_failure("failed to list the applications: ")?;
+
     let output = Output::detect();
     if args.json {
         return output.print_json(&applications, true);
     }
+
     let header = ["Application", "Preset", "Keys", "Identities", "Login roles"].map(str::to_owned);
     let list = |items: &[String]| {
         if items.is_empty() {
@@ -56,6 +58,7 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
             list(&application.login_roles),
         ]
     }));
+
     let widths = [0, 1, 2, 3, 4].map(|column| {
         rows.iter()
             .chain([&header])
@@ -70,6 +73,7 @@ pub(super) async fn run(args: &AccessListArgs) -> Result<(), Failure> {
         );
         escape_for_display(cells.trim_end()).into_owned()
     };
+
     let lines = String::from_iter(rows.iter().map(|row| line(row) + "\n"));
     output.print(&format!(
         "{}\n{lines}",
@@ -89,6 +93,7 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
             Err(error) if error.is_api(404, POLICY_NOT_FOUND) => continue,
             policy => policy?,
         };
+
         let preset = Preset::of(&policy);
         let application = all.entry(policy.name.clone()).or_default();
         application.preset = Some(preset.map_or("custom", Preset::name));
@@ -98,14 +103,17 @@ async fn fetch(client: &Client) -> Result<Vec<Application>, ClientError> {
             .map(str::to_owned)
             .collect();
     }
+
     for assignment in assignments::describe(client, &client.list_identities("*").await?).await? {
         if let Some(application) = all.get_mut(&assignment.description.policy) {
             application.identities.push(assignment.identity);
         }
     }
+
     for (policy, roles) in client.login_roles("").await? {
         all.entry(policy).or_default().login_roles = roles;
     }
+
     Ok(all
         .into_iter()
         .map(|(name, application)| Application {

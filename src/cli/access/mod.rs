@@ -61,6 +61,7 @@ async fn login_roles_of(client: &Client, name: &str) -> Vec<String> {
 async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     let name = application(&mut Arguments::new("kes access revoke", &args.rest))?;
     let client = connect::connect(&args.connection)?.client;
+
     let context = format!("failed to end the access of {}: ", quote(name));
     let deleted = match client.delete_policy(name).await {
         Err(ClientError::NotClustered) => match client.describe_policy(name).await {
@@ -74,6 +75,7 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         },
         deleted => deleted,
     };
+
     let existed = match deleted {
         Err(error) if error.is_api(404, POLICY_NOT_FOUND) => false,
         deleted => deleted.map(|()| true).or_failure(&context)?,
@@ -85,6 +87,7 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         );
         print_labeled_error("WARNING:", &warning);
     }
+
     let roles = login_roles_of(&client, name).await;
     if !roles.is_empty() {
         print_labeled_error(
@@ -96,6 +99,7 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
             ),
         );
     }
+
     match (args.json, existed) {
         (true, _) => Output::detect().print_json(
             &json!({ "policy": name, "existed": existed, "login_roles": roles }),

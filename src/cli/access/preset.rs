@@ -71,6 +71,7 @@ impl Preset {
                 &["/v1/key/list/*", "/v1/status", "/v1/metrics", "/v1/api"],
             ),
         };
+
         let for_keys = operations.iter().flat_map(|operation| {
             keys.iter()
                 .map(move |key| format!("/v1/key/{operation}/{key}"))
@@ -93,6 +94,7 @@ pub(super) fn keys_of(policy: &PolicyResponse) -> Vec<&str> {
             .filter_map(|rule| rule.strip_prefix(operation));
         Vec::from_iter(patterns.filter(|pattern| is_valid_pattern(pattern)))
     };
+
     match keys_for("/v1/key/generate/") {
         keys if keys.is_empty() => keys_for("/v1/key/sign/"),
         keys => keys,

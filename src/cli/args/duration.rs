@@ -30,8 +30,10 @@ fn parse_error_text(text: &str) -> String {
                 quote(text)
             );
         }
+
         rest = &tail[unit.len()..];
     }
+
     format!("time: invalid duration {}", quote(text))
 }
 

@@ -40,6 +40,7 @@ pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
         );
         paths.push(path);
     }
+
     let synonyms = SYNONYMS
         .iter()
         .filter(|(words, _)| words.split(' ').any(|word| word == typed))
@@ -48,6 +49,7 @@ pub(super) fn meant_command(parent: &str, typed: &str) -> Option<String> {
         .clone()
         .map(|name| format!("{parent} {name}"))
         .find(|path| paths.contains(path));
+
     // These words would fit several unrelated commands at a lower level.
     let synonyms = synonyms.filter(|_| !["add", "new", "create"].contains(&typed));
     direct.or_else(|| {

@@ -46,6 +46,7 @@ pub(super) fn group_commands(command: &str, help: &str) -> String {
     else {
         return help.to_owned();
     };
+
     let mut lines = Vec::from_iter(list.lines().skip(1));
     let mut lists = Vec::new();
     for (_, heading, names) in groups {
@@ -57,5 +58,6 @@ pub(super) fn group_commands(command: &str, help: &str) -> String {
         lists.push(format!("{heading} commands:\n{}", listed.join("\n")));
     }
     lists.extend((!lines.is_empty()).then(|| format!("Other commands:\n{}", lines.join("\n"))));
+
     help.replacen(list, &lists.join("\n\n"), 1)
 }

@@ -35,6 +35,7 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, Failure> {
     {
         return Err(Failure::Help(format!("kes {command}")));
     }
+
     let matches = apply_pflag_rules(Cli::command())
         .try_get_matches_from(arguments)
         .and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches));
@@ -51,6 +52,7 @@ pub(crate) fn help(command: &str) -> String {
         };
         selected = next;
     }
+
     let template = "Usage:\n    {usage}\n\n{about}\n\n{all-args}{after-help}\n";
     let help = selected
         .help_template(template)
@@ -102,6 +104,7 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
                     .cloned();
                 return Failure::Help(selected_command(&Vec::from_iter(others)).0);
             }
+
             let suggestion = match guesses::meant_command(&path, &name) {
                 Some(meant) => format!(" (did you mean '{meant}'?)"),
                 None => suggestion(error, ContextKind::SuggestedSubcommand, &name),
@@ -124,6 +127,7 @@ fn clap_error_to_failure(error: &clap::Error, arguments: &[OsString]) -> Failure
             Vec::from_iter(words).join(" ")
         }
     };
+
     Failure::Usage {
         message,
         hint: hint(&path),
@@ -172,6 +176,7 @@ fn suggestion(error: &clap::Error, kind: ContextKind, typed: &str) -> String {
         Some(ContextValue::Strings(names)) => names,
         _ => &[],
     };
+
     // Require the same first letter, because clap also finds `migrate` similar to `create`.
     let initial = |word: &str| word.trim_start_matches('-').chars().next();
     let best = similar.iter().rfind(|name| initial(name) == initial(typed));
@@ -185,6 +190,7 @@ fn unknown_flag(flag: &str, arguments: &[OsString]) -> String {
     let Some(short) = name.strip_prefix('-').filter(|rest| !rest.starts_with('-')) else {
         return format!("unknown flag: {name}");
     };
+
     let groups = arguments
         .iter()
         .filter_map(|argument| argument.to_str())
@@ -209,6 +215,7 @@ fn invalid_value(error: &clap::Error, command: &Command, arguments: &[OsString])
         })
     });
     let names = arg.map_or(shown, flag_names);
+
     match error.source() {
         Some(source) => format!(
             "invalid argument {} for {} flag: {source}",

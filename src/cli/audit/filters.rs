@@ -39,6 +39,7 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
             .map(|route| operation_of(route.path))
             .chain(["auth", "hash", "random"]),
     );
+
     let has_arguments = |operation: &str| {
         (operation == "auth" || operation.contains('/')) && has_operation(wanted, operation)
     };
@@ -49,6 +50,7 @@ pub(super) fn parse_operation(text: &str) -> Result<String, String> {
     {
         return Ok(wanted.to_owned());
     }
+
     let names = BTreeSet::from_iter(
         known
             .iter()

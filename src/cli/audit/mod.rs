@@ -33,6 +33,7 @@ fn show_key(args: &AuditKeyArgs) -> Result<(), Failure> {
         let message = "exactly one key file is required";
         return Err(Failure::usage("kes audit key", message));
     };
+
     let key = load_key(path).map_err(|error| Failure::Refused(error.to_string()))?;
     let text = public_key_text(&key.public_key());
     match args.json {
@@ -52,6 +53,7 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
     if args.files.is_empty() {
         return Err(Failure::usage("kes audit verify", "no file specified"));
     }
+
     let public_key = match &args.key {
         Some(text) => Some(parse_public_key(text).ok_or_else(|| {
             let message =
@@ -60,6 +62,7 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
         })?),
         None => None,
     };
+
     let files = match args.files.as_slice() {
         [directory] if directory.is_dir() => log_files_in(directory)
             .map_err(|error| Failure::Refused(format!("{}: {error}", directory.display())))?,
@@ -73,12 +76,14 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
         let message = "none of the files is an audit log".to_owned();
         return Err(Failure::Refused(message));
     }
+
     let report = verify(&Options {
         files,
         public_key,
         head: args.head.clone(),
         without_head: args.without_head,
     });
+
     let output = Output::detect();
     if args.json {
         let shown = JsonReport::of(&report);
@@ -94,6 +99,7 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
             print_labeled_error("WARNING:", warning);
         }
     }
+
     match &report.finding {
         None if args.json => Ok(()),
         None => output.print(&format!(

@@ -22,6 +22,7 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
     if args.until.is_some() && args.until < args.since {
         return usage("'--until' is before '--since'");
     }
+
     let query = AuditQuery {
         key: args.key.clone(),
         client: args.client.clone(),
@@ -31,6 +32,7 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         until: args.until,
         records: args.json,
     };
+
     let mut logs = match (&args.paths[..], &args.connection.server) {
         ([], _) => {
             let connection = connect::connect(&args.connection)?;
@@ -39,10 +41,12 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
         (paths, None) => in_files(paths, &query),
         (_, Some(_)) => return usage("give either directories or '--server'"),
     };
+
     match args.json {
         true => print_records(&mut logs).await?,
         false => print_summary(&mut logs).await?,
     }
+
     compare(&mut logs);
     for SearchedLog {
         name,
@@ -63,6 +67,7 @@ pub(super) async fn run(args: &AuditSearchArgs) -> Result<(), Failure> {
             print_stderr(&format!("{}\n", escape_for_display(&line)));
         }
     }
+
     match logs.iter().all(|log| log.gaps.is_empty()) {
         true => Ok(()),
         false => Err(Failure::Refused(
@@ -81,6 +86,7 @@ async fn print_records(logs: &mut [SearchedLog]) -> Result<(), Failure> {
                 output.print(&std::mem::take(&mut text))?;
             }
         }
+
         let pending = logs
             .iter_mut()
             .map(|log| &mut log.records)
@@ -89,6 +95,7 @@ async fn print_records(logs: &mut [SearchedLog]) -> Result<(), Failure> {
         let Some(record) = earliest.and_then(|records| records.pop_front()) else {
             return output.print(&text);
         };
+
         text.push_str(&escape_for_display(&record));
         text.push('\n');
     }
@@ -102,6 +109,7 @@ async fn print_summary(logs: &mut [SearchedLog]) -> Result<(), Failure> {
         }))
     });
     let mut parts = stream::select_all(parts);
+
     while let Some(counts) = parts.next().await {
         for found in counts {
             let (count, period) = totals.entry(found.activity).or_default();
@@ -109,15 +117,18 @@ async fn print_summary(logs: &mut [SearchedLog]) -> Result<(), Failure> {
             period.include(&found.period.first);
             period.include(&found.period.last);
         }
+
         if totals.len() > ROWS_MAX {
             return Err(Failure::Refused(format!(
                 "the summary has more than {ROWS_MAX} rows; add a filter, or use '--json'"
             )));
         }
     }
+
     if totals.is_empty() {
         return Output::detect().print("No matching record was found\n");
     }
+
     let rows = totals.into_iter().map(|(activity, (count, period))| {
         let Activity {
             policy,
@@ -133,6 +144,7 @@ async fn print_summary(logs: &mut [SearchedLog]) -> Result<(), Failure> {
         if !other_key.is_empty() && other_key != key {
             key = format!("{key},{other_key}");
         }
+
         [
             policy,
             identity,
@@ -144,6 +156,7 @@ async fn print_summary(logs: &mut [SearchedLog]) -> Result<(), Failure> {
             period.last + "Z",
         ]
     });
+
     Output::detect().print(&table(
         [
             "Client",

@@ -53,6 +53,7 @@ impl SearchedLog {
             .unwrap_or_else(ended)
             .map_err(|gap| self.gaps.push(gap))
             .ok()?;
+
         if let Some(server) = part.server {
             self.server = server;
         }
@@ -61,6 +62,7 @@ impl SearchedLog {
         self.chain = part.chain;
         self.removed_members.extend(part.removed_members);
         self.notes.extend(part.notes);
+
         match part.covered {
             Some(covered) => self.covered = covered,
             None => self.parts = Some(parts),
@@ -77,6 +79,7 @@ pub(super) fn compare(logs: &mut Vec<SearchedLog>) {
             log.gaps.push(format!("is the same log as {other}, so requests are counted twice; search only the newer copy"));
         }
     }
+
     let of_nodes = logs.iter().filter(|log| !log.server.node.is_empty());
     for name in BTreeSet::from_iter(of_nodes.flat_map(|log| log.removed_members.clone())) {
         if logs.iter().all(|log| log.server.node != name) {
@@ -103,6 +106,7 @@ pub(super) fn in_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog
             Err(error) => logs.push(SearchedLog::missing(&name, &os_error::reason(&error))),
         }
     }
+
     for file in files {
         let name = file.display().to_string();
         let query = query.clone();
@@ -110,6 +114,7 @@ pub(super) fn in_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog
         std::thread::spawn(move || {
             search(&file, &query, |part| sender.blocking_send(Ok(part)).is_ok());
         });
+
         let parts = Some(stream::poll_fn(move |context| parts.poll_recv(context)).boxed_local());
         logs.push(SearchedLog {
             name,
@@ -117,6 +122,7 @@ pub(super) fn in_files(paths: &[PathBuf], query: &AuditQuery) -> Vec<SearchedLog
             ..SearchedLog::default()
         });
     }
+
     logs
 }
 
@@ -135,6 +141,7 @@ pub(super) async fn at_servers(
     .await;
     let mut ids = BTreeSet::new();
     logs.retain(|log| log.server.log_id.is_empty() || ids.insert(log.server.log_id.clone()));
+
     let servers = Vec::from_iter(logs.iter().map(|log| log.server.clone()));
     let mut members = BTreeMap::from_iter(servers.iter().flat_map(|server| &server.members));
     if members.is_empty()
@@ -144,6 +151,7 @@ pub(super) async fn at_servers(
             "does not know the members of its cluster yet, so their logs may be missing".to_owned(),
         );
     }
+
     members.retain(|id, name| {
         !servers.iter().any(|server| {
             server.node_id == **id || server.node_id.is_empty() && server.node == **name
@@ -155,6 +163,7 @@ pub(super) async fn at_servers(
             "no result came from this member; if it runs, include its own address in --server",
         ));
     }
+
     for file in BTreeSet::from_iter(servers.iter().flat_map(|server| &server.other_files)) {
         if servers.iter().all(|server| server.file != *file) {
             logs.push(SearchedLog::missing(
@@ -163,6 +172,7 @@ pub(super) async fn at_servers(
             ));
         }
     }
+
     logs
 }
 
@@ -176,6 +186,7 @@ async fn at_server(
         Ok(parts) => parts,
         Err(gap) => return SearchedLog::missing(endpoint, &gap),
     };
+
     let parts = stream::unfold(parts, async |mut parts| {
         let part = respond(async { parts.next().await.transpose() }).await;
         Some((part.transpose()?, parts))
@@ -185,6 +196,7 @@ async fn at_server(
         parts: Some(parts.boxed_local()),
         ..SearchedLog::default()
     };
+
     // The first part has no counts.
     log.receive().await;
     if !log.server.node.is_empty() {

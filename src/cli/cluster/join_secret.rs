@@ -15,6 +15,7 @@ pub(super) fn create(args: &JoinSecretNewArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster join-secret new", &args.rest).finish()?;
     let secret = JoinSecret::generate().map_err(IdentityError::from)?;
     let line = Zeroizing::new(format!("{}\n", secret.to_text().expose()));
+
     let output = Output::detect_captured();
     let Some(path) = &args.out else {
         return match args.json {
@@ -22,6 +23,7 @@ pub(super) fn create(args: &JoinSecretNewArgs) -> Result<(), Failure> {
             false => output.print(&line),
         };
     };
+
     files::write_private(path, line.as_bytes(), false)?;
     match output.terminal {
         true => output.print(&format!(

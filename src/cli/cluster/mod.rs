@@ -116,6 +116,7 @@ async fn server_request(
         };
         return watch(interval, &output, frame).await;
     }
+
     let text = request.perform(&client, &output).await?;
     output.print(&text)
 }
@@ -279,6 +280,7 @@ impl<'a> Plan<'a> {
             MigrateCommand::CutOver(args) => ("cut-over", "cut-over", &args.call),
             MigrateCommand::RollBack(args) => ("roll-back", "roll-back", args),
         };
+
         Self::server_request(&format!("migrate {command}"), args, |_| {
             Ok(Request::Migrate(step))
         })
@@ -333,6 +335,7 @@ fn join_request<'a>(args: &'a JoinArgs, rest: &mut Arguments<'a>) -> Result<Requ
             "the address must be HOST:PORT, with the port for other nodes (7374 by default)",
         ));
     }
+
     Ok(Request::Join(JoinRequest {
         name: name.to_owned(),
         address: address.to_owned(),
@@ -427,9 +430,11 @@ impl Request<'_> {
 async fn remove(client: &Client, removal: &MemberRemovalArgs<'_>) -> Result<(), Failure> {
     // Ignore the error: a removal must not depend on the status, and reports an unreachable server itself.
     let status = client.cluster_status().await.unwrap_or_default();
+
     // Remove the responding node last, because it accepts no further request afterwards.
     let mut names = removal.names.clone();
     names.sort_by_key(|name| *name == status.node);
+
     for name in names {
         match client.remove_member(name, removal.force).await {
             Err(ClientError::Api { status: 404, .. }) if removal.if_exists => continue,
@@ -439,6 +444,7 @@ async fn remove(client: &Client, removal: &MemberRemovalArgs<'_>) -> Result<(), 
             warn_if_still_serving(member);
         }
     }
+
     Ok(())
 }
 
@@ -446,11 +452,13 @@ async fn remove(client: &Client, removal: &MemberRemovalArgs<'_>) -> Result<(), 
 fn warn_if_still_serving(member: &MemberStatus) {
     /// Feature level of the first release whose nodes stop serving when they are removed.
     const STOPS_FROM_LEVEL: u64 = 3;
+
     let reason = match member.reachable {
         false => "it did not respond",
         true if member.level < Some(STOPS_FROM_LEVEL) => "its release does not notice that",
         true => return,
     };
+
     let name = quote(&member.name);
     print_labeled_error(
         "WARNING:",
@@ -470,6 +478,7 @@ async fn warn_about_voters(client: &Client) -> String {
             &format!("{risk}; 'kes cluster site switch SITE' leaves the voters at one site"),
         );
     }
+
     if voters.count() == 2 {
         print_labeled_error(
             "WARNING:",
@@ -478,6 +487,7 @@ async fn warn_about_voters(client: &Client) -> String {
              'kes cluster remove' while both are running",
         );
     }
+
     String::new()
 }
 

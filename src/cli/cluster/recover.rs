@@ -45,6 +45,7 @@ struct LastRaftEntry {
 /// Runs `kes cluster recover`.
 pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster recover";
+
     Arguments::new(COMMAND, &args.rest).finish()?;
     let config = required_config(COMMAND, args.config.as_deref())?;
     let recovery = match (args.alone, args.force) {
@@ -52,9 +53,11 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
         (true, false) => RecoveryMode::SingleNode,
         (false, _) => RecoveryMode::Inspect,
     };
+
     block_on(async {
         let recovered = recover(config, args.data.as_deref(), recovery).await;
         let node = recovered.map_err(|error| Failure::Refused(error.to_string()))?;
+
         // Print the report first, because the recovery may have taken effect even if saving the snapshot file fails.
         print_report(&node, args.json)?;
         let saved = args.save.as_ref().map_or(Ok(()), |path| node.save(path));
@@ -69,6 +72,7 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
         false => json_text(&output, &report(node))?,
     };
     output.print(&text)?;
+
     for damage in &node.damage {
         print_labeled_error("WARNING:", damage);
     }
@@ -78,6 +82,7 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
             "this node was recovered before, and is still the only member of its cluster; nothing was changed",
         );
     }
+
     if node.replaced.is_some() && !node.remains.others.is_empty() {
         let others = names(node).join(", ");
         print_labeled_error(
@@ -88,6 +93,7 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
             ),
         );
     }
+
     Ok(())
 }
 
@@ -125,6 +131,7 @@ fn report_text(output: &Output, node: &RecoveryPreview) -> String {
         true => "in the external keystore".to_owned(),
         false => report.keys.to_string(),
     };
+
     let mut values = vec![
         ("Node", report.name.to_owned()),
         ("Cluster", report.cluster_id),
@@ -135,6 +142,7 @@ fn report_text(output: &Output, node: &RecoveryPreview) -> String {
         ("Identities", report.identities.to_string()),
         ("Other members", report.other_members.join(", ")),
     ];
+
     let next = match report.former_database {
         Some(path) => {
             values.push(("Former data", path.display().to_string()));

@@ -31,6 +31,7 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
         Ok(false) => return Ok(()),
         Err(error) => return Err(Failure::Refused(os_error::describe("read", path, &error))),
     }
+
     let data = DataDir::open(path).map_err(|error| Failure::Refused(error.to_string()))?;
     let (removed, _lock) = match ensure_removed(client, data.node_id()).await {
         Ok(cluster_id) => {
@@ -43,6 +44,7 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
         }
         Err(reason) => (Err(reason), data),
     };
+
     match removed {
         Err(reason) if if_removed => {
             print_stderr(&format!("kept '{}': {reason}\n", path.display()));
@@ -56,6 +58,7 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
                     "failed to move '{path}': {reason}; move what is in it elsewhere"
                 ))
             })?;
+
             let path = path.display();
             let kept = kept.display();
             print_stderr(&format!(
@@ -63,6 +66,7 @@ pub(super) async fn run(client: &Client, path: &Path, if_removed: bool) -> Resul
             ));
         }
     }
+
     Ok(())
 }
 
@@ -80,6 +84,7 @@ async fn ensure_removed(client: &Client, id: NodeId) -> Result<String, String> {
         Ok(Err(error)) => return Err(unconfirmed(&error.to_string())),
         Err(_elapsed) => return Err(unconfirmed("no answer")),
     };
+
     // Without a quorum, a server's member list may be outdated.
     let (ClusterHealth::Healthy | ClusterHealth::Degraded | ClusterHealth::Restoring) =
         status.health
@@ -87,6 +92,7 @@ async fn ensure_removed(client: &Client, id: NodeId) -> Result<String, String> {
         let health = status.health.as_str();
         return Err(unconfirmed(&format!("the cluster is '{health}'")));
     };
+
     let id = format!("{id:016x}");
     match status.members.iter().find(|member| member.id == id) {
         None => Ok(status.cluster_id),
@@ -110,12 +116,14 @@ async fn ensure_same_cluster(path: &Path, cluster_id: &str) -> Result<(), String
             ));
         }
     };
+
     let own = storage.handle.applied().load().state.cluster_id();
     storage
         .handle
         .close()
         .await
         .map_err(|error| error.to_string())?;
+
     match own.map(|id| id.to_string()) {
         Some(own) if own != cluster_id => Err(format!(
             "the data belongs to cluster {own}, and the server to cluster {cluster_id}; check KES_SERVER"
@@ -158,6 +166,7 @@ fn move_aside(path: &Path) -> io::Result<PathBuf> {
     let (Some(parent), Some(number)) = (path.parent(), last.checked_add(1)) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
+
     let kept = former_path(&path, number);
     std::fs::rename(&path, &kept)?;
     File::open(parent)?.sync_all()?;

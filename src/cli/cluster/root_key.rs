@@ -27,6 +27,7 @@ pub(super) fn create(args: &RootKeyNewArgs) -> Result<(), Failure> {
         })?;
         return print_wrapped(&output, &[wrapped], args.out.as_deref(), args.json);
     }
+
     print_key(
         &output,
         &key,
@@ -75,8 +76,10 @@ const NEW_KEY_ADVICE: Advice = Advice {
 /// Runs `kes cluster root-key wrap`.
 pub(super) fn wrap(args: &RootKeyWrapArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster root-key wrap";
+
     Arguments::new(COMMAND, &args.rest).finish()?;
     let config = required_config(COMMAND, args.config.as_deref())?;
+
     let output = Output::detect_captured();
     let wrapped = with_settings(Some(config), async |settings| {
         let file = args
@@ -84,6 +87,7 @@ pub(super) fn wrap(args: &RootKeyWrapArgs) -> Result<(), Failure> {
             .as_deref()
             .map(|path| RootKeyFile::read("--key", path))
             .transpose()?;
+
         let mut wrapped = Vec::new();
         for key in settings.open(file).await? {
             wrapped.push(wrap_key(settings, &key?, &args.service, None).await?);
@@ -133,9 +137,11 @@ pub(super) fn print_wrapped(
     if let Some(path) = out {
         files::write_public(path, lines.as_bytes())?;
     }
+
     for key in keys {
         print_note(&KeyProtection::Wrapped(key.clone()).to_string());
     }
+
     let Some(path) = out else {
         return match json {
             true => output.print_json(
@@ -164,6 +170,7 @@ fn write_key_file(
 ) -> Result<Zeroizing<String>, Failure> {
     let line = Zeroizing::new(format!("{}\n", key.expose()));
     files::write_private(path, line.as_bytes(), false)?;
+
     Ok(Zeroizing::new(match output.terminal {
         true => format!(
             "The root key is stored at: {}\n\n{}",
@@ -199,6 +206,7 @@ pub(super) async fn rotate(
     )
     .await
     .or_failure("failed to rotate the root key: ")?;
+
     let saved = match &args.save {
         Some(path) => {
             let saved = snapshot::save(client, output, path, None, false, false).await;
@@ -211,9 +219,11 @@ pub(super) async fn rotate(
                 .to_owned()
         }
     };
+
     if !output.terminal {
         return json_text(output, &summary);
     }
+
     let values = [
         ("Root key", summary.key_id),
         ("Epoch", summary.epoch.to_string()),

@@ -43,12 +43,14 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
              '--shares'"
         )));
     }
+
     if args.out.exists() {
         return Err(Failure::Refused(format!(
             "open {}: file exists. Shares are shown only once: if you never got them and no node uses the file, delete it",
             args.out.display()
         )));
     }
+
     let config = args.config.as_deref();
     let key = match &args.key {
         Some(path) => with_settings(config, async |settings| {
@@ -66,6 +68,7 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
         })?,
         None => RootKey::generate().map_err(IdentityError::from)?.into(),
     };
+
     let (set, shares) = split(&key.key, threshold, count).map_err(IdentityError::from)?;
     let wrapped = match config {
         Some(_) => with_settings(config, async |settings| {
@@ -73,8 +76,10 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
         })?,
         None => WrappedRootKey::new(key.key.id(), Vec::new()).with_shares(set),
     };
+
     let output = Output::detect_captured().with_json(args.json);
     print_wrapped(&output, &[wrapped], Some(&args.out), false)?;
+
     let text = format_shares(&output, &shares, threshold);
     let printed = match args.json {
         true => output.print_json(
@@ -98,6 +103,7 @@ fn format_shares(output: &Output, shares: &[KeyShare], threshold: u8) -> Zeroizi
         text.push_str(share_text.expose());
         text.push('\n');
     }
+
     if output.terminal {
         text.push_str(&format!(
             "\nGive each share to a different person. They are shown only once. Any {threshold} of them open the root key, and\n\
@@ -112,17 +118,20 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster root-key combine", &args.rest).finish()?;
     // Reserve the maximum capacity, because a reallocation would leave unwiped copies of the shares.
     let mut entered: Vec<KeyShare> = Vec::with_capacity(u8::MAX.into());
+
     // Fail early, before the users have typed in their key shares.
     if let Some(path) = args.out.as_deref().filter(|path| path.exists()) {
         let path = path.display();
         return Err(Failure::Refused(format!("open {path}: file exists")));
     }
+
     let mut source = ShareReader::open();
     loop {
         let prompt = format!("Enter a key share ({} entered): ", entered.len());
         let Some(share) = source.next(&prompt)? else {
             break;
         };
+
         let is_other = |known: &KeyShare| known.root_key() != share.root_key();
         if entered.iter().any(is_other) {
             let problem = "this key share belongs to another root key than those before";
@@ -132,6 +141,7 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
             print_labeled_error("Error:", problem);
             continue;
         }
+
         entered.retain(|known| known.number() != share.number());
         entered.push(share);
         if let Some(key) = combine(&entered).or_else(|| combine_all_but_one(&entered)) {
@@ -145,6 +155,7 @@ pub(super) fn combine_shares(args: &RootKeyCombineArgs) -> Result<(), Failure> {
             );
         }
     }
+
     Err(Failure::Refused(format!(
         "{} key shares do not open the root key: more are needed, or they are not of the same set",
         entered.len()
@@ -162,6 +173,7 @@ fn combine_all_but_one(shares: &[KeyShare]) -> Option<RootKey> {
                 .cloned(),
         );
         let key = combine(&others)?;
+
         let warning = format!(
             "share {} does not belong to the same set as the other shares",
             left_out.number()
@@ -194,12 +206,14 @@ impl ShareReader {
                 if text.expose().trim().is_empty() {
                     return Ok(None);
                 }
+
                 match KeyShare::parse(without_label(text.expose())) {
                     Ok(share) => return Ok(Some(share)),
                     Err(error) => print_labeled_error("Error:", &error.to_string()),
                 }
                 continue;
             }
+
             // Reserve the capacity up front, because a reallocation would leave an unwiped copy of the share.
             let mut line = Zeroizing::new(String::with_capacity(LINE_BYTES_MAX));
             self.line += 1;
@@ -210,6 +224,7 @@ impl ShareReader {
             if line.trim().is_empty() {
                 continue;
             }
+
             let invalid = |error| Failure::Refused(format!("line {}: {error}", self.line));
             return KeyShare::parse(without_label(&line))
                 .map(Some)
@@ -243,12 +258,15 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
     let flags = &args.call.connection;
     Arguments::new("kes cluster unseal", &args.call.rest).finish()?;
     let output = Output::detect().with_json(args.json);
+
     let mut source = ShareReader::open();
     let first = source.next(PROMPT)?;
     let mut next = Some(first.ok_or_else(|| Failure::Refused("no key share entered".to_owned()))?);
+
     block_on(async {
         // No API key is needed, because the key share itself is the credential.
         let client = connect::connect_with_optional_credentials(flags)?.client;
+
         let mut failed = None;
         while let Some(share) = next.take() {
             let answers = client.unseal(&share.to_text()).await;
@@ -259,8 +277,10 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
                 .clone()
                 .find(|error| error.status().is_some())
                 .map(ToString::to_string);
+
             let rows: Vec<_> = names.zip(answers).map(Row::of).collect();
             print(&output, &rows)?;
+
             let missing = rows.iter().filter(|row| row.error.is_some());
             let missing: Vec<_> = missing.map(|row| row.server).collect();
             if is_refused {
@@ -275,10 +295,12 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
                     missing.join(", ")
                 ));
             }
+
             if !source.is_terminal {
                 next = source.next(PROMPT)?;
             }
         }
+
         failed.map_or(Ok(()), |problem| Err(Failure::Refused(problem)))
     })
 }

@@ -39,6 +39,7 @@ pub(super) async fn save(
     });
     let saved = with_progress("Saving the snapshot", client, saving).await?;
     print_warnings(&saved);
+
     let summary = saved.summary.as_ref();
     if json {
         let file = path.to_string_lossy();
@@ -49,6 +50,7 @@ pub(super) async fn save(
     if !output.terminal {
         return Ok(String::new());
     }
+
     let counts = summary.map(|summary| {
         let counts = [
             ("Keys", summary.keys.to_string()),
@@ -79,6 +81,7 @@ pub(super) async fn print(client: &Client) -> Result<(), Failure> {
         let problem = "a snapshot is binary data: redirect standard output to a file or a program";
         return Err(Failure::Refused(problem.to_owned()));
     }
+
     let saved = with_progress("Saving the snapshot", client, client.print_snapshot()).await;
     print_warnings(&saved.or_failure(SAVE_CONTEXT)?);
     Ok(())
@@ -91,6 +94,7 @@ fn print_warnings(saved: &SavedSnapshot) {
         let warning = format!("the old snapshot is kept as {path} until you remove it: {reason}");
         print_labeled_error("WARNING:", &warning);
     }
+
     if let Some(old) = &saved.old {
         print_labeled_error(
             "WARNING:",
@@ -99,6 +103,7 @@ fn print_warnings(saved: &SavedSnapshot) {
             ),
         );
     }
+
     for warning in saved.summary.as_ref().map(warnings).unwrap_or_default() {
         print_labeled_error("WARNING:", &warning);
     }
@@ -114,6 +119,7 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
         };
         warnings.push(format!("the snapshot has no keys{why}"));
     }
+
     if !summary.problem.is_empty() {
         warnings.push(format!(
             "the snapshot can be restored only with its root key, which may be lost: {}; see 'kes cluster status'",
@@ -136,6 +142,7 @@ pub(super) async fn restore(
     args: &RestoreArgs,
 ) -> Result<String, Failure> {
     let object = BucketPath::object(path, args.store.config.as_deref())?;
+
     let began = Instant::now();
     let restoring = Box::pin(async {
         match &object {
@@ -146,6 +153,7 @@ pub(super) async fn restore(
     let summary = with_progress("Restoring the snapshot", client, restoring)
         .await
         .or_failure("failed to restore snapshot: ")?;
+
     report_other_snapshots(client, path, object.as_ref(), began).await;
     if summary.keys == 0
         && !client
@@ -155,9 +163,11 @@ pub(super) async fn restore(
     {
         print_labeled_error("WARNING:", NO_KEYS_WARNING);
     }
+
     if !output.terminal {
         return json_text(output, &summary);
     }
+
     let counts = [
         ("Keys", summary.keys.to_string()),
         ("Policies", summary.policies.to_string()),
@@ -181,6 +191,7 @@ pub(super) async fn merge(
     args: &SnapshotMergeArgs,
 ) -> Result<String, Failure> {
     let object = BucketPath::object(path, args.store.config.as_deref())?;
+
     let is_trial = args.dry_run;
     let merging = Box::pin(async {
         match &object {
@@ -190,6 +201,7 @@ pub(super) async fn merge(
     });
     let merged = with_progress("Comparing the keys", client, merging).await;
     let merged = merged.or_failure("failed to merge snapshot: ")?;
+
     let text = match output.terminal {
         true => merge_text(output, path, &merged, is_trial),
         false => json_text(output, &merged)?,
@@ -197,6 +209,7 @@ pub(super) async fn merge(
     if merged.conflicts.count == 0 {
         return Ok(text);
     }
+
     output.print(&text)?;
     for reason in &merged.reasons {
         print_labeled_error("WARNING:", reason);
@@ -219,6 +232,7 @@ pub(super) fn merge_text(
         true => ("Compared", "Missing"),
         false => ("Merged", "Added"),
     };
+
     let counts = [
         (missing, format_key_names(&merged.missing)),
         ("Restorable", format_key_names(&merged.removed)),
@@ -234,6 +248,7 @@ fn format_key_names(keys: &TruncatedKeyList) -> String {
     if keys.count == 0 {
         return "0".to_owned();
     }
+
     let names = keys.names.iter().take(NAMES_SHOWN);
     let names: Vec<&str> = names.map(String::as_str).collect();
     let more = match keys.count > names.len() as u64 {

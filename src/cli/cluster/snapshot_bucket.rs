@@ -47,6 +47,7 @@ impl BucketPath {
         let Some(text) = path.to_str().filter(|_| is_url(path)) else {
             return Ok(None);
         };
+
         match parse(text)? {
             url if url.name.is_empty() => Err(Failure::Refused(format!(
                 "'{text}' is a folder; add the name of a snapshot. 'kes cluster snapshot ls {text}' lists them"
@@ -65,6 +66,7 @@ impl BucketPath {
             Some(store) => store,
             None => store_of_environment()?,
         };
+
         let bucket = open::bucket(&url, store);
         Ok(Self {
             bucket: bucket.map_err(|error| Failure::Refused(error.message_for_section("s3")))?,
@@ -100,6 +102,7 @@ impl BucketPath {
             saved = self.upload(client, &mut writer, force) => saved.or_failure(SAVE_CONTEXT),
             () = stop_signal => Err(Failure::Interrupted { context: None }),
         };
+
         // Ignore the timeout: a lifecycle rule of the bucket has to remove the parts then.
         let _ = tokio::time::timeout(ABORT_TIMEOUT, writer.abort()).await;
         saved
@@ -125,9 +128,11 @@ impl BucketPath {
         let bucket = &*self.bucket;
         let failed = |error| self.error("write", error);
         let marker = snapshot_marker(&self.name, SnapshotState::Verified);
+
         let similar = bucket.list(&self.name).await;
         let similar = similar.map_err(|error| self.error("list", error))?;
         let exists = |name: &str| similar.iter().any(|object| object.name == name);
+
         // MinIO no longer lists a folder once an object has its name.
         let inside = bucket.list(&format!("{}/", self.name)).await;
         if !exists(&self.name)
@@ -139,22 +144,26 @@ impl BucketPath {
                 "this is a folder; add the name of a snapshot".to_owned(),
             )));
         }
+
         if exists(&self.name) && !force {
             return Err(ClientError::NoSnapshot {
                 path: self.url().into(),
                 reason: "the object exists".to_owned(),
             });
         }
+
         let write = async |chunk: &[u8]| writer.write(chunk).await.map_err(failed);
         let saved = client.stream_snapshot(write).await?;
         if exists(&marker) {
             bucket.delete(&marker).await.map_err(failed)?;
         }
         writer.finish().await.map_err(failed)?;
+
         let verified = writer.verify().await;
         let encryption = verified.map_err(|error| self.error("verify", error))?;
         let marked = bucket.put(&marker, Vec::new().into()).await;
         marked.map_err(failed)?;
+
         if let Some(dependency) = dependency_on(client, encryption).await {
             print_labeled_error("WARNING:", &dependency.to_string());
         }
@@ -196,6 +205,7 @@ impl BucketPath {
             reader.ok_or_else(|| RemoteError::Malformed("no such object".to_owned()))
         });
         let mut reader = opened.map_err(|error| self.error("open", error))?;
+
         Ok(async move || {
             let part = reader.next_part().await;
             part.map_err(|error| self.error("read", error))
@@ -247,11 +257,13 @@ fn store_of_environment() -> Result<S3Config, Failure> {
         region: first_set(["AWS_REGION", "AWS_DEFAULT_REGION"]),
         ..AwsConfig::default()
     };
+
     if access.endpoint.is_empty() && access.region.is_empty() {
         let problem = "no object store specified; use '--config' with a file that has `cluster.snapshots.s3`, or set \
                        AWS_ENDPOINT_URL or AWS_REGION";
         return Err(Failure::Refused(problem.to_owned()));
     }
+
     Ok(S3Config {
         access,
         ca: String::new(),

@@ -101,10 +101,12 @@ async fn list_folder(folder: BucketPath, json: bool) -> Result<(), Failure> {
         bytes: object.bytes,
         state,
     }));
+
     let output = Output::detect();
     if json {
         return output.print_json(&serde_json::json!({ "files": files }), output.terminal);
     }
+
     if files.is_empty() {
         print_stderr(&format!("no snapshot in {}\n", folder.folder_url()));
     }
@@ -119,10 +121,12 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes cluster snapshot ls", &args.call.rest);
     let url = arguments.optional();
     arguments.finish()?;
+
     if let Some(url) = url {
         let folder = BucketPath::folder(url, args.store.config.as_deref())?;
         return list_folder(folder, args.json).await;
     }
+
     let connection = connect::connect(&args.call.connection)?;
     let mut results = connection.client.survey_all(false).await;
     if results.iter().all(Result::is_err) {
@@ -132,15 +136,18 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         }
         .or_failure("")?;
     }
+
     let results = results
         .into_iter()
         .map(|result| result.map_err(survey_failure));
     let responses: Vec<(_, Result<_, SurveyFailure>)> =
         connection.endpoints.into_iter().zip(results).collect();
     let observed = Observations::new(&responses, Timestamp::now().seconds);
+
     if observed.nodes.values().any(|report| report.name.is_empty()) {
         return Err(ClientError::NotClustered).or_failure("");
     }
+
     let cluster_ids = observed
         .nodes
         .values()
@@ -170,6 +177,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
         keys_without_verified_backup: backup.without_verified_backup,
         nodes: reported.chain(silent).collect(),
     };
+
     let output = Output::detect();
     if args.json {
         output.print_json(&listing, output.terminal)?;
@@ -180,6 +188,7 @@ pub(super) async fn run(args: &SnapshotListArgs) -> Result<(), Failure> {
             lines.map(|line| format!("{}\n", escape_for_display(&line))),
         ))?;
     }
+
     match listing.nodes.iter().all(|node| node.files.is_some()) {
         true => Ok(()),
         false => Err(Failure::Refused(
@@ -208,6 +217,7 @@ impl NodeFiles {
             }
             Some(facts) => facts,
         };
+
         let scheduled = facts.snapshots.clone().unwrap_or_default();
         let files = scheduled.files.iter().map(|file| File {
             path: Path::new(&scheduled.directory)
@@ -218,6 +228,7 @@ impl NodeFiles {
             bytes: file.bytes,
             state: file.state,
         });
+
         Self {
             node: name.to_owned(),
             host: report.host.clone(),
@@ -244,6 +255,7 @@ impl NodeFiles {
             Some([]) => lines.push(format!("    no snapshot in {}", self.directory)),
             Some(files) => lines.extend(files.iter().map(|file| format!("    {}", file.line()))),
         }
+
         if self.more_files > 0 {
             lines.push(format!("    and {} older files", self.more_files));
         }

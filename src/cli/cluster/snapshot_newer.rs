@@ -49,6 +49,7 @@ pub(super) async fn report_other_snapshots(
         let warning = "it is unknown whether the nodes have newer snapshots of this cluster; check 'kes cluster snapshot ls'";
         print_labeled_error("WARNING:", warning);
     }
+
     let Some((time, file, node)) = files.newest else {
         return;
     };
@@ -93,6 +94,7 @@ async fn earlier_files(client: &Client, began: Instant) -> EarlierFiles {
     let responses =
         Vec::from_iter(surveys.map(|survey| (String::new(), survey.map_err(survey_failure))));
     let observed = Observations::new(&responses, Timestamp::now().seconds);
+
     let mut files = EarlierFiles {
         newest: None,
         is_complete: observed.silent_members().is_empty(),
@@ -104,6 +106,7 @@ async fn earlier_files(client: &Client, began: Instant) -> EarlierFiles {
             continue;
         };
         cluster_ids.insert(&facts.cluster_id);
+
         let Some(scheduled) = &facts.snapshots else {
             continue;
         };
@@ -111,6 +114,7 @@ async fn earlier_files(client: &Client, began: Instant) -> EarlierFiles {
             files.is_complete = false;
             continue;
         }
+
         // Leave out the files that the restored cluster may have written itself.
         let began = now.saturating_sub_unsigned(began.elapsed().as_secs() + 1);
         let newest = scheduled
@@ -123,6 +127,7 @@ async fn earlier_files(client: &Client, began: Instant) -> EarlierFiles {
             });
         files.newest = files.newest.max(newest);
     }
+
     files.is_complete &= cluster_ids.len() == 1;
     files
 }

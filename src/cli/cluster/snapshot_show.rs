@@ -47,11 +47,13 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes cluster snapshot show", &args.rest);
     let path = file(&mut arguments)?;
     arguments.finish()?;
+
     let config = args.config.as_deref().or(args
         .key
         .is_none()
         .then_some(Path::new("/etc/kes/config.yml")));
     let object = BucketPath::object(path, config)?;
+
     // Let Ctrl-C end the process, because reading the snapshot blocks a thread.
     block_on_without_ctrl_c_handler(async {
         let keyring = open_root_keys(config, args.key.as_deref())
@@ -60,6 +62,7 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
                 (None, None) => format!("{error}; use '--config' or '--key'"),
                 _ => error.to_string(),
             });
+
         let state = match (keyring, object) {
             (Ok(keyring), Some(object)) => object.open(keyring).await,
             (keyring, _) => keyring.and_then(|keyring| open_snapshot_file(path, keyring)),
@@ -70,6 +73,7 @@ pub(super) fn run(args: &SnapshotShowArgs) -> Result<(), Failure> {
                 path.display()
             ))
         })?;
+
         let output = Output::detect();
         let content = Content::of(&state);
         output.print(&match args.json {
@@ -89,6 +93,7 @@ async fn open_root_keys(
         .map(|path| RootKeyFile::read("--key", path))
         .transpose()?;
     let opened = RootKeySettings::load(config)?.open(file).await?;
+
     let problems = Vec::from_iter(
         opened
             .iter()
@@ -102,6 +107,7 @@ async fn open_root_keys(
             .collect(),
     );
     let keyring = keyring.map_err(|_| problems.join("; "))?;
+
     for problem in &problems {
         print_labeled_error("WARNING:", problem);
     }
@@ -145,6 +151,7 @@ impl<'a> Content<'a> {
         } else {
             ""
         };
+
         let summary = [
             ("Cluster", self.cluster_id.clone()),
             ("Root key", self.root_key_ids.join(", ")),
@@ -162,6 +169,7 @@ impl<'a> Content<'a> {
             ("Policies", self.policies.len().to_string()),
         ];
         let mut text = rows(output, &summary);
+
         if !self.keys.is_empty() {
             text += "\nState    Version Created              Key\n";
             text.extend(self.keys.iter().map(|key| {
@@ -171,6 +179,7 @@ impl<'a> Content<'a> {
                 )
             }));
         }
+
         if !self.policies.is_empty() {
             text += "\nIdentities Policy\n";
             text.extend(
@@ -179,6 +188,7 @@ impl<'a> Content<'a> {
                     .map(|(name, identities)| format!("{:<10} {name}\n", identities.len())),
             );
         }
+
         text
     }
 }
@@ -191,6 +201,7 @@ fn keys_named<'a>(state: &State, name: &'a str) -> Vec<ListedKey<'a>> {
         version: key.encrypting_version(),
         created_at: whole_seconds(key.record.created_at),
     };
+
     let keys = state.named_keys(name);
     let current = keys.current.iter().map(|key| {
         listed(

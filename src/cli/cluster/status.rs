@@ -32,6 +32,7 @@ pub(super) async fn fetch(
         }
         None => client.cluster_status().await.or_failure("")?,
     };
+
     let output = output.with_color(args.color.color);
     // With `--watch`, each JSON document is one line.
     let is_watched = args.watch.interval().is_some();
@@ -48,6 +49,7 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, NotYet> {
     if status.health == ClusterHealth::Healthy && !status.cluster_id.is_empty() {
         return Ok(status);
     }
+
     let health = status.health.as_str();
     Err(NotYet::Pending(match status.problem.as_str() {
         "" => format!("the cluster's health is '{health}'"),
@@ -80,6 +82,7 @@ fn status_text(output: &Output, status: &ClusterStatus) -> String {
         true => " on a minority; the other members accept changes",
         false => "",
     };
+
     let mut text = format!(
         "{} {}{extent}\n",
         output.paint(style, "●"),
@@ -129,12 +132,14 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             },
         ));
     }
+
     let ending = status.ending_essential_keys.iter();
     let ending = ending.map(|name| format!("{name} (ending, not confirmed by all members)"));
     let essential = Vec::from_iter(status.essential_keys.iter().cloned().chain(ending));
     if !essential.is_empty() {
         rows.push(("Essential", essential.join(", ")));
     }
+
     rows.extend(site_texts(status).map(|text| ("Site", text)));
     if !status.complete_as_of.is_empty() {
         rows.push(("Data", format!("complete as of {}", status.complete_as_of)));
@@ -142,6 +147,7 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     if !status.problem.is_empty() {
         rows.push(("Problem", status.problem.replace(char::is_control, " ")));
     }
+
     if status.root_key.rotating {
         let note = "the rotation is unfinished; unless 'kes cluster root-key rotate' is still running, repeat it";
         rows.push(("Note", note.to_owned()));
@@ -149,6 +155,7 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         let note = "older records are left by a purge or a root key rotation; each running node erases its own";
         rows.push(("Note", note.to_owned()));
     }
+
     let rejecting = status.members.iter().filter(|member| member.rejects_leader);
     rows.extend(rejecting.map(|member| {
         (
@@ -160,6 +167,7 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
             ),
         )
     }));
+
     let unreachable = status.members.iter();
     let unreachable = unreachable.filter(|member| !member.error.is_empty());
     rows.extend(unreachable.map(|member| {
@@ -167,6 +175,7 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
         let reason = member.error.replace(char::is_control, " ");
         ("No contact", format!("{}: {reason}", member.name))
     }));
+
     rows
 }
 
@@ -183,6 +192,7 @@ fn site_texts(status: &ClusterStatus) -> impl Iterator<Item = String> {
             .or_default()
             .insert(member.name.as_str());
     }
+
     sites.into_iter().map(|(site, members)| {
         let lag = status.site_lags.get(site);
         let lag = lag
@@ -196,6 +206,7 @@ fn keys_text(status: &ClusterStatus) -> String {
     if !status.migration.is_none() {
         return migration_text(status);
     }
+
     match (status.keys_elsewhere, status.pending) {
         (false, _) => status.keys.to_string(),
         (true, 0) => "in the external keystore".to_owned(),
@@ -208,6 +219,7 @@ fn level_text(level: u64, status: &ClusterStatus) -> String {
     if next.is_none() {
         return level.to_string();
     }
+
     let waits_for = match (next.members.as_slice(), next.held) {
         ([], true) => "for 'kes cluster upgrade'".to_owned(),
         ([], false) => format!("for {}", age(next.seconds)),
@@ -231,6 +243,7 @@ fn migration_text(status: &ClusterStatus) -> String {
         "cluster" => "into the cluster",
         _ => "to the external keystore",
     };
+
     let mut text = format!("migrate {to}: {}", migration.step);
     if migration.seen > 0 {
         text.push_str(&format!(
@@ -263,6 +276,7 @@ fn root_key_text(root_key: &RootKeyStatus) -> String {
         "" => String::new(),
         problem => format!("; {problem}"),
     };
+
     format!(
         "{}, epoch {}{rotating}{old_records}{problem}",
         root_key.key_id, root_key.epoch
@@ -274,9 +288,11 @@ fn member_table(output: &Output, members: &[MemberStatus]) -> String {
     const HEADER: [&str; 8] = [
         "Member", "Role", "Voter", "Address", "Version", "Applied", "Lag", "Health",
     ];
+
     let mut lines: Vec<[String; 8]> = members.iter().map(cells).collect();
     // Sort by name, because servers list members by ID.
     lines.sort();
+
     let widths: [usize; 8] = std::array::from_fn(|column| {
         let cells = lines.iter().map(|line| line[column].chars().count());
         cells.max().unwrap_or(0).max(HEADER[column].len())
@@ -288,6 +304,7 @@ fn member_table(output: &Output, members: &[MemberStatus]) -> String {
             .map(|(cell, width)| format!("{cell:<width$}"));
         format!("  {}", padded.collect::<Vec<_>>().join(" ").trim_end())
     };
+
     let mut text = format!("{}\n", output.paint(Style::FAINT, &line(HEADER)));
     for cells in &lines {
         let line = line(cells.each_ref().map(String::as_str));
@@ -318,6 +335,7 @@ fn cells(member: &MemberStatus) -> [String; 8] {
         (true, false, "" | "ready") => OK,
         (true, false, phase) => phase,
     };
+
     [
         member.name.clone(),
         member.role.as_str().to_owned(),

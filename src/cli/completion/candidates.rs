@@ -36,6 +36,7 @@ pub(crate) fn requested_candidates(env: EnvLookup<'_>) -> Option<Vec<String>> {
     if !(shell.ends_with("bash") || shell.ends_with("zsh")) {
         return None;
     }
+
     let line = env("COMP_LINE")?;
     let insecure = line
         .split_whitespace()
@@ -67,6 +68,7 @@ fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>)
     } else {
         words.pop().unwrap_or_default()
     };
+
     let root = Cli::command();
     let mut command = &root;
     let mut path = Vec::new();
@@ -84,6 +86,7 @@ fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>)
             _ => arguments += 1,
         }
     }
+
     let fixed = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
     let all = match (open_flag, path.as_slice(), arguments) {
         (Some(flag), ..) => fixed(flag_values(flag)),
@@ -98,6 +101,7 @@ fn candidates(line: &str, key_names: impl Fn(KeySelection, &str) -> Vec<String>)
         }
         _ => Vec::new(),
     };
+
     all.into_iter()
         .filter(|candidate| candidate.starts_with(last))
         .collect()
@@ -111,6 +115,7 @@ fn flag_with_value<'a>(command: &'a Command, word: &str) -> Option<&'a str> {
             .get_short()
             .is_some_and(|short| word == format!("-{short}")),
     };
+
     let flag = command.get_arguments().find(is_meant)?;
     flag.get_long()
         .filter(|_| flag.get_action().takes_values() && !flag.is_require_equals_set())
@@ -129,6 +134,7 @@ fn flag_values(flag: &str) -> &'static [&'static str] {
 /// Queries the server for the names of keys. Returns no names after an error, which a shell has no place to show.
 fn key_names(flags: &ConnectionFlags, selection: KeySelection, prefix: &str) -> Vec<String> {
     harden(true);
+
     let mut names = BTreeSet::new();
     let _ = block_on(async {
         if let Some(client) = connect::connect_without_prompt(flags)
@@ -139,6 +145,7 @@ fn key_names(flags: &ConnectionFlags, selection: KeySelection, prefix: &str) -> 
         }
         Ok(())
     });
+
     // The shell inserts a candidate without quoting it, so accept no other text from the server.
     names
         .into_iter()
@@ -175,6 +182,7 @@ fn subcommands(command: &Command) -> Vec<String> {
         .map(Command::get_name)
         .filter(|name| *name != "update");
     let mut names: Vec<String> = names.map(str::to_owned).collect();
+
     names.sort_by_key(|name| {
         MINIO_KES_COMMANDS
             .iter()

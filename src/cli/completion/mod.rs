@@ -54,6 +54,7 @@ pub(crate) fn install(program: &OsStr) -> Result<(), Failure> {
         what: "failed to locate this program",
         source,
     })?;
+
     let name = program.to_string_lossy();
     let env = |name: &str| std::env::var(name).ok();
     let message =
@@ -67,6 +68,7 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
         .filter(|shell| !shell.is_empty())
         .ok_or(InstallError::NoShell)?;
     let home = || env("HOME").map(PathBuf::from).ok_or(InstallError::NoHome);
+
     let complete = format!("complete -o default -C {} {name}", binary.display());
     let (path, lines) = if shell.ends_with("zsh") {
         let load = "autoload -U +X bashcompinit && bashcompinit".to_owned();
@@ -84,12 +86,14 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
     } else {
         return Err(InstallError::UnknownShell(shell));
     };
+
     let failed = |source| InstallError::Io {
         path: path.clone(),
         source,
     };
     create_if_missing(&path).map_err(failed)?;
     let present = fs::read_to_string(&path).map_err(failed)?;
+
     let missing: Vec<&String> = lines
         .iter()
         .filter(|line| !present.lines().any(|old| old == *line))
@@ -97,6 +101,7 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
     if missing.is_empty() {
         return Ok("Completion is already installed.\n".to_owned());
     }
+
     let mut text = String::new();
     if !present.is_empty() && !present.ends_with('\n') {
         text.push('\n');
@@ -105,9 +110,11 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
         text.push_str(line);
         text.push('\n');
     }
+
     let file = OpenOptions::new().append(true).open(&path);
     file.and_then(|mut file| file.write_all(text.as_bytes()))
         .map_err(failed)?;
+
     let shown = path.display();
     let listed: String = lines.iter().map(|line| format!("   {line}\n")).collect();
     Ok(format!(

@@ -96,6 +96,7 @@ fn check_private_directory(directory: &Path) -> io::Result<()> {
     if ours && metadata.mode() & 0o077 == 0 {
         return Ok(());
     }
+
     Err(io::Error::other(format!(
         "'{}' must be a directory that belongs to this user and is not accessible to others",
         directory.display()
@@ -112,6 +113,7 @@ fn loopback_port(endpoint: &str) -> Option<u16> {
         }
         _ => (authority, 443),
     };
+
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let here = host.eq_ignore_ascii_case("localhost")
         || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());

@@ -220,6 +220,7 @@ fn connection(
         Credentials::Certificate { chain, .. } => certificate::identity_of(chain.first()?).ok(),
         _ => None,
     });
+
     let endpoints = settings.endpoints();
     let config = ClientConfig {
         trust: trust(flags, &endpoints),
@@ -229,6 +230,7 @@ fn connection(
             .collect(),
         credentials,
     };
+
     let mut client = Client::new(config).map_err(ConnectError::from)?;
     if io::stderr().is_terminal() {
         client = client.on_slow_response(|server| {
@@ -246,6 +248,7 @@ fn trust(flags: &ConnectionFlags, endpoints: &[String]) -> TrustedServerCertific
     if let Some(file) = ca_file() {
         return TrustedServerCertificates::File(file);
     }
+
     let certificates = endpoints
         .iter()
         .filter_map(|endpoint| dev_trust::certificate_for(endpoint));
@@ -285,6 +288,7 @@ impl Settings {
         };
         let given =
             |value: Option<&str>| value.filter(|value| !value.is_empty()).map(str::to_owned);
+
         Self {
             server: given(overrides.server).or_else(|| text(SERVER)),
             api_key: given(overrides.api_key)
@@ -353,6 +357,7 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
             print_labeled_error("Warning:", &warning);
         }
     }
+
     let key_pem = files::read(key_file).map_err(ConnectError::KeyFile)?;
     let encrypted = pem::is_encrypted(key_pem.expose());
     let password = match encrypted {
@@ -362,6 +367,7 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
         ),
         false => None,
     };
+
     let key = pem::private_key(
         key_pem.expose(),
         password.as_ref().map(|password| password.expose()),

@@ -32,6 +32,7 @@ pub(crate) fn write(
             "no bundle was written: no server has provided its files, which only the admin gets";
         return Err(Failure::Refused(message.to_owned()));
     }
+
     for (node, &report) in &observed.nodes {
         let folder = utf8_percent_encode(&node.replace(['.', ':'], "_"), ENCODED).to_string();
         let mut add = |name: &str, text| files.push((format!("{folder}/{name}"), text));
@@ -43,10 +44,12 @@ pub(crate) fn write(
         }
         add("status.json", json(&report, true)?);
     }
+
     let archive = pack(&files).map_err(|source| Failure::System {
         what: "failed to build the bundle",
         source,
     })?;
+
     save(path, &archive).map_err(|error| {
         let problem = os_error::describe("open", path, &error);
         Failure::Refused(format!("failed to write the bundle: {problem}"))
@@ -63,6 +66,7 @@ fn save(path: &Path, archive: &[u8]) -> io::Result<()> {
             "the file exists, and is not a support bundle",
         ));
     }
+
     file.write_all(archive)?;
     file.finish()
 }
@@ -73,6 +77,7 @@ fn pack(files: &[(String, String)]) -> io::Result<Vec<u8>> {
     for (name, text) in files {
         let text = redact_keys(text);
         let text = escape_lines_for_display(&text);
+
         let mut header = tar::Header::new_gnu();
         header.set_mode(0o600);
         header.set_uid(0);
@@ -81,5 +86,6 @@ fn pack(files: &[(String, String)]) -> io::Result<Vec<u8>> {
         header.set_mtime(Timestamp::now().seconds.try_into().unwrap_or(0));
         archive.append_data(&mut header, format!("{FOLDER}{name}"), text.as_bytes())?;
     }
+
     archive.into_inner()
 }

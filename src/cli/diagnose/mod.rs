@@ -38,11 +38,13 @@ struct Diagnosis {
 pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failure> {
     Arguments::new(command, &args.rest).finish()?;
     let connection = connect::connect(&args.connection)?;
+
     let results = connection.client.survey_all(args.bundle.is_some()).await;
     let results = results
         .into_iter()
         .map(|result| result.map_err(survey_failure));
     let responses = Vec::from_iter(connection.endpoints.into_iter().zip(results));
+
     let now = Timestamp::now().seconds;
     let mut observed = Observations::new(&responses, now);
     observed.trusted_certificate = connect::ca_file().and_then(|path| {
@@ -54,6 +56,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
             now,
         ))
     });
+
     if observed.is_ready_cluster_with_keys() {
         let client = &connection.client;
         let search = async {
@@ -78,6 +81,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         true => output.print_json(&diagnosis, true)?,
         false => output.print(&diagnosis.to_text(&output))?,
     }
+
     if let Some(path) = &args.bundle {
         let text = diagnosis.to_text(&output.with_color(When::Never));
         let summaries = [
@@ -86,6 +90,7 @@ pub(crate) async fn run(command: &str, args: &DiagnoseArgs) -> Result<(), Failur
         ];
         bundle::write(path, summaries, &observed)?;
     }
+
     ok.then_some(()).ok_or(Failure::NotReady)
 }
 
@@ -115,6 +120,7 @@ fn finding_text(output: &Output, finding: &Finding) -> String {
         Severity::Warning => output.paint(Style::rgb(0x00fe_de00).bold(), "warning "),
         Severity::Note => output.paint(Style::FAINT, "note    "),
     };
+
     let list =
         |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(", ");
     let headline = match finding.nodes.is_empty() {
@@ -126,6 +132,7 @@ fn finding_text(output: &Output, finding: &Finding) -> String {
         ("Keys  ", &list(&finding.keys)),
         ("Next  ", finding.action),
     ];
+
     let mut text = format!("{label}  {}\n", escape_for_display(headline));
     for (name, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
         let name = output.paint(Style::FAINT, name);

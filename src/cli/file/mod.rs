@@ -44,6 +44,7 @@ async fn encrypt(args: &StreamArgs) -> Result<(), Failure> {
         [name, file] => (name, Some(file.as_path())),
         _ => return Err(usage("too many arguments")),
     };
+
     let name = &*name.to_string_lossy();
     if !is_valid_key_name(name) {
         return Err(usage(&format!(
@@ -51,13 +52,16 @@ async fn encrypt(args: &StreamArgs) -> Result<(), Failure> {
             quote(name)
         )));
     }
+
     if transfer::output_path(args).is_none() && io::stdout().is_terminal() {
         return Err(usage(
             "an encrypted file is binary data: use '--out', or redirect standard output",
         ));
     }
+
     let input = Input::open(file)?;
     let client = connect::connect(&args.connection)?.client;
+
     let generated = client.generate_key(name, CONTEXT).await;
     let generated =
         generated.or_failure(&format!("failed to encrypt with key {}: ", quote(name)))?;
@@ -66,8 +70,10 @@ async fn encrypt(args: &StreamArgs) -> Result<(), Failure> {
         ciphertext: generated.ciphertext.clone(),
     };
     let key = data_key(&generated.plaintext, encrypted)?;
+
     let encryptor = Encryptor::with_recipients(std::iter::once(&key as _));
     let encryptor = encryptor.map_err(|error| Failure::Refused(error.to_string()))?;
+
     transfer::run("Encrypting", input, args, |mut input, output| {
         let mut output = encryptor.wrap_output(output).map_err(StreamError::Write)?;
         transfer::copy(&mut input, &mut output)?;
@@ -87,6 +93,7 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
             ));
         }
     };
+
     let name = input.name.clone();
     let mut start = Vec::new();
     let read = input
@@ -96,12 +103,14 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
     read.map_err(failed("read", &name))?;
     let encrypted =
         EncryptedDataKey::read(&start).map_err(|error| header_failure(&name, &start, &error))?;
+
     let key_name = key_name.unwrap_or(&encrypted.key_name);
     let context = format!(
         "failed to decrypt {} with key {}: ",
         name.display(),
         quote(key_name)
     );
+
     let client = connect::connect(&args.connection)?.client;
     let plaintext = match client
         .decrypt(key_name, &encrypted.ciphertext, CONTEXT)
@@ -115,6 +124,7 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
         }
         plaintext => plaintext.or_failure(&context)?,
     };
+
     let key = data_key(&plaintext, encrypted)?;
     transfer::run("Decrypting", input, args, move |input, output| {
         let damaged = || StreamError::Read(io::Error::other(DAMAGED));

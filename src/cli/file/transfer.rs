@@ -53,6 +53,7 @@ impl Input {
             true => Path::new("standard input"),
             false => path,
         };
+
         Ok(Self {
             file: input_file::open(path).map_err(failed("open", name))?,
             name: name.to_owned(),
@@ -70,6 +71,7 @@ impl Input {
             .metadata()
             .is_ok_and(|metadata| metadata.is_file());
         self.end_check = (!is_file).then_some((report, confirmed));
+
         async {
             if reported.await.is_ok() {
                 tokio::time::sleep(SIGNAL_DELAY).await;
@@ -90,6 +92,7 @@ impl Read for Input {
             let _ = report.send(());
             confirmed.blocking_recv().map_err(io::Error::other)?;
         }
+
         self.position.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
     }
@@ -128,12 +131,14 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     // Listen for signals before the temporary file exists, because it may contain plaintext.
     let stop_signal = stop_signal()?;
+
     let path = output_path(args);
     let output = path.map(|path| create(path, args.force)).transpose()?;
     let write_failure = |error| match path {
         Some(path) => failed("write", path)(error).into(),
         None => Failure::Output(error),
     };
+
     let writer = match &output {
         Some(output) => output.as_file().try_clone(),
         None => io::stdout().as_fd().try_clone_to_owned().map(File::from),
@@ -146,8 +151,10 @@ pub(super) async fn run(
             input.name.display()
         )));
     }
+
     let name = input.name.clone();
     let details = progress_details(&input);
+
     // Don't use the blocking pool: after a signal, the runtime would wait for its threads.
     let (sender, result) = oneshot::channel();
     let end_of_input = input.hold_back_end();
@@ -155,6 +162,7 @@ pub(super) async fn run(
         end_of_input.await;
         result.await
     };
+
     let is_file = output.is_some();
     let work = move || {
         let streamed = match is_file {
@@ -164,6 +172,7 @@ pub(super) async fn run(
         };
         drop(sender.send(streamed));
     };
+
     let thread_failure = |source| Failure::System {
         what: "failed to process the file",
         source,
@@ -171,6 +180,7 @@ pub(super) async fn run(
     std::thread::Builder::new()
         .spawn(work)
         .map_err(thread_failure)?;
+
     let finished = async {
         // Don't draw the progress line into decrypted text on the same terminal.
         match !is_file && io::stdout().is_terminal() {
@@ -183,6 +193,7 @@ pub(super) async fn run(
         () = stop_signal => return Err(Failure::Interrupted { context: None }),
         streamed = finished => streamed.map_err(|error| thread_failure(io::Error::other(error)))?,
     };
+
     match streamed {
         Ok(()) => output
             .map_or(Ok(()), OutputFile::finish)
@@ -216,8 +227,10 @@ fn write_and_sync(
         let sync = std::thread::Builder::new()
             .spawn_scoped(scope, sync)
             .map_err(StreamError::Write)?;
+
         write()?;
         drop(writing);
+
         let synced = sync
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -231,6 +244,7 @@ fn create(path: &Path, force: bool) -> Result<OutputFile, Failure> {
     } else {
         IfExists::Fail
     };
+
     OutputFile::create(path, PRIVATE, if_exists).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => Failure::Refused(format!(
             "'{}' already exists. Use --force to overwrite it",

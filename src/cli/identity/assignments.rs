@@ -31,6 +31,7 @@ pub(crate) async fn describe(
             .iter()
             .map(async |identity| (identity, client.describe_identity(identity).await));
         let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS);
+
         let mut all = Vec::with_capacity(identities.len());
         while let Some((identity, response)) = responses.next().await {
             match response {
@@ -44,6 +45,7 @@ pub(crate) async fn describe(
         }
         Ok(all)
     };
+
     let mut all = with_progress("Reading the identities", client, describe_all).await?;
     all.sort_by(|a, b| {
         (&a.description.policy, &a.identity).cmp(&(&b.description.policy, &b.identity))
@@ -71,6 +73,7 @@ pub(super) fn table(output: &Output, assignments: &[Assignment]) -> String {
             )
         },
     );
+
     format!(
         "{}\n{}",
         output.paint(Style::UNDERLINE, &header),

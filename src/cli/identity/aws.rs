@@ -21,6 +21,7 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
     if args.replace || args.keep_old.is_some() {
         return change_secrets(args).await;
     }
+
     let [identity] = args.rest.as_slice() else {
         let message = match args.rest.is_empty() {
             true => "no identity specified",
@@ -32,12 +33,14 @@ pub(crate) async fn run(args: &IdentityAwsArgs) -> Result<(), Failure> {
         identity if identity.is_key_hash() => identity,
         _ => identity_of(identity)?,
     };
+
     let client = connect::connect(&args.connection)?.client;
     let message = message_for(identity.as_str());
     let clients_key = args.clients_key.as_deref().unwrap_or("aws-kms-clients");
     let secret = client.hmac(clients_key, message.as_bytes()).await;
     let secret = secret.or_failure("failed to derive the secret access key: ")?;
     let secret = secret_of(&secret);
+
     if args.json {
         let fields = [
             ("access_key_id", identity.as_str()),
@@ -58,6 +61,7 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
             "--replace and --keep-old concern all clients, and take no identity",
         ));
     }
+
     let clients_key = args.clients_key.as_deref().map(|name| {
         KeyName::parse(name).ok_or_else(|| usage("--clients-key is not a valid key name"))
     });
@@ -69,15 +73,18 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
         replace: args.replace,
         keep_old_seconds: seconds.ok_or_else(|| usage("--keep-old is negative or too long"))?,
     };
+
     let client = connect::connect(&args.connection)?.client;
     let changed = client.change_aws_secrets(&request, clients_key).await;
     let changed = changed.or_failure("failed to change the AWS secrets: ")?;
     print_stderr(
         "Note: an edge server follows only with the same 'aws_kms.clients_key' and release 0.4.0 or newer; see connect/aws-kms.md\n",
     );
+
     if args.json {
         return Output::detect().print_json(&changed, true);
     }
+
     let new = match args.replace {
         true => "All clients have new secrets; 'kes identity aws IDENTITY' prints them\n",
         false => "",

@@ -25,6 +25,7 @@ pub(super) fn run(args: &IdentityCertArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes identity cert", &args.rest);
     let file = arguments.optional();
     arguments.finish()?;
+
     let key = match file {
         Some(text) if has_key_prefix(text) => {
             return Err(
@@ -34,11 +35,13 @@ pub(super) fn run(args: &IdentityCertArgs) -> Result<(), Failure> {
         Some(file) => read_api_key(Path::new(file))?,
         None => connect::api_key_from_environment()?,
     };
+
     let to = KeyPairFiles {
         key: &args.key,
         cert: &args.cert,
     };
     to.check_unused(args.force)?;
+
     let (private_key, certificate) = for_client(&key, lifetime(args.expiry)?)?;
     to.write(&private_key, &certificate, args.force)?;
     print_confirmation(&format!(
@@ -114,6 +117,7 @@ impl KeyPairFiles<'_> {
             let both = SecretBytes::new([key, certificate].concat());
             return Ok(files::write_private(self.key, both.expose(), force)?);
         }
+
         // Write the key last: unlike the certificate, it can't be created again if the rollback fails.
         Ok(files::write_all_private(
             &[(self.cert, certificate), (self.key, key)],

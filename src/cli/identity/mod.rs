@@ -87,6 +87,7 @@ pub(crate) async fn run(args: &IdentityArgs) -> Result<(), Failure> {
                 [argument] => computed_identity_text(&output, argument)?,
                 _ => return Err(Failure::usage("kes identity", "too many arguments")),
             };
+
             match args.json {
                 // Outside of terminal mode, the text is a bare API key or a bare identity.
                 true => match ApiKey::parse(&text)
@@ -142,6 +143,7 @@ fn new_api_key_text(output: &Output, key: &ApiKey) -> String {
     if !output.terminal {
         return text.expose().to_owned();
     }
+
     let identity = key.identity();
     let block = block(&[
         "Your API key:",
@@ -176,11 +178,13 @@ fn computed_identity_text(output: &Output, argument: &str) -> Result<String, Ide
         Err(error) if meant.starts_with(API_KEY_PREFIX) => return Err(error.into()),
         Err(_) => {}
     }
+
     let path = Path::new(argument);
     let content = files::read(path)?;
     if let Some(key) = parse_api_key_file(&content)? {
         return Ok(identity_text(output, &key.identity()));
     }
+
     for found in pem::blocks(content.expose()) {
         if found.label == "CERTIFICATE" {
             return Ok(identity_text(
@@ -194,6 +198,7 @@ fn computed_identity_text(output: &Output, argument: &str) -> Result<String, Ide
             return Ok(api_key_text(output, argument, &key.to_text()));
         }
     }
+
     Err(IdentityError::NoKeyOrCertificate(path.to_owned()))
 }
 
@@ -201,6 +206,7 @@ fn identity_text(output: &Output, identity: &Identity) -> String {
     if !output.terminal {
         return identity.to_string();
     }
+
     let block = block(&[
         "Identity:",
         "",
@@ -215,6 +221,7 @@ fn api_key_text(output: &Output, file: &str, key: &SecretString) -> String {
     if !output.terminal {
         return key.expose().to_owned();
     }
+
     let block = block(&[
         "Your API key:",
         "",
@@ -232,6 +239,7 @@ fn block(lines: &[&str]) -> String {
         .map(|line| line.chars().count())
         .max()
         .unwrap_or(0);
+
     let mut text = "\n".to_owned();
     for line in lines {
         text.push_str(&format!(" {line:width$}\n"));
@@ -273,6 +281,7 @@ pub(crate) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
     if meant.starts_with(API_KEY_PREFIX) {
         return Ok(ApiKey::parse(meant)?.identity());
     }
+
     let path = Path::new(argument);
     let failed = |source| IdentityError::Certificate {
         path: path.to_owned(),
@@ -282,6 +291,7 @@ pub(crate) fn identity_of(argument: &str) -> Result<Identity, IdentityError> {
     if let Some(key) = parse_api_key_file(&content)? {
         return Ok(key.identity());
     }
+
     let certificates = pem::certificates(content.expose()).map_err(failed)?;
     let first = certificates
         .first()
@@ -295,6 +305,7 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
     let ([] | [_]) = args.rest.as_slice() else {
         return Err(Failure::usage("kes identity new", "too many arguments"));
     };
+
     let key = ApiKey::generate().map_err(IdentityError::from)?;
     if let Some(files) = &files {
         write_key_pair(args, files, &key)?;
@@ -303,6 +314,7 @@ fn create(args: &IdentityNewArgs) -> Result<(), Failure> {
         files::write_private(path, api_key_line(&key).expose().as_bytes(), false)?;
         return print_identity(&key.identity(), args.json);
     }
+
     let output = Output::detect();
     match args.json {
         true => print_api_key_json(&output, &key),
@@ -327,6 +339,7 @@ fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Fai
         }
         (None, None) => {}
     }
+
     let dependent = [
         ("--encrypt", args.encrypt),
         ("--force", args.force),
@@ -370,6 +383,7 @@ fn self_signed(
         .iter()
         .flat_map(|list| list.0.iter().copied())
         .collect();
+
     let request = CertificateRequest {
         common_name: args.rest.first().map(String::as_str),
         dns: &dns,
@@ -386,6 +400,7 @@ fn key_pem(key: &ApiKey, encrypt: bool) -> Result<SecretString, IdentityError> {
     if !encrypt {
         return Ok(pem::encode_private_key(der.expose()));
     }
+
     let password = password::prompt_for_secret("Enter password for private key:")
         .map_err(IdentityError::Password)?;
     let again = password::prompt_for_secret("Confirm password for private key:")
@@ -393,6 +408,7 @@ fn key_pem(key: &ApiKey, encrypt: bool) -> Result<SecretString, IdentityError> {
     if password.expose() != again.expose() {
         return Err(IdentityError::PasswordMismatch);
     }
+
     pem::encrypt_private_key(der.expose(), password.expose()).map_err(IdentityError::Encrypt)
 }
 
@@ -409,6 +425,7 @@ fn identity_new_text(output: &Output, key: &ApiKey, files: Option<&KeyPairFiles<
         output.paint(Style::BOLD, key.expose()),
         output.paint(Style::BOLD, identity.as_str()),
     );
+
     if let Some(KeyPairFiles { key, cert }) = files {
         text.push_str(&format!(
             "The generated TLS private key is stored at: {}\n\
@@ -417,6 +434,7 @@ fn identity_new_text(output: &Output, key: &ApiKey, files: Option<&KeyPairFiles<
             cert.display()
         ));
     }
+
     text.push_str("The identity can be computed again via:\n\n");
     text.push_str(&format!("    kes identity of {}\n", key.expose()));
     match files {

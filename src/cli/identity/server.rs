@@ -31,6 +31,7 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
             });
         }
     };
+
     let client = connect::connect(&args.connection)?.client;
     let description = match identity {
         Some(identity) => {
@@ -47,6 +48,7 @@ pub(crate) async fn info(args: &DescribeArgs) -> Result<(), Failure> {
         }
         None => client.describe_self().await.or_failure("")?,
     };
+
     let output = Output::detect().with_color(args.color.color);
     match args.json {
         true => output.print_json(&description, true),
@@ -62,6 +64,7 @@ fn text(output: &Output, description: &SelfDescription) -> String {
             output.paint(Style::HEADING, &format!("{label:<11}"))
         )
     };
+
     let mut text = row("Identity", &output.paint(IDENTITY, &description.identity));
     if !description.policy.is_empty() {
         text.push_str(&row("Policy", &output.paint(POLICY, &description.policy)));
@@ -79,6 +82,7 @@ fn text(output: &Output, description: &SelfDescription) -> String {
     if !description.created_by.is_empty() {
         text.push_str(&row("Created By", &description.created_by));
     }
+
     for (label, patterns) in [("Allow", &description.allow), ("Deny", &description.deny)] {
         if !patterns.is_empty() {
             text.push_str(&format!("\n{}\n", output.paint(Style::HEADING, label)));
@@ -90,12 +94,14 @@ fn text(output: &Output, description: &SelfDescription) -> String {
             text.push_str(&lines);
         }
     }
+
     text
 }
 
 /// Runs `kes identity ls`.
 pub(crate) async fn list(args: &IdentityListArgs) -> Result<(), Failure> {
     const CONTEXT: &str = "failed to list identities: ";
+
     let list = &args.list;
     let pattern = ls::pattern("kes identity ls", &list.rest)?.unwrap_or_default();
     let client = connect::connect(&list.connection)?.client;
@@ -103,6 +109,7 @@ pub(crate) async fn list(args: &IdentityListArgs) -> Result<(), Failure> {
     if !args.long {
         return ls::print("Identity", names, list);
     }
+
     let described = assignments::describe(&client, &names)
         .await
         .or_failure(CONTEXT)?;

@@ -44,6 +44,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     if !is_valid_name(name) {
         return Err(arguments.usage(format!("{} is not a valid name for a node", quote(name))));
     }
+
     let nodes: Vec<_> = node_directories(&args.directory)?
         .into_iter()
         .map(ExistingNode::read)
@@ -54,6 +55,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     if let Some(site) = &args.site {
         check_site(site, existing, &nodes[0]).map_err(|message| arguments.usage(message))?;
     }
+
     let request = JoinRequest {
         name: existing.map_or(name, |node| &node.cluster.name).to_owned(),
         address: existing.map_or_else(
@@ -62,6 +64,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         ),
         learner: args.learner,
     };
+
     let client = match args.files_only {
         true => None,
         false => Some(connect::connect(&args.connection)?.client),
@@ -81,6 +84,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         )
     };
     let configs: Vec<_> = nodes.iter().map(add_member).collect::<Result<_, _>>()?;
+
     let home = args.directory.join(name);
     if existing.is_none() {
         let authority = trusted_authority(&args.directory)?;
@@ -90,6 +94,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         };
         write_node(&node, &home, &nodes[0], config.expose(), authority.as_ref())?;
     }
+
     for (other, config) in nodes
         .iter()
         .zip(&configs)
@@ -98,6 +103,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         files::rewrite(&other.directory.join(CONFIG_FILE), config.expose())?;
     }
     let needs_trust = announce_to_clients(&args.directory, &home, &node)?;
+
     let text = files::read_text(&home.join(CONFIG_FILE))?;
     root_key_report::print(
         &[NodeConfig {
@@ -111,11 +117,14 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     let directory = shell_word(args.directory.to_string_lossy().trim_end_matches('/'));
     let start = start_command(&node, &directory);
     output.print(&format!("The files of {name} are in {directory}/{name}. Start the node, unless it runs:\n\n{start}\n"))?;
+
     let Some(client) = client else {
         output.print("Then repeat this command without '--files-only'.\n")?;
         return Ok(None);
     };
+
     join_when_running(&client, &node, &request).await?;
+
     let trust = needs_trust.then(|| {
         format!("Clients reject the node until they have the new {SERVER_CERTIFICATES}.\n")
     });
@@ -148,6 +157,7 @@ impl ExistingNode {
         let path = directory.join(CONFIG_FILE);
         let refused = |problem: &str| Failure::Refused(format!("{}: {problem}", path.display()));
         let config = config::load(&path).map_err(|error| refused(&error.to_string()))?;
+
         let port = config
             .address
             .as_deref()
@@ -216,6 +226,7 @@ fn plan(
     let home = model
         .home()
         .map(|home| home.with_file_name(name).to_string_lossy().into_owned());
+
     let (host, port) = match (existing, host, &home) {
         (Some(node), Some(host), _) if !host.eq_ignore_ascii_case(node.host()) => {
             return Err(format!(
@@ -259,6 +270,7 @@ fn plan(
             (host, model.port)
         }
     };
+
     Ok(PlannedNode {
         name: name.to_owned(),
         host: host.to_owned(),
@@ -298,12 +310,14 @@ async fn check_cluster(
         .cluster_status()
         .await
         .or_failure("failed to get the members of the cluster: ")?;
+
     let is_member = |node: &ExistingNode| {
         status
             .members
             .iter()
             .any(|member| member.address == node.cluster.advertise)
     };
+
     for member in status
         .members
         .iter()
@@ -322,6 +336,7 @@ async fn check_cluster(
             );
         }
     }
+
     let namesake = status
         .members
         .iter()
@@ -356,6 +371,7 @@ fn write_node(
             SnapshotPlace::Directory(path) => Some(home.join(path.strip_prefix(old).ok()?)),
             SnapshotPlace::Bucket(..) => None,
         }));
+
         let escaped = |path: &str| quote(&format!("{path}/")).trim_matches('"').to_owned();
         config = SecretString::new(
             config
@@ -370,6 +386,7 @@ fn write_node(
             &data.to_string_lossy(),
         )?;
     }
+
     let mut config = NodeConfig {
         directory: model.directory.clone(),
         text: config,
@@ -394,6 +411,7 @@ fn write_node(
                     SharedSecretLocation::Value(_) => None,
                 }),
         );
+
     if node.home.is_some() && !authority.is_some_and(|authority| model.uses(authority)) {
         // Without an authority, the nodes on one machine share a certificate, so that clients need no new one.
         copied.extend([&model.tls.key, &model.tls.cert]);
@@ -405,6 +423,7 @@ fn write_node(
             SecretString::new(encode_certificates(&chain)),
         ));
     }
+
     for path in &model.token_secrets {
         if model.home().is_some()
             || model
@@ -423,6 +442,7 @@ fn write_node(
             );
         }
     }
+
     copied.dedup();
     // A node on this machine shares the files that are outside of the model's directory.
     copied.retain(|path| model.home().is_none_or(|home| path.parent() == Some(home)));
@@ -432,6 +452,7 @@ fn write_node(
             files::read_text(&model.directory.join(name))?,
         ));
     }
+
     // Write the configuration last, because it marks the directory as complete.
     contents.push((home.join(CONFIG_FILE), config.text));
     Ok(files::create_tree(&directories, &contents)?)
@@ -448,6 +469,7 @@ fn announce_to_clients(directory: &Path, home: &Path, node: &PlannedNode) -> Res
             add_trusted(directory, certificate)?;
         }
     }
+
     let path = directory.join("admin.env");
     let old = files::read_text(&path)?;
     match with_server(old.expose(), &node.url()).map(SecretString::new) {
@@ -458,6 +480,7 @@ fn announce_to_clients(directory: &Path, home: &Path, node: &PlannedNode) -> Res
             &format!("add {} to KES_SERVER in {}", node.url(), path.display()),
         ),
     }
+
     Ok(needs_trust)
 }
 
@@ -473,6 +496,7 @@ async fn join_when_running(
         insecure: true,
     };
     let new_node = connect::connect_with_optional_credentials(&flags)?.client;
+
     let is_running = async || match new_node.live().await {
         Err(error @ ClientError::Connection { .. }) => Err(NotYet::from(error)),
         _ => check_not_blocked(&new_node).await,
@@ -483,6 +507,7 @@ async fn join_when_running(
         is_running,
     )
     .await?;
+
     let join = async || Ok(client.join_member(request).await?);
     let joined = wait_until("Adding the member", JOIN_TIMEOUT, join).await;
     joined.map_err(|error| {

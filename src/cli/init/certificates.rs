@@ -44,6 +44,7 @@ pub(super) fn read_authority(path: &Path) -> Result<Option<Authority>, Failure> 
     if !files::exists(path)? {
         return Ok(None);
     }
+
     let authority = Authority::from_pem(files::read(path)?.expose());
     authority.map(Some).ok_or_else(|| {
         Failure::Refused(format!(
@@ -103,10 +104,12 @@ pub(super) fn verifies(trusted: &[Certificate], chain: &[Certificate], host: Opt
                 .pop()?
                 .replace('*', "any"),
         };
+
         let seconds = certificate::not_after(own)
             .ok()?
             .min(Timestamp::now().seconds);
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds.unsigned_abs()));
+
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = TrustedServerVerifier::new(trusted.to_vec(), Vec::new(), &provider).ok()?;
         verifier
@@ -145,6 +148,7 @@ pub(super) fn new_key_pair(
         not_after: key_pair::LONG_LIFETIME,
         server_auth: true,
     };
+
     let key = ApiKey::generate().map_err(IdentityError::from)?;
     let chain = match authority {
         None => certificate::self_signed(&key, &request).map(|own| vec![own]),
@@ -155,6 +159,7 @@ pub(super) fn new_key_pair(
                 .map(|own| vec![own, authority.certificate().clone()])
         }
     };
+
     Ok((
         pem::encode_private_key(key.to_pkcs8_der().expose()),
         chain.map_err(IdentityError::from)?,
@@ -178,6 +183,7 @@ fn check_lifetime(authority: &Authority) -> Result<(), Failure> {
             "the certificate authority expired at {end}; {advice}"
         )));
     }
+
     if seconds_left.unsigned_abs() < key_pair::LONG_LIFETIME.as_secs() {
         print_labeled_error(
             "WARNING:",

@@ -52,10 +52,12 @@ pub(super) fn prepare(
         .collect::<Result<_, _>>()?;
     let nodes = layout::plan_like(args, directory, &former)
         .map_err(|message| Failure::usage("kes init", message))?;
+
     let has_moved = !nodes
         .iter()
         .map(|node| (&node.name, node.url()))
         .eq(former.iter().map(|node| (&node.name, node.url())));
+
     let mut new = NewDirectory {
         kept,
         lost_hosts: former
@@ -68,10 +70,12 @@ pub(super) fn prepare(
         files: BTreeMap::new(),
         warnings: Vec::new(),
     };
+
     let own_names = configs
         .iter()
         .filter_map(|config| config.get("cluster.name").filter(|_| !has_moved));
     let members = Vec::from_iter(nodes.iter().map(|node| node.name.clone()).chain(own_names));
+
     let mut has_postponed_settings = false;
     for (index, node) in nodes.iter().enumerate() {
         let on_same_host = former
@@ -79,6 +83,7 @@ pub(super) fn prepare(
             .position(|old| old.home.is_none() && old.host == node.host);
         let model = on_same_host.unwrap_or(index % former.len());
         let mut config = configs[model].clone();
+
         new.add_root_key(&mut config, node, root_key)?;
         new.add_key_pair(&mut config, &former[model], node)?;
         move_data(&mut config, &former[model], node)?;
@@ -88,18 +93,22 @@ pub(super) fn prepare(
                 SecretString::new([config.text.expose(), "\n", &node.audit_section()].concat());
         }
         new.add_named_files(&mut config, &former[model], node)?;
+
         if has_moved {
             move_addresses(&mut config, node, &nodes)?;
         }
         drop_other_members(&mut config, &members)?;
+
         config.comment_out("cluster.id", "# ")?;
         // A site needs `cluster.id`, which the new cluster gets only from the snapshot.
         config.comment_out("cluster.site", "# ")?;
         config.comment_out("keys", POSTPONED_MARKER)?;
         config.comment_out("aws_kms", POSTPONED_MARKER)?;
+
         has_postponed_settings |= config.text.expose().contains(POSTPONED_MARKER);
         new.add_text(node, CONFIG_FILE, config.text.expose());
     }
+
     if former
         .iter()
         .any(|old| nodes.iter().all(|node| node.url() != old.url()))
@@ -107,6 +116,7 @@ pub(super) fn prepare(
         new.warnings.push("the nodes have other addresses: point the former names at them, or update each client after the restore \
                            ('kes access grant APPLICATION')".to_owned());
     }
+
     if configs
         .iter()
         .any(|config| config.get("cluster.site").is_some())
@@ -114,9 +124,11 @@ pub(super) fn prepare(
         new.warnings.push("'cluster.site' was commented out, and all nodes will be voters; see 'Restore both sites' in \
                            deploy/two-sites.md".to_owned());
     }
+
     new.check_kept_files(&configs, root_key.is_some());
     new.add_admin_files(&configs[0], admin_environment(&nodes, directory))?;
     new.write(Path::new(directory), &nodes)?;
+
     Ok(Prepared {
         nodes,
         has_postponed_settings,
@@ -146,6 +158,7 @@ fn move_data(
         let Some(path) = config.get(setting) else {
             continue;
         };
+
         match (&former.home, &node.home) {
             (None, None) => {}
             // Snapshots on another disk stay there.
@@ -228,6 +241,7 @@ impl NewDirectory<'_> {
                 (file.to_string_lossy().into_owned(), content.text)
             }
         };
+
         self.add_text(node, &file, content.expose());
         config.set("cluster.root_key.file", &installed_path(node, &file))?;
         config.comment_out("cluster.root_key.value", "# ")
@@ -247,11 +261,13 @@ impl NewDirectory<'_> {
             ));
             return Ok(());
         }
+
         let chain = read_certificates(&config.directory.join(CERTIFICATE_FILE))?;
         let authority = self
             .authority
             .as_ref()
             .filter(|_| has_keswick_issuer(&chain[0]) || self.trusted.contains(&chain[0]));
+
         // Clients may not trust an authority yet that the node has not used.
         let is_in_use = authority.is_some_and(|authority| is_signed_by(authority, &chain[0]));
         let (key, chain) = if !is_in_use && verifies(&self.trusted, &chain, Some(host)) {
@@ -267,6 +283,7 @@ impl NewDirectory<'_> {
                 &hosts.fold(names, |names, host| names.with(host)),
             )?
         };
+
         if !verifies(&self.trusted, &chain, Some(host)) {
             self.trusted.push(chain[0].clone());
             self.warnings.push(format!(
@@ -274,6 +291,7 @@ impl NewDirectory<'_> {
                  the new {SERVER_CERTIFICATES}, or install a certificate of your own CA"
             ));
         }
+
         self.add_text(node, KEY_FILE, key.expose());
         self.add_text(node, CERTIFICATE_FILE, &encode_certificates(&chain));
         config.set("tls.key", &installed_path(node, KEY_FILE))?;
@@ -296,6 +314,7 @@ impl NewDirectory<'_> {
             .map(|parent| (self.kept.to_owned(), parent));
         let escaped = |path: &str| quote(path).trim_matches('"').to_owned();
         let audit_log = config.get("audit.file.path").map(PathBuf::from);
+
         for (folder, spelled) in [(config.directory.clone(), home)].into_iter().chain(shared) {
             for entry in fs::read_dir(&folder).map_err(files::failed("open", &folder))? {
                 let entry = entry.map_err(files::failed("read", &folder))?;
@@ -303,6 +322,7 @@ impl NewDirectory<'_> {
                 let path = spelled.join(entry.file_name());
                 let old = escaped(&path.to_string_lossy());
                 let target = Path::new(&node.name).join(&file);
+
                 let is_needed = config.text.expose().contains(&old)
                     && Some(path) != audit_log
                     && !file.ends_with(AUTHORITY_FILE);
@@ -319,6 +339,7 @@ impl NewDirectory<'_> {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -334,6 +355,7 @@ impl NewDirectory<'_> {
                 self.kept.join("*/snapshots").display()
             ));
         }
+
         let keys = Vec::from_iter(
             configs
                 .iter()
@@ -355,6 +377,7 @@ impl NewDirectory<'_> {
                     .insert(file.into(), files::read(&self.kept.join(file))?);
             }
         }
+
         let admin = read_api_key(&self.kept.join(ADMIN_KEY_FILE)).ok();
         if admin.map(|key| key.identity().to_string()) != config.get("admin.identity") {
             self.warnings.push(format!(
@@ -362,6 +385,7 @@ impl NewDirectory<'_> {
                  key' in use/access.md"
             ));
         }
+
         for (file, text) in [
             ("admin.env", environment),
             (SERVER_CERTIFICATES, encode_certificates(&self.trusted)),
@@ -379,6 +403,7 @@ impl NewDirectory<'_> {
             .map(PathBuf::as_path)
             .zip(self.files.values().map(SecretBytes::expose));
         files::create_tree_of_bytes(&directories(root, nodes), &Vec::from_iter(contents))?;
+
         for warning in &self.warnings {
             print_labeled_error("WARNING:", warning);
         }

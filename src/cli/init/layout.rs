@@ -47,6 +47,7 @@ pub(super) fn plan_like(
             args.port.unwrap_or(former[0].port.min(PORT_MAX)),
         );
     }
+
     Ok(Vec::from_iter((0..).zip(former).map(|(index, old)| {
         PlannedNode {
             name: old.name.clone(),
@@ -72,6 +73,7 @@ fn plan_with_port(args: &InitArgs, directory: &str, port: u16) -> Result<Vec<Pla
         })),
         false => services(args, port)?,
     };
+
     match nodes.len() {
         0 => Err("no host specified".to_owned()),
         2 => Err("a cluster of two nodes stops if either fails; use one or three".to_owned()),
@@ -85,11 +87,13 @@ fn services(args: &InitArgs, port: u16) -> Result<Vec<PlannedNode>, String> {
         .hosts
         .iter()
         .flat_map(|list| user_input::split_list(list));
+
     let nodes = hosts.zip(1..).map(|(host, number)| {
         check_host(host)?;
         if !seen.insert(host.to_ascii_lowercase()) {
             return Err(format!("host {} is specified twice", quote(host)));
         }
+
         Ok(PlannedNode {
             name: format!("node{number}"),
             host: host.to_owned(),
@@ -154,6 +158,7 @@ impl PlannedNode {
                 quote(&member.address(member.port + 1))
             )
         });
+
         format!(
             include_str!("config.template"),
             audit = if has_audit {

@@ -60,6 +60,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
             format!("use '--nodes {given}' for a number of nodes, or './{given}' for a directory");
         return Err(arguments.usage(message));
     }
+
     let (root, directory) = absolute_directory(Path::new(given))?;
     let directory = directory.as_str();
     let nodes = layout::plan(args, directory).map_err(|message| arguments.usage(message))?;
@@ -68,6 +69,7 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
             "'{given}' is not empty, and nothing was changed; for another cluster, run 'kes init <directory>'"
         )));
     }
+
     let root_key = args
         .root_key
         .as_deref()
@@ -76,25 +78,30 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     let root_key = root_key
         .map_err(|error| Failure::Refused(error.to_string()))?
         .map(|file| file.text);
+
     let shown = shell_word(given.trim_end_matches('/'));
     if let Some(kept) = &args.from {
         let prepared = from_directory::prepare(args, kept, directory, root_key.as_ref())?;
         root_key_report::print(&NodeConfig::read_all(&root)?, None);
         return Ok(restore_instructions(&prepared, &shown, root_key.is_some()));
     }
+
     let note = root_key.as_ref().map_or("", |_| {
         "\nThe admin and the certificates are new, so existing clients reject this cluster. To keep them, use '--from' instead.\n"
     });
+
     let generated = || {
         RootKey::generate().map(|key| SecretString::new([key.to_text().expose(), "\n"].concat()))
     };
     let root_key = root_key
         .map_or_else(generated, Ok)
         .map_err(IdentityError::from)?;
+
     files::create_tree(
         &directories(&root, &nodes),
         &generate(&nodes, directory, &root_key, args.audit)?,
     )?;
+
     root_key_report::print(&NodeConfig::read_all(&root)?, None);
     if !args.audit {
         crate::terminal::output::print_note(
@@ -127,6 +134,7 @@ fn generate(
 ) -> Result<Vec<(PathBuf, SecretString)>, Failure> {
     let admin = ApiKey::generate().map_err(IdentityError::from)?;
     let authority = new_authority()?;
+
     let mut files = Vec::new();
     let mut add = |name: &str, text: &str| {
         files.push((
@@ -134,6 +142,7 @@ fn generate(
             SecretString::new(text.to_owned()),
         ));
     };
+
     for node in nodes {
         let name = &node.name;
         let (key, chain) = new_key_pair(Some(&authority), &names_for(&node.host))?;
@@ -148,6 +157,7 @@ fn generate(
             &encode_certificates(&chain),
         );
     }
+
     add(AUTHORITY_FILE, authority.to_pem().expose());
     add(
         SERVER_CERTIFICATES,
@@ -180,6 +190,7 @@ fn node_directories(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
         }
     }
     nodes.sort();
+
     match nodes.is_empty() {
         true => Err(Failure::Refused(format!(
             "'{}' is not a directory of 'kes init': none of its subdirectories has a {CONFIG_FILE}",
@@ -275,6 +286,7 @@ fn restore_instructions(
         ),
         false => "",
     };
+
     format!(
         "Created {directory} for a restore. Stop the former cluster for good, and give the nodes empty data directories.\n\
          {if_outdated}\n{}\

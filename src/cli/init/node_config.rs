@@ -86,6 +86,7 @@ impl NodeConfig {
             });
             parts.ok_or_else(|| self.refused(&format!("'{setting}' has no usable port")))
         };
+
         let name = self.directory.file_name().unwrap_or_default();
         let folders = ["cluster.path", "tls.cert"]
             .map(|setting| Some(Path::new(&self.get(setting)?).parent()?.to_owned()));
@@ -93,6 +94,7 @@ impl NodeConfig {
             .into_iter()
             .flatten()
             .find(|folder| folder.ends_with(name));
+
         Ok(PlannedNode {
             name: name.to_string_lossy().into_owned(),
             host: host_and_port("cluster.advertise")?.0,

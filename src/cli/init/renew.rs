@@ -38,6 +38,7 @@ pub(crate) fn run(args: &RenewArgs) -> Result<(), Failure> {
         added_names: &args.add_name,
         ..Directory::read(&args.directory, &args.nodes)?
     };
+
     let has_next = files::exists(&directory.path.join(NEXT_AUTHORITY_FILE))?;
     let text = match &directory.authority {
         _ if args.new_authority => directory.introduce_authority()?,
@@ -116,6 +117,7 @@ impl<'a> Directory<'a> {
         }
         configs
             .retain(|config| names.is_empty() || names.iter().any(|name| is_named(config, name)));
+
         let mut directory = Self {
             path,
             authority: read_authority(&path.join(AUTHORITY_FILE))?,
@@ -123,6 +125,7 @@ impl<'a> Directory<'a> {
             nodes: Vec::new(),
             added_names: &[],
         };
+
         for config in configs {
             let mut node = directory.read_node(config)?;
             node.presented = directory.check_running_node(&node)?;
@@ -136,6 +139,7 @@ impl<'a> Directory<'a> {
         let file = config.directory.join(CERTIFICATE_FILE);
         let name = &place.name;
         let mut chain = read_certificates(&file)?;
+
         let reads = |setting, file| {
             config.get(setting).is_some_and(|path| {
                 files::is_same_file(path.as_ref(), &config.directory.join(file))
@@ -148,6 +152,7 @@ impl<'a> Directory<'a> {
                 self.shown(name)
             )));
         }
+
         if !verifies(&self.trusted, &chain, None) {
             return Err(refused(&format!(
                 "{} does not verify {}, so it is unknown what clients trust. If you use your own CA, renew the certificate there",
@@ -155,6 +160,7 @@ impl<'a> Directory<'a> {
                 file.display()
             )));
         }
+
         let certificate = chain.swap_remove(0);
         if !has_keswick_issuer(&certificate) && !self.trusted.contains(&certificate) {
             return Err(refused(&format!(
@@ -162,10 +168,12 @@ impl<'a> Directory<'a> {
                 file.display()
             )));
         }
+
         let mut former = Vec::new();
         for (_, path) in self.former_pairs(name)? {
             former.push(read_certificates(&path)?.swap_remove(0));
         }
+
         Ok(Node {
             config,
             place,
@@ -183,6 +191,7 @@ impl<'a> Directory<'a> {
             name, host, port, ..
         } = &node.place;
         let url = node.place.url();
+
         let presented = match presented_certificate(host, *port, CONNECT_TIMEOUT) {
             Ok(presented) => presented,
             Err(error) => {
@@ -195,6 +204,7 @@ impl<'a> Directory<'a> {
                 return Ok(None);
             }
         };
+
         let is_signed = self
             .authority
             .as_ref()
@@ -216,6 +226,7 @@ impl<'a> Directory<'a> {
         if !files::exists(&folder)? {
             return Ok(Vec::new());
         }
+
         let entries = fs::read_dir(&folder).map_err(files::failed("open", &folder))?;
         Ok(Vec::from_iter(entries.flatten().filter_map(|entry| {
             let file = entry.file_name();
@@ -240,6 +251,7 @@ impl<'a> Directory<'a> {
             }
         };
         add_trusted(self.path, next.certificate())?;
+
         Ok(format!(
             "No certificate was renewed yet: clients must first trust the new authority {}.\n\n1. {}\n\
              2. When all of them have it, let the nodes switch to the new authority:\n\n    {}\n",
@@ -255,8 +267,10 @@ impl<'a> Directory<'a> {
         let to = self.path.join(AUTHORITY_FILE);
         let next = read_authority(&from)?.ok_or_else(|| refused("there is no new authority"))?;
         self.check_trusted(&next)?;
+
         fs::rename(&from, &to).map_err(files::failed("rename", &from))?;
         files::sync_parent(&to)?;
+
         let renewed = self.renew(&next, true)?;
         Ok(format!(
             "{renewed}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe place.\n"
@@ -290,6 +304,7 @@ impl<'a> Directory<'a> {
                 self.shown(SERVER_CERTIFICATES)
             )));
         }
+
         for node in &self.nodes {
             let result = match switch && is_signed_by(authority, &node.certificate) {
                 true => format!(
@@ -300,6 +315,7 @@ impl<'a> Directory<'a> {
             };
             Output::detect().print(&format!("{result}{}", self.installation(node)))?;
         }
+
         let next_step = if files::exists(&self.path.join(NEXT_AUTHORITY_FILE))? {
             format!(
                 "The former authority has signed. Once clients trust the new one, run:\n\n    {}\n",
@@ -317,6 +333,7 @@ impl<'a> Directory<'a> {
         } else {
             "Clients need no change.\n".to_owned()
         };
+
         Ok(format!(
             "\nA running node uses new files within seconds. The former ones are in {}.\n{next_step}",
             self.shown(FORMER_PAIRS)
@@ -332,6 +349,7 @@ impl<'a> Directory<'a> {
             .iter()
             .fold(names, |names, name| names.with(name));
         let (key, chain) = new_key_pair(Some(authority), &names)?;
+
         let [key_file, certificate_file] =
             [KEY_FILE, CERTIFICATE_FILE].map(|file| node.config.directory.join(file));
         let number = self
@@ -351,10 +369,12 @@ impl<'a> Directory<'a> {
             ),
         ];
         files::create_tree((!folder.is_dir()).then_some(folder).as_slice(), &former)?;
+
         files::rewrite_all(&[
             (&certificate_file, &encode_certificates(&chain)),
             (&key_file, key.expose()),
         ])?;
+
         Ok(format!(
             "Renewed {name} until {}, for {}",
             expiry(&chain[0])?,
@@ -368,6 +388,7 @@ impl<'a> Directory<'a> {
         if node.is_local {
             return "\n".to_owned();
         }
+
         let install = |setting, file| {
             let target = node
                 .config
@@ -379,6 +400,7 @@ impl<'a> Directory<'a> {
                 shell_word(&target)
             )
         };
+
         format!(
             ". Copy two files to {host}, and run there:\n{}{}",
             install("tls.key", KEY_FILE),
@@ -412,6 +434,7 @@ impl<'a> Directory<'a> {
             };
             return Err(refused(&format!("{} {problem}", node.place.name)));
         }
+
         let (dropped, kept): (Vec<_>, Vec<_>) = self
             .trusted
             .iter()
@@ -421,6 +444,7 @@ impl<'a> Directory<'a> {
             &self.path.join(SERVER_CERTIFICATES),
             &encode_certificates(&kept),
         )?;
+
         let lines = dropped
             .iter()
             .map(|der| format!("Dropped {}\n", subject(der)));

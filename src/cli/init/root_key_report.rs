@@ -31,11 +31,13 @@ fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
         let note = "the root key is not in a file of the node's directory; 'kes server --check' shows what opens it";
         return vec![Line::Note(note.to_owned())];
     };
+
     let services =
         edit::keys(node.text.expose(), &["cluster", "root_key", "unseal"]).unwrap_or_default();
     let mut lines = Vec::new();
     for key in &keys {
         lines.push(Line::Note(key.to_string()));
+
         let missing = key.unconfigured_services(&services);
         if key.shares().is_some() && missing.len() == key.services().count() {
             lines.push(Line::Note(format!(
@@ -43,6 +45,7 @@ fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
                 key.id()
             )));
         }
+
         let purpose = if key.can_open_with(&services) {
             "to keep that way to start a node"
         } else {
@@ -57,11 +60,13 @@ fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
             Line::Warning(format!("{problem}; use the root key file of the cluster's nodes, or run 'kes cluster root-key wrap'"))
         }));
     }
+
     if keys.len() > 1 {
         lines.push(Line::Note(
             "a new node must open all of these root keys at its first start".to_owned(),
         ));
     }
+
     if let Some(active) =
         active.filter(|active| keys.iter().all(|key| key.id().to_string() != *active))
     {
@@ -70,6 +75,7 @@ fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
             node.directory.display()
         )));
     }
+
     lines
 }
 

@@ -30,10 +30,12 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
             false => paths.push(path.clone()),
         }
     }
+
     let texts: Vec<_> = paths
         .iter()
         .map(|path| files::read_text(path))
         .collect::<Result<_, _>>()?;
+
     let (id, members) = match &args.id {
         Some(id) => (id.clone(), None),
         None => {
@@ -51,6 +53,7 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
             (id, Some(status.members))
         }
     };
+
     let change = |(path, text): (&PathBuf, &SecretString)| {
         with_id(path, text.expose(), &id, members.as_deref(), args.force)
     };
@@ -59,6 +62,7 @@ pub(crate) async fn run(args: &SaveIdArgs) -> Result<(), Failure> {
         .zip(&texts)
         .map(change)
         .collect::<Result<_, _>>()?;
+
     for ((path, old), new) in paths.iter().zip(&texts).zip(&changed) {
         if old.expose() != new.expose() {
             files::rewrite(path, new.expose())?;
@@ -83,8 +87,10 @@ fn with_id(
         ))
     };
     let invalid = |error: EditError| refused(error.to_string());
+
     let changed = edit::set(text, &["cluster"], "id", id).map_err(invalid)?;
     let settings = edit::settings(text, &["cluster"]).map_err(invalid)?;
+
     let setting = |name: &str| {
         settings
             .iter()
@@ -98,6 +104,7 @@ fn with_id(
             "the file has the ID {other} instead of {id}, which only '--force' replaces"
         )));
     }
+
     let listed = edit::settings(text, &["cluster", "members"]).map_err(invalid)?;
     let mut addresses = listed
         .iter()

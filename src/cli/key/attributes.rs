@@ -14,6 +14,7 @@ pub(crate) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key edit", &args.keys.rest);
     let name = arguments.required("key name")?;
     arguments.finish()?;
+
     let edit = KeyEditRequest {
         description: args.description.clone(),
         tags: args.tag.iter().cloned().collect(),
@@ -23,6 +24,7 @@ pub(crate) async fn edit(args: &KeyEditArgs) -> Result<(), Failure> {
     if edit == KeyEditRequest::default() {
         return Err(Failure::usage("kes key edit", "no change specified"));
     }
+
     let client = connect::connect(&args.keys.connection)?.client;
     let context = format!("failed to edit key {}: ", quote(name));
     client.edit_key(name, &edit).await.or_failure(&context)
@@ -43,6 +45,7 @@ pub(crate) fn attributes_text(key: &KeyDescription) -> String {
         .tags
         .iter()
         .map(|(name, value)| ("Tag", format!("{name}={value}")));
+
     let origin = key.imported.iter().flat_map(|origin| {
         let context = if origin.derived {
             "required"
@@ -60,6 +63,7 @@ pub(crate) fn attributes_text(key: &KeyDescription) -> String {
             ("Context", format!("{context} in the transit API")),
         ]
     });
+
     let lines = description
         .into_iter()
         .chain(origin)

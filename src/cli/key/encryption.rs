@@ -17,6 +17,7 @@ pub(super) async fn encrypt(args: &KeyCipherArgs) -> Result<(), Failure> {
     let name = arguments.required("key name")?;
     let message = message(&mut arguments, &args.input)?;
     let context = arguments.base64("context", args.context.as_deref().unwrap_or_default())?;
+
     let client = connect::connect(&args.call.keys.connection)?.client;
     let ciphertext = client.encrypt(name, message.expose(), &context).await;
     let ciphertext = ciphertext.or_failure(&use_context("encrypt message", name))?;
@@ -27,6 +28,7 @@ pub(super) async fn hmac(args: &KeyHmacArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key hmac", &args.call.keys.rest);
     let name = arguments.required("key name")?;
     let message = message(&mut arguments, &args.input)?;
+
     let client = connect::connect(&args.call.keys.connection)?.client;
     let hmac = client.hmac(name, message.expose()).await;
     let hmac = hmac.or_failure(&use_context("compute HMAC", name))?;
@@ -40,6 +42,7 @@ pub(super) async fn decrypt(
     let client = connect::connect(&args.call.keys.connection)?.client;
     let plaintext = client.decrypt(name, &ciphertext, &context).await;
     let plaintext = plaintext.or_failure(&use_context("decrypt ciphertext", name))?;
+
     match out {
         Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(plaintext.expose()),
         Some(path) => Ok(files::write_private(path, plaintext.expose(), false)?),
@@ -64,9 +67,11 @@ pub(super) async fn dek(args: &KeyDekArgs) -> Result<(), Failure> {
     let context = args.context.as_deref().or_else(|| arguments.optional());
     arguments.finish()?;
     let context = arguments.base64("context", context.unwrap_or_default())?;
+
     let client = connect::connect(&args.call.keys.connection)?.client;
     let key = client.generate_key(name, &context).await;
     let key = key.or_failure(&use_context("derive key", name))?;
+
     print_values(
         &args.call,
         &[
@@ -85,6 +90,7 @@ pub(super) fn message(
         arguments.finish()?;
         return Ok(files::read_input(file)?);
     }
+
     let message = arguments.required("message")?;
     arguments.finish()?;
     if message == "-" || message.starts_with('@') {
@@ -104,6 +110,7 @@ fn ciphertext_arguments<'a>(
 ) -> Result<(&'a str, Vec<u8>, Vec<u8>), Failure> {
     let mut arguments = Arguments::new(command, &args.call.keys.rest);
     let name = arguments.required("key name")?;
+
     let mut context = args.context.as_deref();
     let ciphertext = match &args.input.file {
         Some(file) => {
@@ -123,6 +130,7 @@ fn ciphertext_arguments<'a>(
             arguments.base64("ciphertext", ciphertext)?
         }
     };
+
     let context = arguments.base64("context", context.unwrap_or_default())?;
     Ok((name, ciphertext, context))
 }
@@ -159,6 +167,7 @@ fn values_text(terminal: bool, values: &[(&str, &str)]) -> Result<String, Failur
     if !terminal {
         return json_object(values);
     }
+
     let width = values
         .iter()
         .map(|(label, _)| label.len() + 1)

@@ -20,6 +20,7 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
         None => arguments.required("crypto key")?,
     };
     arguments.finish()?;
+
     let key = match text {
         "-" => {
             let file = args.input.file.as_deref().unwrap_or(Path::new("-"));
@@ -29,6 +30,7 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
         }
         text => SecretBytes::new(arguments.base64("key", text)?),
     };
+
     // Hexadecimal digits are also valid base64, but decode to 48 bytes.
     let text = SecretString::new(base64::encode(key.expose()));
     if text.expose().len() == 64 && text.expose().bytes().all(|digit| digit.is_ascii_hexdigit()) {
@@ -37,6 +39,7 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
             quote(name)
         )));
     }
+
     let client = connect::connect(&args.connection)?.client;
     let imported = client.import_key(name, key.expose(), "AES256", args.allow_dots);
     imported
@@ -50,6 +53,7 @@ fn parse_key_file(name: &str, content: &SecretBytes) -> Result<SecretBytes, Stri
     let Ok(text) = std::str::from_utf8(&content) else {
         return Err("the file is not text; encode the key with 'base64'".to_owned());
     };
+
     let text = match user_input::trim_input(text) {
         "" => return Err("the file is empty".to_owned()),
         text => match text.split_once(':') {
@@ -59,6 +63,7 @@ fn parse_key_file(name: &str, content: &SecretBytes) -> Result<SecretBytes, Stri
             Some(_) => return Err(format!("the name before the colon is not {}", quote(name))),
         },
     };
+
     let key = base64::decode(text.as_bytes()).map_err(|error| error.to_string())?;
     Ok(SecretBytes::new(key))
 }

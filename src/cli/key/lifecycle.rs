@@ -39,6 +39,7 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
     Arguments::new("kes key rotate", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
+
     let output = Output::detect();
     for name in names {
         let context = format!("failed to rotate key {}: ", quote(name));
@@ -55,15 +56,18 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
             }
             continue;
         };
+
         let scheduled = client.schedule_rotation(name, every).await;
         scheduled.or_failure(&context)?;
         if every > 0 {
             note_rotation(&client, name).await;
         }
+
         if args.json {
             output.print_json(&json!({ "name": name, "every_hours": every }), false)?;
             continue;
         }
+
         let name = quote(name);
         let every = format_hours(u64::from(every));
         output.print(&match args.every {
@@ -71,6 +75,7 @@ pub(crate) async fn rotate(args: &KeyRotateArgs) -> Result<(), Failure> {
             _ => format!("Key {name} is rotated every {every}, for the first time in {every}\n"),
         })?;
     }
+
     Ok(())
 }
 
@@ -79,6 +84,7 @@ pub(crate) async fn set_enabled(is_enabled: bool, args: &NamesArgs) -> Result<()
     let verb = if is_enabled { "enable" } else { "disable" };
     Arguments::new(&format!("kes key {verb}"), &args.rest).required("key name")?;
     let client = connect::connect(&args.connection)?.client;
+
     for name in &args.rest {
         let changed = match is_enabled {
             true => client.enable_key(name, None).await,
@@ -102,6 +108,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         KeyVersionCommand::Restore(args) => ("restore", &args.keys, args.id.as_deref()),
         KeyVersionCommand::Purge(args) => ("purge", &args.keys, args.id.as_deref()),
     };
+
     let usage = format!("kes key version {verb}");
     let mut arguments = Arguments::new(&usage, &args.rest);
     let name = arguments.required("key name")?;
@@ -111,12 +118,14 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         let problem = format!("invalid version {}: not a number", quote(number));
         return Err(Failure::usage(&usage, &problem));
     };
+
     let client = connect::connect(&args.connection)?.client;
     let told = match verb {
         "rm" => "remove",
         verb => verb,
     };
     let context = format!("failed to {told} version {number} of key {}: ", quote(name));
+
     let id = match id {
         Some(_) => Some(resolve_deleted_key_id(&client, name, id, true, &context).await?),
         None => None,
@@ -126,6 +135,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         id,
         ..RestoreOrPurgeRequest::default()
     };
+
     let what = format!("version {number} of key {}", quote(name));
     let is_default_key = match command {
         KeyVersionCommand::Enable(_) | KeyVersionCommand::Restore(_) => false,
@@ -162,6 +172,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
             return Ok(());
         }
     };
+
     if verb == "enable" && changed.is_ok() {
         print_confirmation(RESTART_ADVICE);
     }
@@ -174,6 +185,7 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
             "clients of the AWS KMS API can no longer use this signing key, because they need version 1",
         );
     }
+
     match changed {
         Err(error) if error.is_api(404, KEY_NOT_FOUND) => Err(Failure::Refused(format!(
             "{context}there is no such key, or it has no such version"
@@ -186,6 +198,7 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
     let names = &args.keys.rest;
     Arguments::new("kes key rm", names).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
+
     // For compatibility, scripts get neither a prompt nor a hint.
     let is_by_hand = is_interactive_session();
     let default_keys = DefaultKeys::find(&client).await;
@@ -197,6 +210,7 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
             print_stderr(&format!("Kept key {}\n", quote(name)));
             continue;
         }
+
         let before = match is_by_hand {
             true => deleted_keys(&client, name).await,
             false => None,
@@ -209,6 +223,7 @@ pub(crate) async fn remove(args: &KeyRemoveArgs) -> Result<(), Failure> {
             print_restore_hint(&client, name, &before).await;
         }
     }
+
     Ok(())
 }
 
@@ -229,6 +244,7 @@ async fn confirm_removal(
         Err(_) => None,
     };
     let used = last_use.map(|last| format!("was last used {}", last_use_text(Some(&last))));
+
     let is_final = match client.deleted_keys_page(name).await {
         Ok(page) => (page.keep_hours == Some(0)).then_some("cannot be restored afterwards"),
         // The keystore or this server version doesn't keep removed keys.
@@ -237,6 +253,7 @@ async fn confirm_removal(
         }
         Err(_) => Some("may not be restorable afterwards"),
     };
+
     let reasons = Vec::from_iter(used.as_deref().into_iter().chain(is_final));
     match reasons.is_empty() {
         true if is_default_key => prompt_yes_no(&format!("Remove key {}?", quote(name))).await,
@@ -278,6 +295,7 @@ async fn confirm_version_removal(
     if !is_interactive_session() {
         return Ok(true);
     }
+
     match client.deleted_keys_page(name).await {
         Ok(page) if page.keep_hours == Some(0) => confirm_purge(what).await,
         Ok(_) if is_default_key => confirm_or_keep(&format!("Remove {what}?"), what).await,
@@ -311,6 +329,7 @@ pub(crate) async fn removal_text(client: &Client, name: &str) -> Option<String> 
     let page = client.deleted_keys_page(name).await.ok()?;
     let mut removed = page.keys.iter().filter(|key| key.name == name);
     let (at, hours) = removed.find_map(|key| Some((&key.deleted_at, key.purge_in_hours?)))?;
+
     let at = time::format_in_server_zone(at);
     let left = format_hours(hours);
     Some(format!(
@@ -324,6 +343,7 @@ async fn print_restore_hint(client: &Client, name: &str, before: &[DeletedKeyDes
     let Some(deleted) = deleted_keys(client, name).await else {
         return;
     };
+
     match restorable_hours(name, before, &deleted) {
         Some(hours) => print_stderr(&format!(
             "Key {} can be restored for {}: kes key restore {name}\n",
@@ -353,9 +373,11 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key restore", &args.keys.rest);
     let name = arguments.required("key name")?;
     arguments.finish()?;
+
     let client = connect::connect(&args.keys.connection)?.client;
     let context = format!("failed to restore key {}: ", quote(name));
     let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), args.add, &context).await?;
+
     let request = RestoreOrPurgeRequest {
         version: None,
         id: Some(id),
@@ -364,6 +386,7 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
         hmac: args.hmac,
         skip_member_check: false,
     };
+
     match client.restore_key(name, &request).await {
         Err(error) if error.is_api(400, KEY_EXISTS) && args.to.is_none() => {
             let advice = match is_signing_key(&client, name).await {
@@ -385,6 +408,7 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
                 false => format!("Restored key {restored}"),
             });
             print_confirmation(RESTART_ADVICE);
+
             if args.add
                 && client
                     .describe_key_with_versions(name)
@@ -405,6 +429,7 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key purge", &args.keys.rest);
     let name = arguments.required("key name")?;
     arguments.finish()?;
+
     let client = connect::connect(&args.keys.connection)?.client;
     let context = format!("failed to purge key {}: ", quote(name));
     let id = resolve_deleted_key_id(&client, name, args.id.as_deref(), false, &context).await?;
@@ -413,6 +438,7 @@ pub(crate) async fn purge(args: &KeyPurgeArgs) -> Result<(), Failure> {
     if !args.force && !confirm_purge(&format!("the removed key {}", quote(name))).await? {
         return Ok(());
     }
+
     let request = RestoreOrPurgeRequest {
         id: Some(id),
         skip_member_check: args.members.skip_member_check,
@@ -453,6 +479,7 @@ async fn resolve_deleted_key_id(
         deleted.name == name && id.is_none_or(|id| deleted.id.starts_with(id))
     };
     let found: Vec<_> = deleted.iter().filter(is_meant).collect();
+
     // A removed key that has been merged into the current key has no purge time.
     let on_their_own = found
         .iter()
@@ -467,6 +494,7 @@ async fn resolve_deleted_key_id(
         }
         on_their_own = found;
     }
+
     match on_their_own.as_slice() {
         [] => Err(Failure::Refused(format!(
             "{context}there is no such removed key; 'kes key ls --deleted' lists them"
@@ -512,10 +540,12 @@ pub(crate) async fn list_deleted(
 ) -> Result<(), Failure> {
     let deleted = client.deleted_keys(pattern).await;
     let deleted = deleted.or_failure("failed to list removed keys: ")?;
+
     let output = Output::detect();
     if args.json {
         return output.print_json(&deleted, false);
     }
+
     let all: Vec<&DeletedKeyDescription> = deleted.iter().collect();
     let width = all
         .iter()
@@ -527,6 +557,7 @@ pub(crate) async fn list_deleted(
         "{:<width$}  {:<9} {:<19} Restorable for\n",
         "Key", "ID", "Removed"
     );
+
     // A shortened ID only has to be unique among the keys with the same name.
     for of_name in all.chunk_by(|one, next| one.name == next.name) {
         for one in of_name {
@@ -542,6 +573,7 @@ pub(crate) async fn list_deleted(
             ));
         }
     }
+
     output.print(&text)
 }
 
@@ -584,10 +616,12 @@ pub(crate) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     let Some(last) = last else {
         return "-".to_owned();
     };
+
     let at = time::format_in_server_zone(&last.at);
     let at = at.get(..16).unwrap_or(&at);
     let operations = last.operations.join(", ");
     let hour = at.get(11..13).unwrap_or_default();
+
     let is_ahead = Timestamp::parse_rfc3339(&last.at)
         .is_some_and(|at| at.seconds > Timestamp::now().seconds + 3600);
     let doubt = if is_ahead {
@@ -595,6 +629,7 @@ pub(crate) fn last_use_text(last: Option<&KeyLastUse>) -> String {
     } else {
         ""
     };
+
     format!(
         "{at}-{hour}:59 ({}){doubt}",
         escape_for_display(&operations)

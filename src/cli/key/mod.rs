@@ -62,6 +62,7 @@ async fn create(
 ) -> Result<(), Failure> {
     Arguments::new("kes key create", &args.keys.rest).required("key name")?;
     let client = connect::connect(&args.keys.connection)?.client;
+
     for name in &args.keys.rest {
         let context = format!("failed to create key {}: ", quote(name));
         // A new key would hide an accidental removal until it is too late to undo it.
@@ -76,6 +77,7 @@ async fn create(
                 "{context}for another key of this name, leave out '--if-missing'\n{removal}"
             )));
         }
+
         let created = match signing_type {
             Some(key_type) => client.create_signing_key(name, key_type.as_str()).await,
             None => client.create_key(name).await,
@@ -98,10 +100,12 @@ async fn create(
             }
             created => created.or_failure(&context)?,
         }
+
         if args.json {
             Output::detect().print_fields(&[("name", name)])?;
         }
     }
+
     Ok(())
 }
 
@@ -109,6 +113,7 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key info", &args.rest);
     let name = arguments.required("key name")?;
     arguments.finish()?;
+
     let client = connect::connect(&args.connection)?.client;
     let key = client.describe_key_with_versions(name).await;
     let context = "failed to describe keys: ";
@@ -122,10 +127,12 @@ async fn info(args: &DescribeArgs) -> Result<(), Failure> {
         )));
     }
     let key = key.or_failure(context)?;
+
     let output = Output::detect();
     if args.json {
         return output.print_json(&key, false);
     }
+
     // For compatibility, scripts get no newline at the end.
     let end = if io::stdout().is_terminal() { "\n" } else { "" };
     output.print(&format!(
@@ -147,6 +154,7 @@ fn versions_text(versions: &[KeyVersionDescription]) -> String {
     if versions.is_empty() {
         return String::new();
     }
+
     let line = |version: &KeyVersionDescription| {
         let date = time::format_in_server_zone(&version.created_at);
         let state = match version.state.as_str() {
@@ -159,6 +167,7 @@ fn versions_text(versions: &[KeyVersionDescription]) -> String {
         format!("\n{number:<11} {date:<19} {state:<9} {last_use}")
     };
     let lines: String = versions.iter().rev().map(line).collect();
+
     let version = "Version";
     let date = "Date";
     let state = "State";
@@ -171,6 +180,7 @@ async fn list(args: &KeyListArgs) -> Result<(), Failure> {
     if args.deleted {
         return lifecycle::list_deleted(&client, pattern, &args.list).await;
     }
+
     let names = ls::fetch("failed to list keys: ", client.list_keys(pattern)).await?;
     if args.long || args.unused.is_some() {
         return uses::list(&client, names, args).await;

@@ -31,11 +31,13 @@ pub(super) async fn list(
             Err(error) => return Err(error).or_failure("failed to describe keys: "),
         }
     }
+
     let mut unknown = Vec::new();
     if let Some(hours) = args.unused {
         unknown.extend(keys.extract_if(.., |key| is_unused(key, hours).is_none()));
         keys.retain(|key| is_unused(key, hours) == Some(true));
     }
+
     let output = Output::detect();
     if args.list.json {
         output.print_json(&keys, false)?;
@@ -62,6 +64,7 @@ pub(super) async fn list(
     } else {
         output.print(&text_for_scripts(&keys))?;
     }
+
     report_unknown(&unknown)
 }
 
@@ -72,17 +75,20 @@ fn is_unused(key: &KeyDescription, hours: u32) -> Option<bool> {
     let server_time = recorded_since
         .zip(key.uses_recorded_hours)
         .map(|(start, hours)| start + i64::from(hours) * 3600);
+
     // Use the earlier of the two clocks, so that neither alone can make a key look unused.
     let since = Timestamp::now()
         .seconds
         .min(server_time.unwrap_or(i64::MAX))
         - i64::from(hours) * 3600;
+
     // The time of a use is rounded down to its hour.
     if let Some(last) = &key.last_use
         && seconds(&last.at)? + 3600 > since
     {
         return Some(false);
     }
+
     (server_time.and(recorded_since)? <= since && seconds(&key.created_at) <= Some(since))
         .then_some(true)
 }
@@ -95,6 +101,7 @@ fn report_unknown(keys: &[KeyDescription]) -> Result<(), Failure> {
             None => format!("the uses of {name} are unknown"),
         });
     }
+
     keys.is_empty().then_some(()).ok_or_else(|| Failure::Refused(format!(
         "keys that are left out, because their uses were not recorded for the whole period: {}. They are new, restored, \
          merged, imported or in an external keystore; see 'Find unused keys' in use/keys.md",
@@ -110,6 +117,7 @@ fn text_for_scripts(keys: &[KeyDescription]) -> String {
         .max()
         .unwrap_or(0)
         .max(3);
+
     let mut text = format!("{:<width$}  Last use\n", "Key");
     for key in keys {
         let last = last_use_text(key.last_use.as_ref());

@@ -16,6 +16,7 @@ use super::terminal::output::print_stderr;
 /// Runs `kes kubernetes-kms`.
 pub(crate) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
     Arguments::new("kes kubernetes-kms", &args.rest).finish()?;
+
     let signals = |source| Failure::System {
         what: "failed to handle signals",
         source,
@@ -24,7 +25,9 @@ pub(crate) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
     let mut terminate = signal(SignalKind::terminate()).map_err(signals)?;
     // Handle SIGHUP, which would otherwise end the process. Renewed certificates are used without a signal.
     let _hangup = signal(SignalKind::hangup()).map_err(signals)?;
+
     let client = connect::connect_for_service(&args.connection)?.client;
+
     let path = Path::new(args.socket.trim_start_matches("unix://"));
     let access = SocketAccess {
         group: args.socket_group,
@@ -32,6 +35,7 @@ pub(crate) async fn run(args: &KubernetesKmsArgs) -> Result<(), Failure> {
     };
     let socket = Socket::bind(path, access).map_err(|error| Failure::Refused(error.to_string()))?;
     print_stderr(&format!("Listening on {}\n", path.display()));
+
     let stop = async {
         tokio::select! {
             _ = interrupt.recv() => {}

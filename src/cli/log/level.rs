@@ -18,10 +18,12 @@ pub(crate) async fn run(args: &LogLevelArgs) -> Result<(), Failure> {
         let message = "several servers are configured; specify one with '--server'";
         return Err(Failure::Refused(message.to_owned()));
     }
+
     let mut levels = LogLevels::default();
     for change in &changes {
         levels = client.log_level(change).await.or_failure("")?;
     }
+
     let output = Output::detect();
     match args.json {
         true => output.print_json(&levels, output.terminal),
@@ -40,6 +42,7 @@ fn changes(args: &LogLevelArgs) -> Result<Vec<ModuleLevelOverride>, Failure> {
     if args.rest.is_empty() {
         return Ok(vec![ModuleLevelOverride::default()]);
     }
+
     let change = |text: &String| {
         let (module, level) = text.split_once('=').ok_or_else(|| {
             let message = format!("{} is not of the form module=level", quote(text));
@@ -68,6 +71,7 @@ fn text(levels: &LogLevels) -> String {
         };
         format!("{:<10} {}{left}\n", level.module, level.level)
     };
+
     let is_changed = |module: &str| {
         let mut temporary = levels.temporary.iter();
         temporary.any(|change| change.module == module)

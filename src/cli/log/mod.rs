@@ -34,6 +34,7 @@ pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
     if let Some(LogCommand::Level(args)) = &args.command {
         return level::run(args).await;
     }
+
     if !args.rest.is_empty() {
         // The help hint names the wrong command on purpose, for compatibility.
         return Err(Failure::usage("kes key import", "too many arguments"));
@@ -42,22 +43,26 @@ pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
         let message = "cannot display audit and error logs at the same time";
         return Err(Failure::Refused(message.to_owned()));
     }
+
     let connection = connect::connect(&args.connection)?;
     if args.audit == Some(false) && !args.error {
         return Err(Failure::Incomplete("kes log".to_owned()));
     }
+
     if io::stderr().is_terminal() && !args.json {
         print_stderr(&format!(
             "Following {}; Ctrl-C ends it\n",
             connection.endpoints.join(", ")
         ));
     }
+
     let printer = EventPrinter {
         args,
         output: Output::detect(),
         names_servers: connection.endpoints.len() > 1,
         has_header: Cell::new(false),
     };
+
     let clients = connection.client.servers();
     let following = printer.follow_all(&clients, &connection.endpoints);
     tokio::select! {
@@ -90,11 +95,13 @@ impl EventPrinter<'_> {
                     true => (server, self.follow_errors(client, server).await),
                     false => (server, self.follow_audit(client, server).await),
                 });
+
         let mut streams = FuturesUnordered::from_iter(streams);
         while let Some((server, result)) = streams.next().await {
             if streams.is_empty() || matches!(result, Err(Failure::Output(_))) {
                 return result;
             }
+
             let reason = result.map_or_else(
                 |failure| failure.to_string(),
                 |()| "it has ended the stream".to_owned(),
@@ -130,6 +137,7 @@ impl EventPrinter<'_> {
             self.output
                 .print(&format!("{}\n", self.output.paint(HEADER, &header)))?;
         }
+
         while let Some(event) = events.next().await {
             let event = event.or_failure("")?;
             warn_if_lost(event.lost, server);
@@ -175,6 +183,7 @@ fn audit_line(output: &Output, event: &AuditEvent) -> String {
     let ip = Some(event.request.ip.as_str())
         .filter(|ip| !ip.is_empty())
         .unwrap_or("<unknown>");
+
     format!(
         "{}    {status}     {:<20}    {:<15}    {:<30}    {}",
         time::time_of_day_in_server_zone(&event.time),

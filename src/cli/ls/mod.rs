@@ -18,6 +18,7 @@ pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
         let message = "'-p / --policy' and '-i / --identity' must not be used at the same time";
         return Err(Failure::Refused(message.to_owned()));
     }
+
     let prefix = pattern("kes ls", &args.rest)?.unwrap_or_default();
     let client = connect::connect_with_api_key(&args.connection, args.api_key.as_deref())?.client;
     let (header, names) = if args.identity {
@@ -60,6 +61,7 @@ pub(crate) fn print(header: &str, mut names: Vec<String>, args: &ListArgs) -> Re
                 .map(|name| format!("{}\n", escape_for_display(name))),
         ));
     }
+
     show(
         header,
         names,

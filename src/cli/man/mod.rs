@@ -21,6 +21,7 @@ pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
     let [folder] = args.rest.as_slice() else {
         return Err(Failure::usage("kes man", "specify one directory"));
     };
+
     let mut command = Cli::command();
     command.build();
     write_pages(&command, folder).map_err(|source| Failure::System {
@@ -65,6 +66,7 @@ fn page(command: &Command) -> io::Result<Vec<u8>> {
     man.render_name_section(&mut page)?;
     preformatted(Roff::new().control("SH", ["SYNOPSIS"]), usage).to_writer(&mut page)?;
     man.render_description_section(&mut page)?;
+
     let mut paragraphs = Roff::new();
     for text in notes.trim().split_terminator("\n\n") {
         paragraphs.control("PP", []);
@@ -74,6 +76,7 @@ fn page(command: &Command) -> io::Result<Vec<u8>> {
         };
     }
     paragraphs.to_writer(&mut page)?;
+
     man.render_options_section(&mut page)?;
     if visible_subcommands(command).next().is_some() {
         man.render_subcommands_section(&mut page)?;

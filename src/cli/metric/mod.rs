@@ -25,6 +25,7 @@ pub(crate) async fn run(args: &MetricArgs) -> Result<(), Failure> {
     let rate = args
         .rate()
         .ok_or_else(|| Failure::usage("kes metric", "'--rate' must be greater than zero"))?;
+
     let mut output = Output::detect();
     output.terminal &= !args.json;
     let sampling = sample_repeatedly(args, rate, &output);
@@ -32,6 +33,7 @@ pub(crate) async fn run(args: &MetricArgs) -> Result<(), Failure> {
         result = sampling => result,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
+
     if output.terminal {
         output.print("\x1b[?25h")?;
     }
@@ -47,6 +49,7 @@ async fn sample_repeatedly(
     let mut ticks = tokio::time::interval(rate);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut before: Option<(Sample, Instant)> = None;
+
     loop {
         ticks.tick().await;
         let text = connection
@@ -56,6 +59,7 @@ async fn sample_repeatedly(
             .or_failure("failed to fetch metrics: ")?;
         let sample = Sample::parse(&text);
         let now = Instant::now();
+
         if output.terminal {
             let frequency = before.as_ref().map_or(0.0, |(earlier, at)| {
                 let requests = sample.requests().saturating_sub(earlier.requests());
@@ -108,6 +112,7 @@ impl Sample {
             let Some(value) = value.parse().ok().and_then(truncate_to_u64) else {
                 continue;
             };
+
             let (name, labels) = series.split_once('{').unwrap_or((series, ""));
             if name == "kes_http_response_time_bucket" {
                 if let Some(bound) = bucket_nanos(labels) {
@@ -120,6 +125,7 @@ impl Sample {
                 *field = field.saturating_add(value);
             }
         }
+
         sample.kes_system_up_time = sample.kes_system_up_time.saturating_mul(1_000_000_000);
         sample
     }
@@ -156,12 +162,14 @@ impl Sample {
             .filter_map(|(bound, count)| Some((bound.parse().ok()?, *count)))
             .collect();
         buckets.sort_unstable();
+
         let mut sum = 0_u128;
         let mut below = 0;
         for &(bound, count) in &buckets {
             sum += u128::from(bound) * u128::from(count.saturating_sub(below));
             below = below.max(count);
         }
+
         sum.checked_div(u128::from(below))
             .and_then(|mean| u64::try_from(mean).ok())
             .unwrap_or(0)
@@ -203,6 +211,7 @@ fn table(output: &Output, sample: &Sample, frequency: f64) -> String {
         let percent = format!("{:.2}%", 100.0 * ratio(count, total));
         output.paint(style, &format!("{percent:>width$}"))
     });
+
     let requests = "Request    OK [2xx]       Err [4xx]       Err [5xx]      Req/s        Latency";
     let system = "System       UpTime            Heap           Stack       CPUs        Threads";
     let milliseconds = (sample.mean_latency() + 500_000) / 1_000_000 * 1_000_000;

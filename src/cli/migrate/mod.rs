@@ -132,10 +132,12 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
     let to_config = config::load(plan.to).map_err(MigrateError::from)?;
     let from = store::open_source(plan.from, from_config).await?;
     let to = store::open_target(plan.to, to_config).await?;
+
     let output = Output::detect();
     if !args.json {
         output.print("Starting key migration:\n\n")?;
     }
+
     let migration = Migration {
         from: from.as_ref(),
         to: to.as_ref(),
@@ -148,10 +150,12 @@ pub(crate) async fn run(args: &MigrateArgs) -> Result<(), Failure> {
         stopping: Cell::new(false),
         waiter: QuotaWaiter::default(),
     };
+
     let result = migration.run_with_progress(&output, !args.json).await;
     from.close().await.map_err(MigrateError::List)?;
     to.close().await.map_err(MigrateError::List)?;
     result?;
+
     match args.json {
         true => output.print_json(&summary_json(&migration), true)?,
         false => output.print(&summary(&migration))?,
@@ -179,10 +183,12 @@ impl<'a> Plan<'a> {
             [pattern] => pattern,
             _ => return Err(refused("too many arguments")),
         };
+
         let from = args
             .from
             .as_ref()
             .ok_or_else(|| refused("no source specified. Use '--from' flag"))?;
+
         let given = |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
         let to = match &args.to {
             Some(to) => {
@@ -212,6 +218,7 @@ impl<'a> Plan<'a> {
                 "a MinIO KMS server cannot be a migration target: it is another product with another protocol; use '--to'",
             )),
         };
+
         let on_conflict = match (args.force, args.merge) {
             (true, true) => {
                 return Err(refused(
@@ -222,6 +229,7 @@ impl<'a> Plan<'a> {
             (false, true) => OnConflict::Skip,
             (false, false) => OnConflict::Fail,
         };
+
         Ok(Self {
             from,
             to: to?,
@@ -263,6 +271,7 @@ impl Migration<'_> {
         })?;
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         ticks.tick().await; // The first tick completes immediately.
+
         let mut shown = false;
         let result = loop {
             tokio::select! {
@@ -275,6 +284,7 @@ impl Migration<'_> {
                 }
             }
         };
+
         if shown && output.terminal {
             output.print("\r\x1b[2K")?;
         }
@@ -296,6 +306,7 @@ impl Migration<'_> {
             let noted = self.call(|| mark_incomplete(self.to, self.from)).await;
             noted.map_err(MigrateError::List)?;
         }
+
         let names = self.names().await?;
         let known: HashSet<String> = names.iter().cloned().collect();
         if self.to.properties().ignores_case {
@@ -305,6 +316,7 @@ impl Migration<'_> {
             self.same_names.borrow_mut().extend(same);
         }
         self.copy_all(names).await?;
+
         if self.waits && !self.from.properties().listing_lag.is_zero() {
             let mut left = self.from.properties().listing_lag;
             print_note(&format!(
@@ -315,16 +327,19 @@ impl Migration<'_> {
                 tokio::time::sleep(pause).await;
                 left -= pause;
             }
+
             let mut names = self.names().await?;
             names.retain(|name| !known.contains(name));
             self.copy_all(names).await?;
         }
+
         // A server would report an unread key as absent, and let clients create it again.
         if is_whole && self.counts.unreadable.get() == 0 && check_in_use(self.to).await.is_err() {
             self.check_complete().await?;
             let marked = self.call(|| mark_complete(self.to)).await;
             marked.map_err(MigrateError::Note)?;
         }
+
         Ok(())
     }
 
@@ -343,6 +358,7 @@ impl Migration<'_> {
     async fn copy_all(&self, names: Vec<String>) -> Result<(), Failure> {
         let total = self.counts.total.get().unwrap_or_default();
         self.counts.total.set(Some(total + names.len() as u64));
+
         let names = stream::iter(names).take_while(|_| std::future::ready(!self.stopping.get()));
         let copied = names.map(|name| async move {
             let copied = match KeyName::parse(&name) {
@@ -356,6 +372,7 @@ impl Migration<'_> {
             add_one(&self.counts.done);
             copied
         });
+
         let mut copied = copied.buffer_unordered(CONCURRENT_COPIES);
         let mut failed = None;
         while let Some(result) = copied.next().await {
@@ -370,6 +387,7 @@ impl Migration<'_> {
                 Ok(()) => {}
             }
         }
+
         match failed {
             Some(error) => Err(error.into()),
             None if self.stopping.get() => Err(Failure::Interrupted { context: None }),
@@ -384,6 +402,7 @@ impl Migration<'_> {
         if self.stopping.get() {
             return Err(Failure::Interrupted { context: None });
         }
+
         let mut names = listed.map_err(MigrateError::List)?;
         names.retain(|name| self.glob.matches(name));
         Ok(names)
@@ -424,6 +443,7 @@ impl Migration<'_> {
             }
             Err(source) => return Err(key_error(name, source)),
         };
+
         let mut damaged = self.counts.damaged.borrow_mut();
         damaged.push(format!("{name}: {problem}"));
         Ok(None)
@@ -434,6 +454,7 @@ impl Migration<'_> {
         let Some(value) = self.read(name).await? else {
             return Ok(());
         };
+
         let read_target = || self.call(move || self.to.get_newest(name));
         // Read first if the key may exist, because services allow far fewer writes than reads.
         if self.dry_run || self.on_conflict != OnConflict::Fail {
@@ -448,6 +469,7 @@ impl Migration<'_> {
                 found => return self.resolve(name, value, found).await,
             }
         }
+
         if !self.dry_run {
             match self.create(name, &value, || !self.stopping.get()).await {
                 Ok(()) => self.verify(name, &value).await?,
@@ -460,6 +482,7 @@ impl Migration<'_> {
                 Err(source) => return Err(key_error(name, source)),
             }
         }
+
         add_one(&self.counts.migrated);
         Ok(())
     }
@@ -476,6 +499,7 @@ impl Migration<'_> {
             attempts += 1;
             self.to.create(name, value.clone())
         };
+
         let created = self.waiter.run_while(may_wait, create).await;
         match created {
             // An earlier attempt may have stored the key before it reached the quota.
@@ -504,6 +528,7 @@ impl Migration<'_> {
         if !is_same {
             self.counts.differing.borrow_mut().push(name.to_string());
         }
+
         match self.on_conflict {
             OnConflict::Replace if !is_same && self.has_case_collision(name) => {
                 return Err(MigrateError::SameName(name.to_string()));
@@ -537,14 +562,17 @@ impl Migration<'_> {
             ) => None,
             Err(source) => return Err(key_error(name, source)),
         };
+
         match self.call(|| self.to.delete(name)).await {
             Ok(()) | Err(StoreError::NotFound) => {}
             Err(source) => return Err(key_error(name, source)),
         }
+
         // Keep waiting for a quota even after Ctrl-C, because the name has no value now.
         let Err(source) = self.create(name, &value, || true).await else {
             return self.verify(name, &value).await;
         };
+
         if let Some(previous) = previous
             && let Err(restore) = self.create(name, &previous, || true).await
         {

@@ -75,6 +75,7 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
             "         {same:6} keys already exist in the target, and are the same.\n"
         ));
     }
+
     let mut tell = |names: &RefCell<Vec<String>>, what: &str| {
         let names = names.borrow();
         if !names.is_empty() {
@@ -84,6 +85,7 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
             }
         }
     };
+
     let stay = match (migration.on_conflict, migration.dry_run) {
         (OnConflict::Replace, true) => "in the target would be replaced by different ones",
         (OnConflict::Replace, false) => "in the target were replaced by different ones",
@@ -99,12 +101,14 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
         "are listed in the source, but were deleted there",
     );
     tell(&counts.foreign, "have invalid names, and were skipped");
+
     if counts.unreadable.get() > 0 && !migration.dry_run {
         text.push_str(
             "Make these keys readable and run this again with '--merge'. Until then, no server starts with a target that was \
              empty, unless it has `allow_missing_keys: true`.\n",
         );
     }
+
     let lag = migration
         .from
         .properties()
@@ -117,6 +121,7 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
              recently, run this again after that time with '--merge', or use '--wait'.\n"
         ));
     }
+
     text
 }
 
@@ -130,6 +135,7 @@ pub(crate) fn progress(output: &Output, counts: &MigrationCounts) -> String {
     let Some(total) = counts.total.get().filter(|total| *total > 0) else {
         return "\r\x1b[2KListing keys ...".to_owned();
     };
+
     let done = counts.done.get().min(total);
     let filled = done * BAR_COLUMNS / total;
     let bar: String = (0..BAR_COLUMNS)

@@ -24,6 +24,7 @@ pub(crate) async fn open_source(
 ) -> Result<Arc<dyn KeyStore>, MigrateError> {
     let allows_missing_keys = config.allow_missing_keys;
     let store = open(path, config, true).await?;
+
     if !allows_missing_keys {
         let check = || async {
             match check_in_use(&*store).await {
@@ -38,6 +39,7 @@ pub(crate) async fn open_source(
             reason: error.to_string(),
         })?;
     }
+
     Ok(store)
 }
 
@@ -62,6 +64,7 @@ async fn open(
         config: path.to_owned(),
         reason,
     };
+
     match config.keystore {
         KeystoreConfig::Cluster => Err(failed(
             "its keys are in the cluster, which only its nodes can open; see 'kes cluster migrate --help'"

@@ -62,6 +62,7 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
     let name = arguments.required("policy name")?;
     let file = arguments.required("policy file")?;
     arguments.finish()?;
+
     let policy = files::read_input(Path::new(file)).map_err(PolicyFileError::from);
     let policy = policy
         .and_then(|content| parse(&content))
@@ -69,12 +70,14 @@ pub(crate) async fn create(args: &NamesArgs) -> Result<(), Failure> {
             let file = quote(file);
             Failure::Refused(format!("failed to read policy from {file}: {error}"))
         })?;
+
     let client = connect::connect(&args.connection)?.client;
     let context = format!("failed to create policy {}: ", quote(name));
     client
         .write_policy(name, &policy)
         .await
         .or_failure(&context)?;
+
     for rule in ineffective_rules(&Policy::new(policy.allow.0, policy.deny.0)) {
         print_labeled_error("WARNING:", &rule.to_string());
     }
@@ -86,6 +89,7 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes policy assign", &args.rest);
     let policy = arguments.required("policy name")?;
     let first = arguments.required("identity")?;
+
     let client = connect::connect(&args.connection)?.client;
     let others = std::iter::from_fn(|| arguments.optional());
     for identity in std::iter::once(first).chain(others) {
@@ -99,6 +103,7 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
             .assign_policy(policy, identity)
             .await
             .or_failure(&context)?;
+
         if !Identity::from_user_input(identity).is_key_hash() {
             let warning = format!(
                 "no client can have the identity {}, because an identity is 64 hexadecimal digits. Undo this with \
@@ -108,6 +113,7 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
             print_labeled_error("WARNING:", &warning);
         }
     }
+
     Ok(())
 }
 
@@ -115,6 +121,7 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
 pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Failure> {
     Arguments::new("kes policy rm", &args.rest).required("policy name")?;
     let client = connect::connect(&args.connection)?.client;
+
     for name in &args.rest {
         let context = format!("failed to remove policy {}: ", quote(name));
         let removed = match only_unused {
@@ -139,6 +146,7 @@ pub(crate) async fn remove(args: &NamesArgs, only_unused: bool) -> Result<(), Fa
 pub(crate) async fn remove_identity(args: &NamesArgs) -> Result<(), Failure> {
     Arguments::new("kes identity rm", &args.rest).required("identity")?;
     let client = connect::connect(&args.connection)?.client;
+
     for identity in &args.rest {
         let identity = user_input::trim_input(identity);
         let context = format!("failed to remove identity {}: ", quote(identity));
@@ -159,10 +167,12 @@ fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
         if !POLICY_FILE_FIELDS.into_iter().any(is) {
             return Err(PolicyFileError::UnknownMember(name.clone()));
         }
+
         let differs = |(other, rules): &(String, Value)| is(other) && rules != value;
         if (is("allow") || is("deny")) && members[..index].iter().any(differs) {
             return Err(PolicyFileError::Repeated(name.clone()));
         }
+
         let mut rules = value
             .as_object()
             .filter(|_| is("allow"))
@@ -174,6 +184,7 @@ fn parse(content: &SecretBytes) -> Result<WritePolicyRequest, PolicyFileError> {
             return Err(PolicyFileError::AllowedDespiteFalse(path.clone()));
         }
     }
+
     let mut policy = parse_policy_request(&content).map_err(|_| PolicyFileError::Shape)?;
     // Trim the rules. API paths never start or end with whitespace, so an untrimmed rule would never match.
     for Patterns(patterns) in [&mut policy.allow, &mut policy.deny] {

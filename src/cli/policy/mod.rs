@@ -69,22 +69,26 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     let name = policy_name("kes policy info", &args.rest)?;
     let client = connect::connect(&args.connection)?.client;
     let policy = client.describe_policy(name).await.or_failure("")?;
+
     let output = Output::detect().with_color(args.color.color);
     let identities = match info.identities || (io::stdout().is_terminal() && !args.json) {
         true => identities_with(&client, name, info.identities).await?,
         false => None,
     };
+
     if args.json {
         let policy = &policy;
         let identities = identities.as_deref();
         return output.print_json(&PolicyInfo { policy, identities }, true);
     }
+
     let row = |label: &str, value: &str| {
         format!(
             "{} {value}\n",
             output.paint(Style::FAINT, &format!("{label:<11}"))
         )
     };
+
     let mut text = row("Name", &output.paint(NAME, name));
     if time::is_known(&policy.created_at) {
         text.push_str(&row(
@@ -95,6 +99,7 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
     if !policy.created_by.is_empty() {
         text.push_str(&row("Created by", &policy.created_by));
     }
+
     if let Some(identities) = identities {
         let lines = Vec::from_iter(
             identities
@@ -106,6 +111,7 @@ async fn info(info: &PolicyInfoArgs) -> Result<(), Failure> {
             false => text.push_str(&row("Identities", &lines.join(&format!("\n{:12}", "")))),
         }
     }
+
     output.print(&text)
 }
 
@@ -123,6 +129,7 @@ async fn identities_with(
     if described.is_err() && !is_required {
         return Ok(None);
     }
+
     let all = described.or_failure("failed to list identities: ")?;
     let members = all
         .into_iter()
@@ -161,6 +168,7 @@ async fn show(args: &PolicyShowArgs) -> Result<(), Failure> {
         created_at: policy.created_at,
         created_by: policy.created_by,
     };
+
     let output = Output::detect();
     match args.json || !output.terminal {
         true => output.print_json(&rules, true),
@@ -185,6 +193,7 @@ fn rules_text(output: &Output, rules: &PolicyRules) -> String {
             text.push_str(&format!("{lines}\n"));
         }
     }
+
     let created_by = Some(rules.created_by.as_str()).filter(|creator| !creator.is_empty());
     text.push_str(&format!(
         "\n{} {}\n{} {}\n",

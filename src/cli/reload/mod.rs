@@ -62,11 +62,13 @@ pub(crate) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     let client = &connection.client;
     let results = with_progress("reloading", client, client.reload_all()).await;
     let summary = Summary::new(&connection.endpoints, &results);
+
     let output = Output::detect();
     match args.json {
         true => output.print_json(&summary, output.terminal)?,
         false => output.print(&summary.to_text())?,
     }
+
     let message =
         "not all servers have applied their files; the former settings may still be in effect";
     summary
@@ -83,6 +85,7 @@ impl Summary {
         });
         let reports = Vec::from_iter(results.iter().flatten());
         let servers = Vec::from_iter(rows.chain(missing_members(&reports)));
+
         let settings = reports
             .iter()
             .map(|report| (report.node.as_str(), &report.settings));
@@ -112,6 +115,7 @@ fn missing_members(reports: &[&ReloadReport]) -> Vec<Row> {
         reports
             .any(|report| report.node_id == id || report.node_id.is_empty() && report.node == name)
     };
+
     let members = reports.iter().flat_map(|report| &report.members);
     let missing = members.filter(|(id, name)| !has_responded(id, name));
     let mut rows = Vec::from_iter(BTreeMap::from_iter(missing).into_values().map(|name| {
@@ -160,6 +164,7 @@ impl Row {
             ClientError::Tls { cause, .. } => (Outcome::NotReached, format!("tls: {cause}")),
             error => (Outcome::Unknown, format!("{error}; repeat the command")),
         };
+
         Self {
             result,
             message,
@@ -180,6 +185,7 @@ impl Row {
             Outcome::NotReached => "not reached",
             Outcome::Unknown => "result unknown",
         };
+
         let mut lines = vec![match &*self.message {
             "" => format!("{name}: {result}"),
             message => format!("{name}: {result}: {message}"),

@@ -18,6 +18,7 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
         );
         return ExitCode::FAILURE;
     };
+
     let checked = run_system(check(path, args.addr.as_deref()));
     let findings = match checked.and_then(|checked: Result<_, NodeError>| checked) {
         Ok(findings) => findings,
@@ -26,12 +27,14 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     for root_key in &findings.root_keys {
         print_note(root_key);
     }
     for warning in &findings.warnings {
         print_labeled_error("Warning:", warning);
     }
+
     let mut text = format!("A server can start with '{}'\n", path.display());
     for item in &findings.unchecked {
         text.push_str(&format!("Not checked: {item}\n"));

@@ -54,9 +54,11 @@ pub(crate) fn run(args: &ServerArgs) -> ExitCode {
     if args.check {
         return check::run(args);
     }
+
     if let Some(cache) = cache_directory() {
         rejected_credentials::remember_in(&cache);
     }
+
     let hardening = harden(!args.dev);
     let outcome = run_system(serve(args, hardening)).and_then(|outcome| outcome);
     match outcome {
@@ -95,6 +97,7 @@ fn print_exit_reason(reason: &str) {
         print_labeled_error("Error:", &text);
         drop(done);
     });
+
     match thread {
         Ok(_) => {
             let _ = told.recv_timeout(SHUTDOWN_GRACE);
@@ -128,10 +131,12 @@ fn apply_test_overrides() {
     if let Some(file) = std::env::var_os("KES_TEST_PANIC_FILE") {
         keswick_raft::plant_election_panic(file.into());
     }
+
     let level = std::env::var("KES_TEST_LEVEL").ok();
     if let Some(level) = level.and_then(|level| level.parse().ok()) {
         keswick_state_machine::level::override_supported(level);
     }
+
     let millis = std::env::var("KES_TEST_HOUR_MS").ok();
     if let Some(millis) = millis.and_then(|millis| millis.parse().ok()) {
         keswick_cluster::ClusterHourDuration::override_for_tests(std::time::Duration::from_millis(
@@ -168,6 +173,7 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
         hardening: Some(hardening),
         ..Banner::default()
     };
+
     let (node, _files) = match &args.config {
         _ if args.dev => start_development(args, telemetry, reloader, &mut banner).await?,
         config => {
@@ -179,12 +185,14 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
                 () = signals.stop() => return Ok(StopReason::Signal),
             };
             prepared.warnings.extend(hardening.warning());
+
             let configured = prepared.address.clone();
             let address = args.addr.clone().or(configured);
             let text = address.unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
             let address = listen_address(&text)?;
             banner.addresses = banner_addresses(&text, address)?;
             banner.fill(&prepared);
+
             // Startup may block until the keystore, disk space or the root key is available.
             let mut starting = Box::pin(Node::start(prepared, address, telemetry, reloader));
             let node = loop {
@@ -200,6 +208,7 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
             (node, None)
         }
     };
+
     banner.print(&consoles);
     let config = args.config.as_deref();
     let running = handle_signals(node, config, signals, reloads, &mut banner, &consoles);
@@ -224,9 +233,11 @@ fn start_telemetry() -> Result<(Telemetry, OutputStreams), NodeError> {
     };
     let stderr = Console::start("stderr", std::io::stderr()).map_err(console_error)?;
     let stdout = Console::start("stdout", std::io::stdout()).map_err(console_error)?;
+
     let error_log = ErrorLog::new(stderr.clone());
     let traces = TracingState::default();
     error_log.install(&traces);
+
     let telemetry = Telemetry {
         error_log,
         traces,
@@ -249,17 +260,21 @@ async fn start_development(
         .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
     let address = listen_address(&text)?;
     banner.addresses = banner_addresses(&text, address)?;
+
     let development = DevCredentials::new(&local_addresses(address)?)?;
     let api_key = development.api_key.clone();
     let certificate = development.certificate.clone();
     let prepared = PreparedConfig::development(development, telemetry.started_at)?;
+
     banner.fill(&prepared);
     banner.api_key = Some(api_key.clone());
     banner.hardening = None;
     banner.has_audit_log = None;
     banner.is_exposed_development_server = address.ip().is_unspecified();
+
     let node = Node::start(prepared, address, telemetry, reloader).await?;
     let port = node.address().port();
+
     let files_error = |source| NodeError::System {
         what: "the development files",
         source,
@@ -270,17 +285,20 @@ async fn start_development(
         port,
     };
     write_private(&files.api_key, &api_key).map_err(files_error)?;
+
     Ok((node, Some(files)))
 }
 
 /// Writes the API key to a file that only this user can read, for use in scripts.
 fn write_private(path: &Path, api_key: &ApiKey) -> std::io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
+
     // Never write into an existing file: it may be a symlink or belong to another user.
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let mut file = std::fs::OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -342,6 +360,7 @@ async fn handle_signals(
         node.shut_down().await;
         return Ok(StopReason::Died(death));
     }
+
     consoles.print("\n=> Stopping server... ");
     let mut again = StopSignals::listen()?;
     tokio::select! {
@@ -349,6 +368,7 @@ async fn handle_signals(
         // A second signal during shutdown stops the server immediately.
         () = again.stop() => {}
     }
+
     consoles.print("Goodbye.\n");
     consoles.stdout.flush(SHUTDOWN_GRACE);
     Ok(StopReason::Signal)
@@ -408,6 +428,7 @@ impl Banner {
             );
         }
         text.push('\n');
+
         let mut line = |label: &str, rest: String| {
             text.push_str(&self.label(output, label));
             text.push_str(&rest);
@@ -421,6 +442,7 @@ impl Banner {
             );
         }
         text.push('\n');
+
         let mut line = |label: &str, rest: String| {
             text.push_str(&self.label(output, label));
             text.push_str(&rest);
@@ -430,6 +452,7 @@ impl Banner {
             line("API Key", api_key.to_text().expose().to_owned());
         }
         line("Admin", self.admin_text());
+
         if let Some(severity) = self.error_severity {
             line("Logs", format!("error=stderr level={severity}"));
         }
@@ -439,6 +462,7 @@ impl Banner {
         {
             line("", format!("audit=stdout level={severity}"));
         }
+
         for (label, is_on) in [
             ("Audit log", self.has_audit_log),
             ("Snapshots", self.has_snapshots),
@@ -453,6 +477,7 @@ impl Banner {
         {
             line("MLock", "enabled".to_owned());
         }
+
         // Scripts read the plain text, so only a terminal gets this line.
         if self.is_exposed_development_server && output.terminal {
             line(
@@ -460,6 +485,7 @@ impl Banner {
                 "all interfaces; restrict with '--addr 127.0.0.1:7373'".to_owned(),
             );
         }
+
         text.push_str("\n=> Server is up and running...\n\n");
         text
     }

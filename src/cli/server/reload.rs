@@ -35,6 +35,7 @@ impl ReloadTriggers {
                 Some((listen_for(SignalKind::hangup())?, requests)),
             )
         };
+
         Ok((
             reloader,
             Self {
@@ -64,12 +65,14 @@ impl ReloadTriggers {
         consoles: &OutputStreams,
     ) -> Infallible {
         const SIGNAL: &str = "SIGHUP signal";
+
         let (Some((mut hangup, mut requests)), Some(path)) = (self.sources, config) else {
             return pending().await;
         };
         if self.has_postponed_signal {
             reload(node, path, SIGNAL, banner, consoles).await;
         }
+
         loop {
             // All requests that wait before the files are read share one reload.
             let mut waiting = Vec::new();
@@ -78,6 +81,7 @@ impl ReloadTriggers {
                 _ = hangup.recv() => SIGNAL,
                 1.. = requests.recv_many(&mut waiting, limit) => "API request",
             };
+
             // The operator may have fixed the cause of a rejected login.
             rejected_credentials::forget_logins();
             let report = reload(node, path, trigger, banner, consoles).await;
@@ -105,17 +109,20 @@ async fn reload(
         consoles.print_stderr(&format!("{summary}: {error}\n"));
         ReloadReport::failed(error.without_secrets())
     };
+
     consoles.print_stderr(&format!("{trigger} received. Reloading configuration...\n"));
     let prepared = match prepare_off_thread(path, node).await {
         Ok(prepared) => prepared,
         Err(error) => return fail("Failed to reload server config", &error),
     };
+
     let mut reloaded = banner.clone();
     reloaded.fill(&prepared);
     let applied = match node.reload(prepared).await {
         Ok(applied) => applied,
         Err(error) => return fail(NOT_UPDATED, &error),
     };
+
     let mut report = report_of(&applied);
     if reloaded.admin != banner.admin {
         let admin = reloaded.admin_text();
@@ -124,10 +131,12 @@ async fn reload(
             .push(format!("the admin identity is now {admin}"));
         banner.admin.clone_from(&reloaded.admin);
     }
+
     if let Some(error) = &applied.keystore_error {
         fail(NOT_UPDATED, error);
         return report;
     }
+
     node.record_reload(false);
     *banner = reloaded;
     banner.print(consoles);
@@ -146,6 +155,7 @@ fn report_of(applied: &AppliedReload) -> ReloadReport {
             "some changes need a restart; all other settings are applied".to_owned(),
         ),
     };
+
     let warnings = applied.warnings.iter();
     ReloadReport {
         result,

@@ -27,10 +27,12 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     if !args.rest.is_empty() {
         return Err(Failure::usage("kes status", "too many arguments"));
     }
+
     let connection = match args.check {
         Some(_) => connect::connect_with_optional_credentials(&args.connection())?,
         None => connect::connect(&args.connection())?,
     };
+
     if let Some(limit) = args.wait.limit() {
         let servers = connection.client.servers();
         wait_until("Waiting for the servers", limit, async || {
@@ -38,12 +40,14 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
         })
         .await?;
     }
+
     if let Some(what) = args.check {
         return check(what, &connection.client).await.or_failure("");
     }
     if args.watch.interval().is_some() || connection.endpoints.len() > 1 && !args.api {
         return show_all(args, &connection.client).await;
     }
+
     let (status, latency) = connection.client.status().await.or_failure("")?;
     let mut apis = match args.api {
         true => Some(connection.client.apis().await.or_failure("")?),
@@ -52,6 +56,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
     if let Some(apis) = &mut apis {
         apis.sort_by(|a, b| (&a.path, &a.method).cmp(&(&b.path, &b.method)));
     }
+
     let output = Output::detect().with_color(args.color.color);
     if args.json {
         return match &apis {
@@ -62,6 +67,7 @@ pub(crate) async fn run(args: &StatusArgs) -> Result<(), Failure> {
             None => output.print_json(&StatusJson::of(&status), !args.short),
         };
     }
+
     let endpoint = connection
         .endpoints
         .first()
@@ -95,11 +101,13 @@ async fn show_all(args: &StatusArgs, client: &Client) -> Result<(), Failure> {
         };
         return watch(interval, &output, frame).await;
     }
+
     let table = Table::fetch(client).await;
     match args.json {
         true => output.print(&table.to_json(output.terminal && !args.short)?)?,
         false => output.print(&table.to_text(&output))?,
     }
+
     match table.is_ok() {
         true => Ok(()),
         false => Err(Failure::NotReady),
@@ -235,6 +243,7 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
             output.paint(Style::FAINT, &format!("{label:<8}"))
         )
     };
+
     let mut text = [
         row("Version", &status.version),
         row("Uptime", &uptime(status.uptime)),
@@ -249,6 +258,7 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
         row("· Stack", &usage(status.mem_stack_used, size)),
     ]
     .concat();
+
     if !status.phase.is_empty() {
         text.push_str(&row("Phase", &all_phases(status)));
     }
@@ -256,6 +266,7 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
     if let Some(cluster) = cluster.filter(|cluster| !cluster.problem.is_empty()) {
         text.push_str(&row("Problem", &cluster.problem));
     }
+
     // Blame the keystore only if the server reports no phase (its readiness state). With a phase,
     // `keystore_unavailable` may be set for other reasons.
     let is_blamed = status.keystore_unavailable && status.phase.is_empty();
@@ -269,6 +280,7 @@ fn details(output: &Output, status: &StatusResponse, latency_ms: u64) -> String 
             text.push_str(&row(label, &value));
         }
     }
+
     if let Some(cache) = &status.cache {
         text.push_str(&row("Cache", &cache_text(cache)));
     }
@@ -286,6 +298,7 @@ fn keystore_rows(keystore: &KeystoreStatus) -> Vec<(&'static str, String)> {
         location => format!("{}: {location}", keystore.kind),
     };
     let mut rows = vec![("· Store", store)];
+
     if !keystore.since.is_empty() {
         let since = format!("{} since {}", keystore.state, keystore.since);
         rows.push(("· State", since));
@@ -298,6 +311,7 @@ fn keystore_rows(keystore: &KeystoreStatus) -> Vec<(&'static str, String)> {
         };
         rows.push(("· OK at", last.to_owned()));
     }
+
     if let Some(migration) = &keystore.migration {
         rows.extend(migration_rows(migration));
     }
@@ -313,6 +327,7 @@ fn migration_rows(migration: &KeystoreMigration) -> Vec<(&'static str, String)> 
         copied,
         ..
     } = migration;
+
     let progress = format!("{step}, {seen} keys compared, {copied} copied");
     let mut rows = vec![("· To", to.clone()), ("· Moving", progress)];
     if !migration.problem.is_empty() {

@@ -60,10 +60,12 @@ impl Table {
         let mut rows: Vec<Row> = answers
             .map(|(name, answer)| Row::of(name, answer))
             .collect();
+
         let newest = rows.iter().filter_map(Row::applied).max().unwrap_or(0);
         for row in &mut rows {
             row.lag = row.applied().map(|applied| newest - applied);
         }
+
         Self {
             ok: rows.iter().all(|row| row.ok),
             endpoints: rows,
@@ -86,6 +88,7 @@ impl Table {
             "Server", "State", "Phase", "Version", "Latency", "Role", "Term", "Lag", "Keystore",
             "Uptime",
         ];
+
         let cells: Vec<[String; 10]> = self.endpoints.iter().map(Row::cells).collect();
         let widths: [usize; 10] = std::array::from_fn(|column| {
             let longest = cells.iter().map(|cells| cells[column].chars().count());
@@ -98,6 +101,7 @@ impl Table {
                 .map(|(cell, width)| format!("{cell:<width$}"));
             padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
         };
+
         let header = output.paint(Style::FAINT, &line(HEADER));
         let mut text = format!("  {header}\n");
         for (row, cells) in self.endpoints.iter().zip(&cells) {
@@ -150,6 +154,7 @@ impl Row {
             None if status.keystore_unavailable => "unavailable".to_owned(),
             None => "ok".to_owned(),
         });
+
         [
             self.endpoint.clone(),
             self.state.to_owned(),

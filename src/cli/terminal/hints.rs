@@ -12,6 +12,7 @@ pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
     if failure.to_string().contains(NOT_ALLOWED) {
         return denial_hint();
     }
+
     let hint = match failure {
         Failure::Connect(ConnectError::NoCredentials) => Some(
             "KES_API_KEY works as well. After 'kes init', load the file 'admin.env' into this shell",

@@ -41,6 +41,7 @@ impl ColorSupport {
         {
             return Self::None;
         }
+
         let palette = if stdout_is_terminal {
             Self::of_terminal(env)
         } else {
@@ -61,6 +62,7 @@ impl ColorSupport {
             "yes" | "true" => return Self::Ansi256,
             _ => {}
         }
+
         match term.as_str() {
             "linux" => Self::Ansi16,
             term if term.contains("256color") => Self::Ansi256,
@@ -133,6 +135,7 @@ impl Style {
             );
             codes.extend(self.rgb.map(|rgb| color_code(palette, rgb)));
         }
+
         if codes.is_empty() {
             return text.to_owned();
         }
@@ -311,6 +314,7 @@ pub(crate) fn json<T: Serialize>(value: &T, indent: bool) -> Result<String, Fail
     } else {
         serde_json::to_string(value)
     };
+
     // A plain replacement is safe, because these characters only occur inside JSON strings.
     let text = text
         .map_err(Failure::Json)?
@@ -327,11 +331,13 @@ pub(crate) fn json<T: Serialize>(value: &T, indent: bool) -> Result<String, Fail
 /// Fails like [`json`].
 pub(crate) fn json_object(fields: &[(&str, &str)]) -> Result<String, Failure> {
     struct Fields<'a>(&'a [(&'a str, &'a str)]);
+
     impl Serialize for Fields<'_> {
         fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
             serializer.collect_map(self.0.iter().copied())
         }
     }
+
     json(&Fields(fields), false)
 }
 
@@ -378,11 +384,13 @@ pub(crate) fn table<const N: usize>(
             escape_for_display(&cell).into_owned()
         }
     };
+
     let rows = Vec::from_iter(
         [header.map(str::to_owned)]
             .into_iter()
             .chain(rows.map(|row| row.map(shown))),
     );
+
     // One long cell must not widen all rows.
     let width = |column: usize| {
         rows.iter()
@@ -392,6 +400,7 @@ pub(crate) fn table<const N: usize>(
             .unwrap_or(0)
     };
     let widths: [usize; N] = std::array::from_fn(width);
+
     let line = |row: &[String; N]| {
         String::from_iter(
             row.iter()
@@ -409,6 +418,7 @@ pub(crate) fn name_list(header: &str, names: &[String]) -> String {
     if names.is_empty() {
         return String::new();
     }
+
     let mut text = format!("{header}\n");
     for name in names {
         text.push_str(&escape_for_display(name));

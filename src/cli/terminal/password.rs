@@ -21,9 +21,11 @@ pub(crate) fn prompt_for_secret(prompt: &str) -> io::Result<SecretString> {
     let mut stderr = io::stderr();
     stderr.write_all(prompt.as_bytes())?;
     stderr.flush()?;
+
     let quiet = NoEchoGuard::start().map_err(io_error)?;
     let password = read_line();
     drop(quiet);
+
     stderr.write_all(b"\n")?;
     password
 }
@@ -42,6 +44,7 @@ impl NoEchoGuard {
         quiet.input_modes.insert(InputModes::ICRNL);
         quiet.special_codes[SpecialCodeIndex::VMIN] = 1;
         quiet.special_codes[SpecialCodeIndex::VTIME] = 0;
+
         termios::tcsetattr(io::stderr(), OptionalActions::Now, &quiet)?;
         Ok(Self(before))
     }
@@ -88,6 +91,7 @@ impl PasswordBuffer {
         const BACKSPACE: u8 = 0x08;
         const CTRL_U: u8 = 0x15;
         const DELETE: u8 = 0x7f;
+
         match byte {
             b'\n' | CTRL_D => return Some(self.finish()),
             CTRL_C => return Some(Err(io::Error::other("interrupted"))),

@@ -40,6 +40,7 @@ pub(crate) async fn with_progress_details<T>(
     if !io::stderr().is_terminal() {
         return request.await;
     }
+
     let began = Instant::now();
     let mut request = pin!(request);
     let mut is_shown = false;
@@ -50,6 +51,7 @@ pub(crate) async fn with_progress_details<T>(
             }
             return result;
         }
+
         let elapsed = display_seconds(began.elapsed().as_secs());
         print_stderr(&format!(
             "{ERASE_LINE}{activity} ... {elapsed}{}",

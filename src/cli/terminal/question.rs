@@ -10,12 +10,14 @@ use crate::failure::Failure;
 /// Prints `question`, and returns whether the user answers with yes.
 pub(crate) async fn prompt_yes_no(question: &str) -> Result<bool, Failure> {
     print_stderr(&format!("{question} [y/N] "));
+
     // Read on a separate thread, so that the runtime can still handle Ctrl-C. The runtime would wait for a thread of its
     // blocking pool.
     let (sender, line) = oneshot::channel();
     let read = move || drop(sender.send(io::stdin().lines().next().transpose()));
     let failed = |error: io::Error| Failure::Refused(error.to_string());
     std::thread::Builder::new().spawn(read).map_err(failed)?;
+
     let answer = line.await.unwrap_or(Ok(None)).map_err(failed)?;
     let answer = answer.unwrap_or_default().trim().to_ascii_lowercase();
     Ok(answer == "y" || answer == "yes")

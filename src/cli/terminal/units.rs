@@ -8,6 +8,7 @@ pub(crate) fn uptime(seconds: u64) -> String {
     const MINUTE: u64 = 60;
     const HOUR: u64 = 60 * MINUTE;
     const DAY: u64 = 24 * HOUR;
+
     match seconds {
         s if s > DAY => format!(
             "{} days {} hours",
@@ -36,12 +37,14 @@ pub(crate) fn size(bytes: u64) -> String {
     if bytes == 0 {
         return "0B".to_owned();
     }
+
     let mut unit = 1_u64;
     let mut index = 0;
     while index + 1 < UNITS.len() && bytes / unit >= 1000 {
         unit *= 1000;
         index += 1;
     }
+
     let tenths = div_round_ties_even((bytes % unit) * 10, unit) % 10;
     format!("{}.{tenths}{}", bytes / unit, UNITS[index])
 }

@@ -33,6 +33,7 @@ pub(crate) async fn watch<F: Future<Output = String>>(
         what: "failed to listen for signals",
         source,
     })?;
+
     let mut screen = Screen::enter(output)?;
     let showing = async {
         loop {
@@ -41,6 +42,7 @@ pub(crate) async fn watch<F: Future<Output = String>>(
             tokio::time::sleep(interval).await;
         }
     };
+
     tokio::select! {
         result = showing => result,
         _ = tokio::signal::ctrl_c() => Ok(()),

@@ -30,6 +30,7 @@ pub(super) async fn compared_facts(
         .filter_map(|leader| leader.applied)
         .fold(status.applied, u64::max);
     let files = only.map_or(&[][..], |(_, files)| files);
+
     let check = async || {
         let mut members = member_facts(client, &status.node).await?;
         members.retain(|name, _| only.is_none_or(|(only, _)| only == name));
@@ -37,6 +38,7 @@ pub(super) async fn compared_facts(
             let Some(data) = &facts.former_data else {
                 continue;
             };
+
             let has_file = |file: &PathBuf| {
                 data.snapshots
                     .iter()
@@ -51,6 +53,7 @@ pub(super) async fn compared_facts(
         }
         Ok(members)
     };
+
     wait_until("Comparing the old data", COMPARISON_TIMEOUT, check).await
 }
 
@@ -80,6 +83,7 @@ async fn member_facts(
             Err(error) => failure = Some(NotYet::from(error)),
         }
     }
+
     match members.is_empty() {
         true => Err(failure.unwrap_or_else(|| NotYet::Pending(format!("{node} does not respond")))),
         false => Ok(members),
@@ -91,6 +95,7 @@ pub(super) fn print_differences(snapshot: &FormerSnapshot) -> Result<(), Failure
     if snapshot.differences.is_empty() {
         return Ok(());
     }
+
     let lines = snapshot
         .differences
         .iter()

@@ -37,9 +37,11 @@ impl PlanFlags {
             .zip(steps)
             .map(|(number, step)| format!("  {number}. {step}\n"));
         print_line(&format!("Plan:\n{}", String::from_iter(steps)))?;
+
         if self.dry_run || self.yes {
             return Ok(self.yes);
         }
+
         let refusal = match is_interactive_session() {
             true if prompt_yes_no(question).await? => return Ok(true),
             true => "nothing was changed",

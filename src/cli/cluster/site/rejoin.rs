@@ -30,9 +30,11 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site rejoin";
+
     Arguments::new(COMMAND, &args.plan.rest).finish()?;
     let path = required_config(COMMAND, args.config.as_deref())?;
     let node = config_with_site(path)?;
+
     let client = connect::connect(&args.connection)?.client;
     let status = current_status(&client).await?;
     if node
@@ -44,6 +46,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
             status.node
         )));
     }
+
     let name = &node.name;
     let data = node.path.display();
     let member = status.members.iter().find(|member| member.name == *name);
@@ -54,6 +57,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         member.rejects_leader || is_own && Departure::RejectedLeader.is_stored_in(&node.path)
     };
     let rejecting = member.filter(has_rejected);
+
     let mut steps = Vec::new();
     if let Some(member) = rejecting {
         if member.reachable || member.voter || reset::is_in_use(&node.path) {
@@ -63,6 +67,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
             "remove {name}, which rejects the leader, from the cluster"
         ));
     }
+
     let is_member = member.is_some() && rejecting.is_none();
     if !is_member {
         steps.push(format!(
@@ -73,6 +78,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         ));
     }
     steps.push("show how the old data differs from the cluster".to_owned());
+
     if !args
         .plan
         .confirm(&steps, &format!("Add {name} again?"))
@@ -80,11 +86,13 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
     {
         return Ok(());
     }
+
     if rejecting.is_some() {
         client
             .remove_member(name, true)
             .await
             .or_failure("failed to remove the member: ")?;
+
         // The server that confirms the removal may be a follower.
         let is_removed = async || match client
             .cluster_status()
@@ -98,9 +106,11 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         };
         wait_until("Removing the member", REMOVAL_TIMEOUT, is_removed).await?;
     }
+
     let is_running = !is_member && set_data_aside(&client, &node).await?;
     // A failure to read the old data must not keep the node out of the cluster, so it is reported last.
     let saved = save_former_data(path, &node).await;
+
     if is_member {
         print_line(&format!(
             "{name} is a member already, and keeps its data directory."
@@ -109,6 +119,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
         join(&client, &node, is_running).await?;
         print_line(&format!("{name} is a member of the cluster."))?;
     }
+
     let status = current_status(&client).await?;
     let own = status.members.iter().find(|member| member.name == *name);
     if own.is_some_and(|own| !own.reachable) {
@@ -125,6 +136,7 @@ pub(super) async fn run(args: &RejoinArgs) -> Result<(), Failure> {
             "Its site has the voters, so make it one too: kes cluster promote {name}"
         ))?;
     }
+
     saved?;
     match &former_directory::snapshots(&node.path, name)[..] {
         [] => print_line(&format!("There is no old data beside '{data}'.")),
@@ -146,6 +158,7 @@ async fn save_former_data(config: &Path, node: &ClusterConfig) -> Result<(), Fai
     // The search below finds nothing in a directory that can't be listed.
     let parent = parent_of(&node.path);
     std::fs::read_dir(parent).map_err(crate::files::failed("list", parent))?;
+
     let mut result = Ok(());
     for directory in former_directory::with_data(&node.path) {
         // One unreadable directory must not keep the others from being saved.
@@ -165,6 +178,7 @@ async fn save_directory(
             directory.display()
         ))
     };
+
     let node = match Box::pin(recover(config, Some(directory), RecoveryMode::Inspect)).await {
         Ok(node) => node,
         // The node was started with an empty directory, and stopped before it had joined.
@@ -180,9 +194,11 @@ async fn save_directory(
         }
         Err(error) => return Err(failed(error)),
     };
+
     for damage in &node.damage {
         print_labeled_error("WARNING:", damage);
     }
+
     // The node ID tells this file from that of an earlier takeover.
     let file = former_directory::snapshot_path(&own.path, &own.name, node.id);
     if !file.exists() {
@@ -203,6 +219,7 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
             "Start {name} now. If its root key has key shares, enter them with 'kes cluster unseal'."
         ))?;
     }
+
     let request = JoinRequest {
         name,
         address,
@@ -232,6 +249,7 @@ async fn compare(
         .and_then(|facts| facts.former_data)
         .unwrap_or_default()
         .snapshots;
+
     let can_restore =
         status.takeover_excluded.is_empty() || status.level >= Some(TAKEOVER_RESTORES_LEVEL.into());
     if status.keys_elsewhere {
@@ -239,6 +257,7 @@ async fn compare(
             "The keys are in an external keystore, and were not compared. Keep the first site's copy of it, if there is one.",
         )?;
     }
+
     for file in files {
         let mut steps = Vec::new();
         if !status.keys_elsewhere {
@@ -249,6 +268,7 @@ async fn compare(
             output.print(&snapshot::merge_text(&output, file, &compared, true))?;
             steps = next_steps(&compared, file, can_restore);
         }
+
         match snapshots
             .iter()
             .find(|known| Path::new(&known.file).file_name() == file.file_name())
@@ -275,8 +295,10 @@ async fn compare(
                 );
             }
         }
+
         steps.iter().try_for_each(|step| print_line(step))?;
     }
+
     Ok(())
 }
 
@@ -295,6 +317,7 @@ fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<St
         "To add the missing keys, run: kes cluster snapshot merge {}",
         shell_word(&file.to_string_lossy())
     );
+
     let steps = [
         (
             compared.conflicts.count,

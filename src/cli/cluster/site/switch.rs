@@ -41,8 +41,10 @@ pub(super) async fn run(args: &SwitchArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes cluster site switch", &args.plan.rest);
     let site = arguments.required("site")?;
     arguments.finish()?;
+
     let client = connect::connect(&args.connection)?.client;
     let status = current_status(&client).await?;
+
     let steps = remaining_steps(&status, site).map_err(Failure::Refused)?;
     if !steps.is_empty() {
         check_ready(&status, site)?;
@@ -54,11 +56,13 @@ pub(super) async fn run(args: &SwitchArgs) -> Result<(), Failure> {
         {
             return Ok(());
         }
+
         let next = async || perform_next_step(&client, site).await;
         while let Some(step) = wait_until("Switching", STEP_TIMEOUT, next).await? {
             print_line(&format!("Done: {step}"))?;
         }
     }
+
     warn_about_voters(&client).await;
     print_line(&format!("Site {site} has all voters."))
 }
@@ -69,10 +73,12 @@ async fn perform_next_step(client: &Client, site: &str) -> Result<Option<Step>, 
     if !has_quorum(&status) {
         return Err(NotYet::Pending(format!("{} has no quorum", status.node)));
     }
+
     let steps = remaining_steps(&status, site).map_err(NotYet::Pending)?;
     let Some(step) = steps.into_iter().next() else {
         return Ok(None);
     };
+
     let performed = match &step {
         Step::Promote(name) => client.promote_member(name, false).await,
         Step::TransferLeadership(name) => client.transfer_leadership(name).await,
@@ -101,11 +107,13 @@ fn remaining_steps(status: &ClusterStatus, site: &str) -> Result<Vec<Step>, Stri
             quote(site)
         ));
     };
+
     let learners = own.iter().filter(|member| !member.voter);
     let mut steps = Vec::from_iter(learners.map(|member| Step::Promote(member.name.clone())));
     if own.iter().all(|member| member.name != status.leader) {
         steps.push(Step::TransferLeadership(next_leader.name.clone()));
     }
+
     let voters = others.iter().filter(|member| member.voter);
     steps.extend(voters.map(|member| Step::Demote(member.name.clone())));
     Ok(steps)

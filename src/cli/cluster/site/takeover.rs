@@ -20,12 +20,14 @@ use crate::terminal::output::{print_labeled_error, shell_word};
 
 pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     const COMMAND: &str = "kes cluster site take-over";
+
     Arguments::new(COMMAND, &args.plan.rest).finish()?;
     let path = required_config(COMMAND, args.config.as_deref())?;
     let config = config_with_site(path)?;
     if args.cancel {
         return cancel(&config);
     }
+
     let site = config.site;
     let run = async |mode| {
         let recovered = Box::pin(recover(path, None, mode)).await;
@@ -35,6 +37,7 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     for damage in &node.damage {
         print_labeled_error("WARNING:", damage);
     }
+
     let name = &node.remains.member.name;
     let labels = &node.state.sites().labels;
     if node.state.level() < SITES_LEVEL || labels.get(&node.id) != Some(&site) {
@@ -43,6 +46,7 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
              majority' in repair/recovery.md"
         )));
     }
+
     let others = node.remains.others.iter().map(|(id, _, _)| *id);
     let own_site = BTreeSet::from_iter(others.filter(|id| labels.get(id) == Some(&site)));
     if own_site.len() == node.remains.others.len() {
@@ -50,14 +54,17 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
             "All members belong to site {site}; nothing was changed. Start {name}."
         ));
     }
+
     let question = "Are all nodes of the other site stopped, and will they stay stopped?";
     args.plan.confirm(&plan(&node, &own_site), question).await?;
+
     let done = run(RecoveryMode::Takeover {
         site: own_site,
         force: args.force,
         is_dry_run: args.plan.dry_run,
     })
     .await?;
+
     let result = match done.replaced {
         Some(_) => format!(
             "Site {site} has taken over. Start {name} at once: because of the damage, it does not repeat the checks."
@@ -83,6 +90,7 @@ fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
             "No takeover is prepared on {name}. One that a start has carried out cannot be cancelled."
         ));
     }
+
     let cancelled = DataDir::open(path).and_then(|_lock| PreparedTakeover::remove(path));
     cancelled.map_err(|error| Failure::Refused(error.to_string()))?;
     print_line(&format!(
@@ -100,6 +108,7 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
             .filter(|(id, _, _)| own_site.contains(id) == are_kept);
         Vec::from_iter(members.map(|(_, member, _)| member.name.as_str())).join(", ")
     };
+
     let name = &node.remains.member.name;
     let last = node.remains.last;
     let mut steps = vec![
@@ -115,6 +124,7 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
             names(true)
         ));
     }
+
     let unknown_keys = match node.state.keys_elsewhere() {
         true => "trust the external keystore: keys that it lacks get 404, and can be created again",
         false => {
@@ -128,6 +138,7 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
 pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     Arguments::new("kes cluster site end-takeover", &args.plan.rest).finish()?;
     let client = connect::connect(&args.connection)?.client;
+
     let status = current_status(&client).await?;
     let mut holders = status.takeover_excluded.clone();
     if holders.is_empty() {
@@ -136,6 +147,7 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     if let Some(member) = status.members.iter().find(|member| member.rejects_leader) {
         return Err(super::rejected_leader(member));
     }
+
     let obstacles = obstacles(&client, &status)
         .await
         .unwrap_or_else(|error| vec![error.to_string()]);
@@ -145,6 +157,7 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
     if !obstacles.is_empty() && !args.force {
         return Err(Failure::Refused("the cluster may still lack keys, so nothing was changed. To accept their loss, use '--force'".to_owned()));
     }
+
     holders.retain(|name| status.members.iter().all(|member| member.name != *name));
     // A member that has been silent since a forced takeover may have newer keys too.
     let silent = status
@@ -152,6 +165,7 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
         .into_iter()
         .filter(|member| !member.reachable);
     holders.extend(silent.map(|member| member.name));
+
     let (first_step, question) = match holders.join(", ") {
         names if names.is_empty() => (
             "report unknown keys as absent".to_owned(),
@@ -175,9 +189,11 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
         "allow creates and rotations, which may use the names and version numbers of such keys"
             .to_owned(),
     ];
+
     if !args.plan.confirm(&steps, question).await? {
         return Ok(());
     }
+
     client
         .end_takeover()
         .await
@@ -199,6 +215,7 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
             member.name
         )
     }));
+
     for (name, facts) in members {
         if facts.former_data.is_none() && has_rejoined(&name) {
             print_labeled_error(
@@ -208,6 +225,7 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
                 ),
             );
         }
+
         if facts
             .snapshots
             .as_ref()
@@ -220,6 +238,7 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
                 ),
             );
         }
+
         if let Some(scheduled) = facts
             .snapshots
             .filter(|scheduled| scheduled.files_with_lost_keys > 0)
@@ -229,6 +248,7 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
                 shell_word(&scheduled.directory)
             ));
         }
+
         let data = facts.former_data.unwrap_or_default();
         for directory in data.unsaved.iter().filter(|_| has_rejoined(&name)) {
             found.push(format!(
@@ -236,6 +256,7 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
                 shell_word(directory)
             ));
         }
+
         for snapshot in data.snapshots {
             print_differences(&snapshot)?;
             let file = shell_word(&snapshot.file);
@@ -246,5 +267,6 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
             }
         }
     }
+
     Ok(found)
 }

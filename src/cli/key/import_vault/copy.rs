@@ -101,6 +101,7 @@ impl Copier<'_> {
             }
             compared => Ok(compared?),
         };
+
         if !info.allows_backup() {
             // Look for obstacles in the cluster before the step that can't be undone. An earlier copy would have left the key
             // exportable, so an imported key with this name is another key.
@@ -119,15 +120,18 @@ impl Copier<'_> {
                         .to_owned(),
                 ));
             }
+
             self.source.check_rights(name, &info).await?;
             if self.args.dry_run {
                 return Ok("would be made exportable and copied");
             }
             self.source.allow_backup(name).await?;
         }
+
         let backup = VaultBackup::parse(self.source.backup(name).await?.expose())?;
         let key = backup.to_key(self.accepted_losses())?;
         check_public_keys(&key, &info)?;
+
         let request = BackupRequest {
             backup: Some(backup.to_text()?),
             allow_convergent: self.args.allow_convergent,
@@ -142,6 +146,7 @@ impl Copier<'_> {
                 "would be copied"
             });
         }
+
         let ciphertexts = self.test_ciphertexts(name, &key, &info).await?;
         if !exists {
             match self.cluster.import_backup(name, &request).await {
@@ -150,11 +155,13 @@ impl Copier<'_> {
                 imported => imported?,
             }
         }
+
         if signs && !is_copied(&request).await? {
             return Err(CopyError::Key(
                 "the key was removed from the cluster during the copy".to_owned(),
             ));
         }
+
         for (version, ciphertext) in ciphertexts {
             let problem = match self
                 .cluster
@@ -170,6 +177,7 @@ impl Copier<'_> {
                 "the cluster has the key, but did not decrypt with version {version}: {problem}"
             )));
         }
+
         Ok(if exists { "already copied" } else { "copied" })
     }
 
@@ -180,6 +188,7 @@ impl Copier<'_> {
                 "a name must have 1 to 80 letters, digits, '_', and inner '-' or '.'".to_owned(),
             ));
         }
+
         let info = self.source.info(name).await?;
         if let Some(key_type) = SigningKeyType::parse(&info.kind) {
             check_signing_key(
@@ -194,6 +203,7 @@ impl Copier<'_> {
         {
             return Err(BackupError::Type(info.kind).into());
         }
+
         if info.soft_deleted {
             Err(BackupError::Unsupported("that is soft-deleted").into())
         } else if info.latest_version > IMPORTED_VERSIONS_MAX {
@@ -221,6 +231,7 @@ impl Copier<'_> {
         let VaultVersions::Encryption(format, versions) = &key.versions else {
             return Ok(ciphertexts);
         };
+
         for (&number, version) in versions.range(key.first_usable..) {
             if number >= info.min_encryption_version {
                 ciphertexts.push((
@@ -231,6 +242,7 @@ impl Copier<'_> {
                 ));
                 continue;
             }
+
             // The source refuses to encrypt with this version.
             let ciphertext =
                 format.seal_test_message(version.key.bytes(), TEST_MESSAGE, TEST_MESSAGE);
@@ -241,6 +253,7 @@ impl Copier<'_> {
                 .await?;
             ciphertexts.push((number, ciphertext));
         }
+
         Ok(ciphertexts)
     }
 }
@@ -250,6 +263,7 @@ fn check_public_keys(key: &VaultKey, info: &TransitKeyInfo) -> Result<(), CopyEr
     let VaultVersions::Signing(versions) = &key.versions else {
         return Ok(());
     };
+
     for (&number, version) in versions.range(key.first_usable..) {
         if info.public_key(number).map(str::trim) != Some(version.public_key.to_vault_text().trim())
         {

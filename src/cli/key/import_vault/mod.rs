@@ -39,6 +39,7 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
             .flat_map(|list| list.split(','))
             .map(|mount| mount.trim().trim_matches('/')),
     );
+
     // Don't fall back to `VAULT_ADDR`, which may already name the cluster when the command is repeated.
     let address = args
         .from
@@ -49,8 +50,10 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
         .iter()
         .map(|mount| open_source(address, mount, &token))
         .collect::<Result<_, _>>()?;
+
     let cluster = &connect::connect(&args.connection)?.client;
     compare_mounts(cluster, &mounts).await;
+
     let copiers =
         BTreeMap::from_iter(
             mounts
@@ -61,11 +64,13 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
                     args,
                 })),
         );
+
     let names = select_names(&copiers, args).await?;
     let copies = names
         .iter()
         .map(async |(name, mount)| (name, copiers[mount].copy(name).await));
     let mut copies = stream::iter(copies).buffered(CONCURRENT_KEYS).enumerate();
+
     let output = Output::detect();
     let mut counts = BTreeMap::<_, usize>::new();
     while let Some((index, (name, copied))) = copies.next().await {
@@ -80,6 +85,7 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
             }
         };
         *counts.entry(result).or_default() += 1;
+
         if args.json {
             output.print_fields(&[("name", name), ("result", result), ("reason", &reason)])?;
         } else {
@@ -92,6 +98,7 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
             output.print(&format!("{}\n", escape_for_display(&line)))?;
         }
     }
+
     if !args.json {
         let totals = Vec::from_iter(
             counts
@@ -100,6 +107,7 @@ pub(super) async fn run(args: &ImportVaultArgs) -> Result<(), Failure> {
         );
         output.print(&format!("Keys: {}\n", totals.join(", ")))?;
     }
+
     match counts.contains_key(FAILED) {
         true => Err(Failure::LeftOut),
         false => Ok(()),
@@ -126,6 +134,7 @@ async fn compare_mounts(cluster: &Client, copied: &BTreeSet<&str>) {
     let Ok(served) = cluster.transit_mounts().await else {
         return;
     };
+
     let served = BTreeSet::from_iter(served.iter().map(String::as_str));
     for mount in served.difference(copied) {
         print_note(&format!(
@@ -147,6 +156,7 @@ fn open_source(address: &str, mount: &str, token: &SecretString) -> Result<Trans
         roots: path("CACERT").map_or(Roots::System, Roots::Only),
         client_certificate: path("CLIENT_CERT").zip(path("CLIENT_KEY")),
     };
+
     let source = TransitSource::new(
         address,
         mount,
@@ -156,6 +166,7 @@ fn open_source(address: &str, mount: &str, token: &SecretString) -> Result<Trans
     );
     let mut source =
         source.map_err(|problem| Failure::Refused(format!("invalid source: {problem}")))?;
+
     source.on_wait = || {
         static NOTE: Once = Once::new();
         NOTE.call_once(|| {
@@ -195,6 +206,7 @@ async fn select_names<'a>(
         })?;
         names.extend(listed.into_iter().map(|name| (name, *mount)));
     }
+
     let mut patterns = Vec::new();
     for text in &args.rest {
         let pattern = Glob::parse(text)
@@ -207,10 +219,12 @@ async fn select_names<'a>(
         }
         patterns.push(pattern);
     }
+
     names.retain(|(name, _)| {
         patterns.is_empty() || patterns.iter().any(|pattern| pattern.matches(name))
     });
     names.sort();
+
     let repeated = names.windows(2).filter(|pair| pair[0].0 == pair[1].0);
     let conflicts = Vec::from_iter(repeated.map(|pair| {
         format!(

@@ -31,8 +31,10 @@ pub(super) async fn sign(KeySignArgs { out, common: args }: &KeySignArgs) -> Res
     let context = format!("failed to sign with {}: ", quote(name));
     let client = connect::connect(&args.call.keys.connection)?.client;
     let (key_type, _) = describe(&client, name, &context).await?;
+
     let request = build_request(args, key_type, input, None)?;
     let signed = client.sign(name, &request).await.or_failure(&context)?;
+
     match out {
         Some(path) if path.as_os_str() == "-" => Output::detect().print_bytes(&signed.signature),
         Some(path) => Ok(files::write_public(path, &signed.signature)?),
@@ -47,6 +49,7 @@ pub(super) async fn verify(
     }: &KeyVerifyArgs,
 ) -> Result<(), Failure> {
     const COMMAND: &str = "kes key verify";
+
     let (name, input) = open_input(COMMAND, args)?;
     let file = signature
         .as_deref()
@@ -64,14 +67,17 @@ pub(super) async fn verify(
         ));
     }
     let signature = SignatureFile::parse(files::read_input(file)?.expose());
+
     let context = format!("failed to verify with {}: ", quote(name));
     let client = connect::connect(&args.call.keys.connection)?.client;
     let (key_type, public_keys) = describe(&client, name, &context).await?;
+
     let mut request = SignatureRequest {
         signature: signature.bytes,
         salt_length: Some("auto".to_owned()),
         ..build_request(args, key_type, input, signature.default_hash)?
     };
+
     let (versions, tried) = match args.key_version.or(signature.version) {
         Some(version) => (vec![version], format!("version {version}")),
         None => (
@@ -79,6 +85,7 @@ pub(super) async fn verify(
             "any enabled version".to_owned(),
         ),
     };
+
     let output = Output::detect();
     for version in versions {
         request.version = Some(version);
@@ -92,9 +99,11 @@ pub(super) async fn verify(
             };
         }
     }
+
     if args.call.json {
         output.print_json(&json!({ "valid": false }), false)?;
     }
+
     let mut options = request
         .hash_algorithm
         .map(|hash| format!(", with --hash {hash}"))
@@ -112,9 +121,11 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
     let mut arguments = Arguments::new("kes key public", &args.call.keys.rest);
     let name = arguments.required("key name")?;
     arguments.finish()?;
+
     let context = format!("failed to get the public key of {}: ", quote(name));
     let client = connect::connect(&args.call.keys.connection)?.client;
     let (key_type, public_keys) = describe(&client, name, &context).await?;
+
     let key = public_keys
         .iter()
         .rfind(|key| args.key_version.is_none_or(|wanted| wanted == key.version));
@@ -123,12 +134,14 @@ pub(super) async fn public(args: &KeyPublicArgs) -> Result<(), Failure> {
             "{context}the version does not exist or is not enabled; see 'kes key info'"
         ))
     })?;
+
     if args.key_version.is_none() && key.version != FIRST_VERSION {
         print_note(&format!(
             "this is version {}; the AWS KMS API signs with version 1",
             key.version
         ));
     }
+
     let output = Output::detect();
     let text = pem::encode_public_key(&key.der);
     match args.call.json {
@@ -185,6 +198,7 @@ fn open_input<'a>(
 ) -> Result<(&'a str, Box<dyn Read>), Failure> {
     let mut arguments = Arguments::new(command, &args.call.keys.rest);
     let name = arguments.required("key name")?;
+
     let Some(path) = &args.input.file else {
         // A signature of a file's name would seem to verify the file, whatever its content is.
         if args
@@ -199,11 +213,13 @@ fn open_input<'a>(
                 "the message is the name of a file; for the content of that file, use --in",
             ));
         }
+
         return Ok((
             name,
             Box::new(Cursor::new(message(&mut arguments, &args.input)?)),
         ));
     };
+
     arguments.finish()?;
     Ok((
         name,
@@ -227,6 +243,7 @@ fn build_request(
     if args.padding.is_some() && !key_type.is_rsa() {
         return unfit("take no --padding");
     }
+
     let unreadable = files::failed("read", args.input.file.as_deref().unwrap_or(Path::new("-")));
     let hash = key_type
         .default_hash()
@@ -248,6 +265,7 @@ fn build_request(
             "sign at most 700 KiB; sign a file with checksums instead, or use an ECDSA or RSA key",
         );
     }
+
     Ok(SignatureRequest {
         message,
         version: args.key_version,
@@ -282,6 +300,7 @@ impl SignatureFile {
                     None,
                 ),
             };
+
         Self {
             bytes,
             version,
