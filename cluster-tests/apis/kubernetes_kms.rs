@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tokio::time::Instant;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
@@ -17,7 +16,7 @@ use tonic::{Code, Request, Status};
 use crate::harness::certs::{api_key, client_pem};
 use crate::harness::cluster::Cluster;
 use crate::harness::server::TestDirectory;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::keys::rotation::{rotate, send_ok};
 use crate::security::certificate_renewal::renew_server_certificate;
 
@@ -142,7 +141,7 @@ impl Provider {
     /// Waits until `Status` and `Encrypt` report the same key ID, which is not in `former`, and returns it. An API
     /// server does the same after a key change, polling every ten seconds.
     async fn until_new_key_id(&self, former: &[&str]) -> String {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         loop {
             match self.health().await {
                 Ok(health) if !former.contains(&&*health.key_id) => {
@@ -153,9 +152,9 @@ impl Provider {
                         return health.key_id;
                     }
                 }
-                other => assert!(Instant::now() < deadline, "{other:?}"),
+                other => wait.assert_time_left(format!("{other:?}")),
             }
-            pace(Duration::from_millis(50)).await;
+            wait.pause().await;
         }
     }
 }
@@ -216,14 +215,15 @@ async fn timed_api_servers_notice_a_rotated_key_and_survive_a_node_failure() {
 
     // A deleted key makes the provider unhealthy. A new key with the same name gets a different ID.
     send_ok(&dials[1], "DELETE", "/v1/key/delete/k8s", &Value::Null).await;
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
     let gone = loop {
         match one.health().await {
-            Ok(health) => assert!(Instant::now() < deadline, "{health:?}"),
+            Ok(health) => wait.retry(format!("{health:?}")).await,
             Err(error) => break error,
         }
-        pace(Duration::from_millis(20)).await;
     };
+
     assert_eq!(gone.code(), Code::NotFound, "{gone:?}");
     send_ok(&dials[1], "PUT", "/v1/key/create/k8s", &Value::Null).await;
     one.until_new_key_id(&[&first, &second]).await;
@@ -284,14 +284,15 @@ async fn timed_a_provider_uses_a_renewed_client_certificate_and_ca() {
         node.stop();
         node.start();
         node.until_ready().await;
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while outcome().await != code {
-            assert!(
-                Instant::now() < deadline,
-                "{identity}: {:?}",
-                outcome().await
-            );
-            pace(Duration::from_millis(50)).await;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT);
+        loop {
+            let actual = outcome().await;
+            if actual == code {
+                break;
+            }
+
+            wait.retry(format!("{identity}: {actual:?}")).await;
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, free_port};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::keys::rotation::{rotate, send_ok};
 
 pub(crate) const ENABLED: &str = "transit:\n  enabled: true\n";
@@ -340,16 +340,18 @@ async fn rotate_once_possible(client: &Client) {
     client
         .send_ok("POST", "transit/keys/first", &json!({}))
         .await;
-    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
     loop {
         let answer = client.send("PUT", "transit/keys/first/rotate", &Value::Null);
         let answer = answer.await;
         if answer.status == 200 {
             break;
         }
-        assert!(tokio::time::Instant::now() < deadline, "{}", answer.text());
-        pace(Duration::from_millis(20)).await;
+
+        wait.retry(answer.text()).await;
     }
+
     let answer = client.send("DELETE", "transit/keys/first", &Value::Null);
     assert_eq!(answer.await.status, 204);
 }

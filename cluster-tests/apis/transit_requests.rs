@@ -10,7 +10,7 @@ use crate::edge::central::central;
 use crate::harness::certs::encode_base64;
 use crate::harness::http::Request;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::wait::WAIT_TIMEOUT;
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Starts a server with the key `k`.
 async fn start() -> (Server, Client) {
@@ -148,19 +148,18 @@ async fn large_responses_that_clients_do_not_read_hold_limited_memory() {
         (head.map_or(0, |head| head.status), connection)
     };
     // A busy machine can make requests time out, which also frees their memory.
-    let (mut held, deadline) = (Vec::new(), Instant::now() + WAIT_TIMEOUT);
+    let mut held = Vec::new();
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while ![200, 503]
         .iter()
         .all(|wanted| held.iter().any(|(status, _)| status == wanted))
     {
-        assert!(
-            Instant::now() < deadline,
-            "no request was served, or none was rejected"
-        );
+        wait.assert_time_left("no request was served, or none was rejected");
         held.extend(join_all([send(), send()]).await);
         let growth = server.peak_bytes().saturating_sub(before);
         assert!(growth < 512 << 20, "{growth} bytes");
     }
+
     batch(&client, "encrypt", &[json!({ "plaintext": "aGk=" })]).await;
 }
 

@@ -1,6 +1,6 @@
 //! Tests the child tokens of the Vault transit API.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ use crate::harness::certs::{api_key, identity};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::server::TestDirectory;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 use crate::keys::rotation::send_ok;
 
 const LOOKUP: &str = "auth/token/lookup-self";
@@ -110,9 +110,11 @@ async fn a_child_token_expires_on_an_open_connection() {
     let child = child_of(&Client::admin(server.port), &json!({ "ttl": "5s" })).await;
     let request =
         Request::new("GET", "/v1/transit/keys/none").header("X-Vault-Token", &child.token);
-    let (mut statuses, deadline) = (Vec::new(), Instant::now() + WAIT_TIMEOUT);
+    let mut statuses = Vec::new();
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
     while statuses.last() != Some(&403) {
-        assert!(Instant::now() < deadline, "{statuses:?}");
+        wait.assert_time_left(format!("{statuses:?}"));
         statuses.push(
             connection
                 .exchange(&request)
@@ -120,8 +122,9 @@ async fn a_child_token_expires_on_an_open_connection() {
                 .expect("a response")
                 .status,
         );
-        pace(Duration::from_millis(100)).await;
+        wait.pause().await;
     }
+
     statuses.dedup();
     assert_eq!(statuses, [404, 403]);
     server.until_logged(&["the token of the client has expired"]);

@@ -11,7 +11,7 @@ use crate::harness::http::Request;
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
 use crate::harness::single_node::generate_root_key;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::harness::workload::Load;
 
 async fn hmac(node: &Node, name: &str) -> (u16, Value) {
@@ -100,13 +100,9 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
         200
     );
     for node in &cluster.nodes {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         while hmac(node, "k").await.0 != 404 {
-            assert!(
-                Instant::now() < deadline,
-                "{} still serves the key",
-                node.name
-            );
+            wait.assert_time_left(format!("{} still serves the key", node.name));
         }
     }
     // Creating the name again gives a new key on every node.
@@ -232,15 +228,17 @@ async fn timed_a_minority_serves_known_keys_and_never_reports_a_key_as_missing()
         assert_eq!(answer.status, 503, "{method} {path}: {}", answer.text());
     }
     // Requests first wait for an election. Once the node knows that there is no majority, they fail immediately.
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let answer = node.call("PUT", "/v1/key/create/new").await;
         assert_eq!(answer.status, 503, "{}", answer.text());
         if answer.text().contains("no quorum: 1 of 3 members answers") {
             break;
         }
-        assert!(Instant::now() < deadline, "{}", answer.text());
+
+        wait.assert_time_left(answer.text());
     }
+
     for (method, path, status) in [
         ("PUT", "/v1/key/create/new", 503),
         ("GET", "/v1/key/describe/absent", 503),
@@ -323,14 +321,15 @@ async fn a_node_that_lost_its_disk_is_replaced() {
     assert_eq!(voters, Some(3), "{status}");
     // The new member is a voter, so the cluster survives the loss of another node.
     cluster.nodes[asked].kill();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while cluster.nodes[lost]
         .call("PUT", "/v1/key/create/after")
         .await
         .status
         != 200
     {
-        assert!(Instant::now() < deadline, "the new member is no voter");
+        wait.assert_time_left("the new member is no voter");
     }
 }
 
@@ -372,18 +371,17 @@ async fn a_cluster_grows_to_five_and_shrinks_again() {
         cluster.nodes[index].kill();
     }
     let asked = (leader + 2) % 5;
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while cluster.nodes[asked]
         .call("PUT", "/v1/key/create/after")
         .await
         .status
         != 200
     {
-        assert!(
-            Instant::now() < deadline,
-            "the three that stay do not go on"
-        );
+        wait.assert_time_left("the three that stay do not go on");
     }
+
     let status = cluster.nodes[asked].status().await.expect("a status");
     assert_eq!(
         status["members"].as_array().map(Vec::len),
@@ -461,16 +459,18 @@ pub(crate) async fn cluster_with_sealed_member(prepare: impl FnOnce(&mut Node)) 
 #[ignore = "slow: .ci/run runs it"]
 async fn a_member_without_the_root_key_is_shown_as_sealed() {
     let cluster = cluster_with_sealed_member(|_| {}).await;
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     let status = loop {
         let status = cluster.nodes[0].status().await.expect("a status");
         let members = status["members"].as_array().expect("members");
         if members.iter().any(|member| member["phase"] == "sealed") {
             break status;
         }
-        assert!(Instant::now() < deadline, "{status}");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry(status).await;
     };
+
     assert_eq!(status["health"], "degraded", "{status}");
     let shown = cluster.nodes[0].kes(&["cluster", "status", "-k"]);
     let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
@@ -535,16 +535,17 @@ async fn the_root_key_of_three_nodes_is_rotated() {
         cluster.nodes[index].until_ready().await;
     }
     // The nodes take turns removing records that are encrypted with the old root key from their disks.
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let status = cluster.nodes[0].status().await;
         let is_clean = |status: &Value| status["root_key"]["old_records"].is_null();
         if status.as_ref().is_some_and(is_clean) {
             break;
         }
-        assert!(Instant::now() < deadline, "{status:?}");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry(format!("{status:?}")).await;
     }
+
     for node in &cluster.nodes {
         assert_eq!(hmac(node, "k42").await, before);
         assert_eq!(node.call("PUT", "/v1/key/generate/k7").await.status, 200);
@@ -586,7 +587,7 @@ async fn leader_changes_and_unresponsive_members_are_logged() {
 
 /// Waits until any of `nodes` has logged `text`. On a busy machine, the leader may change again.
 async fn until_any_node_logs(cluster: &mut Cluster, nodes: &[usize], text: &str) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let mut logs = nodes
             .iter()
@@ -594,8 +595,8 @@ async fn until_any_node_logs(cluster: &mut Cluster, nodes: &[usize], text: &str)
         if logs.any(|log| log.contains(text)) {
             return;
         }
-        assert!(Instant::now() < deadline, "nobody has logged: {text}");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry(format!("nobody has logged: {text}")).await;
     }
 }
 

@@ -3,13 +3,11 @@
 use std::process::Output;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::server::free_port;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 fn error_output(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -108,7 +106,8 @@ async fn a_forced_removal_ends_when_the_missing_node_is_back() {
     let forced = Request::new("POST", &path).body("{\"force\":true}");
     let dial = cluster.nodes[leader].dial();
     let answered = tokio::spawn(async move { dial.request(&forced).await });
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     // Once the change has begun, the quorum needs both remaining nodes, so creates fail.
     while cluster.nodes[leader]
         .call("PUT", "/v1/key/create/meanwhile")
@@ -116,19 +115,20 @@ async fn a_forced_removal_ends_when_the_missing_node_is_back() {
         .status
         == 200
     {
-        assert!(Instant::now() < deadline, "the change has not begun");
+        wait.assert_time_left("the change has not begun");
         let delete = Request::new("DELETE", "/v1/key/delete/meanwhile");
         let deleted = cluster.nodes[leader].dial().request(&delete).await;
         deleted.expect("an answer");
     }
+
     cluster.nodes[dead].start();
     cluster.nodes[dead].until_ready().await;
     // The next leader completes the membership change.
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
     while voters(&cluster, dead).await.len() != 2 {
-        assert!(Instant::now() < deadline, "the change does not end");
-        pace(Duration::from_millis(100)).await;
+        wait.retry("the change does not end").await;
     }
+
     answered.await.expect("a task").expect("an answer");
     assert_creates(&cluster, dead, "afterwards").await;
 }
@@ -224,15 +224,15 @@ async fn a_member_that_moved_is_joined_at_its_new_address() {
     // Kill another node, so that the quorum depends on the moved node.
     cluster.nodes[moved].until_ready().await;
     cluster.nodes[asked].kill();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
     while cluster.nodes[moved]
         .call("PUT", "/v1/key/create/with-the-moved-one")
         .await
         .status
         != 200
     {
-        assert!(Instant::now() < deadline, "the node is not reached");
-        pace(Duration::from_millis(100)).await;
+        wait.retry("the node is not reached").await;
     }
 }
 

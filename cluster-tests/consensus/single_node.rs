@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use crate::harness::certs::{api_key, decode_base64};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
@@ -14,7 +13,7 @@ use crate::harness::files::{contains_bytes, files_below};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within};
 use crate::harness::single_node::{generate_root_key, single_node_config};
-use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// Key material that the tests import and then search for.
 const CANARY: &str = "Q2FuYXJ5IGtleSBieXRlcywgZWFzeSB0byBmaW5kISE=";
@@ -226,9 +225,10 @@ async fn a_reload_keeps_the_cluster() {
     for name in ["canary", "late"] {
         // Predefined keys are created asynchronously after the reload.
         let path = format!("/v1/key/describe/{name}");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         while dial.get(&path).await.expect("describe").status != 200 {
-            assert!(Instant::now() < deadline, "no key {name}");
+            wait.assert_time_left(format!("no key {name}"));
         }
     }
     let delete = Request::new("DELETE", "/v1/key/delete/canary");
@@ -408,10 +408,17 @@ async fn a_lost_root_key_file_is_reported_and_can_be_replaced() {
     assert_eq!(rotated["epoch"], 2, "{rotated}");
     run.write("root.key", run.read("new.key"));
     server.reload();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while status()["health"] != "healthy" {
-        assert!(Instant::now() < deadline, "{}", status());
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
+    loop {
+        let current = status();
+        if current["health"] == "healthy" {
+            break;
+        }
+
+        wait.assert_time_left(current);
     }
+
     server.signal(Signal::TERM);
     assert_eq!(server.wait_for_exit(WAIT_TIMEOUT).code(), Some(0));
     let server = Server::with_config(&run, "server.yml", &config);

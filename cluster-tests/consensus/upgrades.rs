@@ -2,7 +2,6 @@
 //! writes log entries and records that no other release can read.
 
 use serde_json::Value;
-use tokio::time::Instant;
 
 use crate::harness::cluster::{Cluster, FEATURE_LEVEL as OWN, Node};
 use crate::harness::http::Response;
@@ -10,7 +9,7 @@ use crate::harness::machine::volume::DiskCopy;
 use crate::harness::rng::Rng;
 use crate::harness::seed::fault_seed;
 use crate::harness::server::free_port;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 use crate::harness::workload::Load;
 
 /// A feature level that exists only in tests.
@@ -25,14 +24,14 @@ fn set_level(node: &Node, level: u32) {
 
 /// Waits until the node's cluster status satisfies `is`, and returns the status.
 async fn until_status(node: &Node, what: &str, is: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     loop {
         let status = node.status().await.unwrap_or_default();
         if is(&status) {
             return status;
         }
-        assert!(Instant::now() < deadline, "{}: {what}: {status}", node.name);
-        pace(PAUSE).await;
+
+        wait.retry(format!("{}: {what}: {status}", node.name)).await;
     }
 }
 
@@ -262,15 +261,14 @@ async fn describe(node: &Node) -> Response {
 }
 
 async fn until_response(node: &Node, is: impl Fn(&Response) -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     loop {
         let answer = describe(node).await;
         if is(&answer) {
             return;
         }
         let text = answer.text();
-        assert!(Instant::now() < deadline, "{}: {text}", node.name);
-        pace(PAUSE).await;
+        wait.retry(format!("{}: {text}", node.name)).await;
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -13,7 +13,7 @@ use crate::harness::http::{ClientSettings, Connection, Request};
 use crate::harness::seed::number_from_env;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::pace;
+use crate::harness::wait::Wait;
 use crate::transcripts::strings;
 
 const ROUNDS: u64 = 6;
@@ -56,14 +56,16 @@ async fn create_until_killed(server: &mut Server, round: u64, kill_at: u64) -> A
             }
         });
     }
-    let deadline = Instant::now() + ROUND_LIMIT;
-    while count.load(Ordering::Relaxed) < kill_at && Instant::now() < deadline {
-        pace(Duration::from_millis(1)).await;
+
+    let wait = Wait::up_to(ROUND_LIMIT).every(Duration::from_millis(1));
+    while count.load(Ordering::Relaxed) < kill_at && !wait.is_over() {
+        wait.pause().await;
         if let Some(ended) = clients.try_join_next() {
             // A client has finished, or has panicked on a rejected request.
             ended.expect("client");
         }
     }
+
     server.kill();
     while let Some(ended) = clients.join_next().await {
         ended.expect("client");

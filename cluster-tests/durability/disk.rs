@@ -12,7 +12,7 @@ use crate::harness::http::{ClientSettings, Connection, Request};
 use crate::harness::machine::volume::{UnmountedVolume, copy_directory};
 use crate::harness::server::{Server, TestDirectory, free_port};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, poll};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, poll};
 
 async fn create(connection: &mut Connection, name: &str) -> Result<u16, String> {
     let create = Request::new("PUT", &format!("/v1/key/create/{name}"));
@@ -51,7 +51,8 @@ async fn a_failed_write_exits_with_code_75_and_loses_no_keys() {
     }
     let database = run.path("data/db/db").metadata().expect("a database").len();
     server.limit_file_size(database + 20_000);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     for number in 0.. {
         let name = format!("after-{number}");
         match create(&mut connection, &name).await {
@@ -59,7 +60,7 @@ async fn a_failed_write_exits_with_code_75_and_loses_no_keys() {
             Ok(503) | Err(_) => break,
             Ok(status) => panic!("{name}: {status}"),
         }
-        assert!(Instant::now() < deadline, "no write failed");
+        wait.assert_time_left("no write failed");
     }
     let status = server.wait_for_exit(WAIT_TIMEOUT);
     assert_eq!(status.code(), Some(75), "{}", server.stderr());

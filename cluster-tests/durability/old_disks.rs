@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::time::Instant;
 
 use crate::durability::disk::{create_on, hmac, replace_data};
 use crate::harness::cluster::{Cluster, Node};
@@ -14,7 +13,7 @@ use crate::harness::http::{ClientSettings, Request};
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::machine::volume::copy_directory;
 use crate::harness::server::free_port;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// Point-in-time copies of the data directories of a cluster.
 struct DiskCopies(TempDir);
@@ -357,15 +356,16 @@ async fn a_node_that_refuses_its_leader_serves_nothing_of_a_shared_keystore_eith
     let node = &mut cluster.nodes[2];
     node.start();
     // Until the node hears from the leader, it may read and cache keys from the keystore.
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
     while !node.rejects_leader() {
-        assert!(Instant::now() < deadline, "no refusal");
+        wait.assert_time_left("no refusal");
         hmac(node, &keys[0]).await;
     }
+
     while hmac(node, &keys[0]).await.0 == 200 {
-        assert!(Instant::now() < deadline, "a cached key is still served");
-        pace(Duration::from_millis(20)).await;
+        wait.retry("a cached key is still served").await;
     }
+
     assert_refuses(node, &keys).await;
     let of_policies = [
         "/v1/policy/read/late",
@@ -443,14 +443,13 @@ async fn a_node_trusts_no_result_from_a_leader_on_an_old_disk() {
     let node = &mut cluster.nodes[2];
     let write = Request::new("POST", "/v1/policy/write/late").body(r#"{"allow":["/v1/key/*"]}"#);
     for request in [write, Request::new("GET", "/v1/key/describe/other-0")] {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
         let log_start = node.server().stderr().len();
         // The first requests may fail because the connection to the leader is not restored yet.
         while !node.server().stderr()[log_start..].contains("is an older copy") {
             let response = node.dial().request(&request).await.expect("a response");
             assert_eq!(response.status, 503, "{}", response.text());
-            assert!(Instant::now() < deadline, "{}", response.text());
-            pace(Duration::from_millis(100)).await;
+            wait.retry(response.text()).await;
         }
     }
 }
@@ -483,17 +482,17 @@ async fn an_immediately_restarted_leader_misses_no_acknowledged_change() {
             jitter: Duration::ZERO,
         });
         cluster.nodes[leader].start();
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(2));
         for name in batch.iter().rev() {
             loop {
                 let path = format!("/v1/key/describe/{name}");
                 let answer = cluster.nodes[leader].call("GET", &path).await;
                 match answer.status {
                     200 => break,
-                    503 => assert!(Instant::now() < deadline, "{name}"),
+                    503 => wait.retry(name).await,
                     other => panic!("{name}: {other}"),
                 }
-                pace(Duration::from_millis(2)).await;
             }
         }
         network.set_all(LinkMode::Pass);

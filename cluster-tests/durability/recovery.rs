@@ -3,13 +3,12 @@
 use std::process::Output;
 
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use crate::durability::disk::{create_on, hmac};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::machine::volume::DiskCopy;
 use crate::harness::server::free_port;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 use crate::keys::rotation::{assert_decrypts, decrypt, encrypt, rotate};
 
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
@@ -48,15 +47,15 @@ fn rejoin_with_empty_disk(cluster: &mut Cluster, index: usize, at: usize) {
 }
 
 pub(crate) async fn until_excluded(node: &mut Node) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     while !node
         .server()
         .stderr()
         .contains("the cluster was recovered without this node")
     {
-        assert!(Instant::now() < deadline, "{}", node.server().stderr());
-        pace(PAUSE).await;
+        wait.retry(node.server().stderr()).await;
     }
+
     let ready = node.call("GET", "/v1/ready").await;
     assert_eq!(ready.status, 503);
     assert!(
@@ -415,7 +414,7 @@ async fn only_one_node_of_a_cluster_can_be_recovered() {
 /// Waits until the node reports that `member` was also recovered as a separate cluster. With `None`, waits until the
 /// cluster is healthy.
 async fn until_duplicate(node: &Node, member: Option<&str>) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     loop {
         let status = node.status().await.unwrap_or_default();
         let problem = status["problem"].as_str().unwrap_or_default();
@@ -426,8 +425,8 @@ async fn until_duplicate(node: &Node, member: Option<&str>) {
         if is_as_wanted {
             return;
         }
-        assert!(Instant::now() < deadline, "{}: {status}", node.name);
-        pace(PAUSE).await;
+
+        wait.retry(format!("{}: {status}", node.name)).await;
     }
 }
 

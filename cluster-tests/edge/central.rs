@@ -13,7 +13,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Test identity that no policy in the recorded configuration mentions.
 pub(crate) const EDGE: &str = "unknown";
@@ -284,6 +284,7 @@ async fn timed_an_unreachable_central_server_does_not_make_keys_appear_missing()
 /// Waits until `edge` responds with 200. It must never respond with 404 in the meantime.
 async fn until_served(edge: &Server, method: &str, path: &str, limit: Duration) {
     let began = Instant::now();
+    let wait = Wait::up_to(limit).every(Duration::from_millis(20));
     loop {
         let body = if method == "GET" {
             Value::Null
@@ -296,8 +297,7 @@ async fn until_served(edge: &Server, method: &str, path: &str, limit: Duration) 
             return;
         }
         assert_ne!(answer.status, 404, "{path}");
-        assert!(began.elapsed() < limit, "{path}: {}", answer.text());
-        pace(Duration::from_millis(20)).await;
+        wait.retry(format!("{path}: {}", answer.text())).await;
     }
 }
 
@@ -425,6 +425,8 @@ async fn timed_an_edge_server_keeps_serving_when_a_central_node_dies() {
         cluster.nodes[victim].kill();
         let began = Instant::now();
         let name = format!("/v1/key/create/without-{victim}");
+
+        let wait = Wait::up_to(Duration::from_secs(20));
         loop {
             let answer = send_request(&edge, "PUT", &name, &Value::Null).await;
             // An earlier attempt that failed may still have created the key.
@@ -432,13 +434,9 @@ async fn timed_an_edge_server_keeps_serving_when_a_central_node_dies() {
                 break;
             }
             assert!(answer.status >= 500, "{}", answer.text());
-            assert!(
-                began.elapsed() < Duration::from_secs(20),
-                "{}",
-                answer.text()
-            );
-            pace(Duration::from_millis(50)).await;
+            wait.retry(answer.text()).await;
         }
+
         eprintln!("created without node {victim} after {:?}", began.elapsed());
         witness
             .assert_served("generate", Duration::from_secs(6))

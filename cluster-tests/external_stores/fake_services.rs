@@ -17,7 +17,7 @@ use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::otlp::{Receiver, Span};
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 use crate::security::audit::requests;
 
 /// A faked keystore service and its configuration.
@@ -177,7 +177,8 @@ async fn list_keys(server: &Server) -> Value {
 /// response must never be 404.
 async fn assert_outage_status(server: &Server, service: &FakeServer, fault: &Fault, status: u16) {
     service.inject(fault, 10_000);
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let answer = send_request(server, "PUT", "/v1/key/generate/cold").await;
         assert!([502, 503].contains(&answer.status), "{}", answer.text());
@@ -187,12 +188,9 @@ async fn assert_outage_status(server: &Server, service: &FakeServer, fault: &Fau
             break;
         }
         let text = answer.text();
-        assert!(
-            std::time::Instant::now() < deadline,
-            "never {status}: {text}"
-        );
-        pace(Duration::from_millis(50)).await;
+        wait.retry(format!("never {status}: {text}")).await;
     }
+
     service.clear_faults();
 }
 

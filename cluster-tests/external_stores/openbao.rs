@@ -15,7 +15,7 @@ use crate::harness::clients::load::BackgroundClient;
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 use crate::server::config_check::check;
 
 /// Time within which requests must be served again after the keystore returns.
@@ -127,6 +127,7 @@ async fn assert_no_key_reported_missing(server: &Server, names: &[String], time:
 /// Asserts that all keys in `names` are served within `limit`.
 pub(super) async fn assert_recovers(server: &Server, names: &[String], limit: Duration) {
     let began = Instant::now();
+    let wait = Wait::up_to(limit).every(Duration::from_millis(20));
     for name in names {
         loop {
             let answer = send_request(server, "PUT", &format!("/v1/key/generate/{name}")).await;
@@ -134,8 +135,7 @@ pub(super) async fn assert_recovers(server: &Server, names: &[String], limit: Du
                 break;
             }
             assert_ne!(answer.status, 404, "{name}");
-            assert!(began.elapsed() < limit, "{name}: {}", answer.text());
-            pace(Duration::from_millis(20)).await;
+            wait.retry(format!("{name}: {}", answer.text())).await;
         }
     }
     eprintln!("served again after {:?}", began.elapsed());

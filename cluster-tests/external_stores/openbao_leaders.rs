@@ -18,7 +18,7 @@ use crate::harness::http_access::{NodeHttpConnections, interpret_response, reque
 use crate::harness::rng::Rng;
 use crate::harness::seed::{fault_seed, number_from_env};
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 use crate::harness::workload::Load;
 
 /// Number of times the active node is killed, unless `KES_MISHAP_ROUNDS` overrides it.
@@ -112,7 +112,7 @@ impl User {
     /// Tries the servers in turn until one reaches its keystore. Returns the response, and whether it came from the
     /// first attempt.
     async fn send_with_failover(&mut self, request: &Request) -> (Response, bool) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
         let mut is_first = true;
         loop {
             self.next = (self.next + 1) % self.servers.len();
@@ -122,9 +122,9 @@ impl User {
                 return (answer, is_first);
             }
             let (path, text) = (&request.path, answer.text());
-            assert!(Instant::now() < deadline, "{path}: {text}");
+            wait.assert_time_left(format!("{path}: {text}"));
             is_first = false;
-            pace(PAUSE).await;
+            wait.pause().await;
         }
     }
 

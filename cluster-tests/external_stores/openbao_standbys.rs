@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use keswick_test_services::bao::Bao;
 use serde_json::json;
-use tokio::time::Instant;
 
 use super::openbao::{config, documented_block, documented_store, send_request};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::keystores::shared_keystore::request_with_retries;
 
 /// Number of keys to test per version of the KV engine. It is enough to detect a server that trusts stale reads, which
@@ -21,17 +20,17 @@ const KEYS: usize = 100;
 ///
 /// A failed attempt may have taken effect, so status 400 (key exists) counts as success after a retry.
 async fn create(server: &Server, path: &str) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
     let mut may_exist = false;
     loop {
         let created = send_request(server, "PUT", path).await;
         match created.status {
             200 => return,
             400 if may_exist => return,
-            502 | 503 if Instant::now() < deadline => may_exist = true,
+            502 | 503 if !wait.is_over() => may_exist = true,
             status => panic!("{path}: {status} {}", created.text()),
         }
-        pace(Duration::from_millis(100)).await;
+        wait.pause().await;
     }
 }
 

@@ -1,13 +1,13 @@
 //! Tests servers that start while OpenBao is sealed, or with credentials that it rejects.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use super::openbao::{create, send_request, set_up, startup_error, usual_role};
 use crate::harness::cluster::Cluster;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 use crate::server::start_order::{assert_serves, assert_waits_for};
 
 /// Returns the section `keystore` of a configuration that ends with it.
@@ -104,11 +104,12 @@ async fn an_old_keystore_that_turns_out_to_be_outdated_is_no_longer_served() {
     let migrating = format!("{config}migrate:\n  from:\n    fs:\n      path: {{RUN}}/hkeys\n");
     let server = Server::with_config(&run, "server.yml", &migrating);
     bao.unseal();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
     while send_request(&server, "GET", "/v1/ready").await.status == 200 {
-        assert!(Instant::now() < deadline, "{}", server.stderr());
-        pace(Duration::from_millis(100)).await;
+        wait.retry(server.stderr()).await;
     }
+
     for path in [
         "/v1/key/generate/old",
         "/v1/key/generate/only-new",

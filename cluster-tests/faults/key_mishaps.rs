@@ -1,8 +1,6 @@
 //! The parts of mishaps that concern rotated, removed and restored keys: a purge during a partition, and the merge of
 //! changes that restored backups lack.
 
-use tokio::time::Instant;
-
 use super::fault::Fault;
 use super::key_client::Api;
 use super::key_owner::{KeyOwner, PAUSE};
@@ -14,7 +12,7 @@ use crate::harness::key_model::{RestoreMode, SettingChange, Step, VersionChange}
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::machine::volume::DiskCopy;
 use crate::harness::rng::Rng;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Number of random changes between the last backup and the loss of the disks.
 const LOST_CHANGES: usize = 45;
@@ -59,7 +57,7 @@ impl KeyOwner {
 
     /// Sends `steps` to `node`, waiting until it serves. Returns the result of the first step that doesn't succeed.
     async fn send_steps(&mut self, node: usize, steps: &[Step]) -> ChangeResult {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
         for step in steps {
             if !self.group().is_open() {
                 return ChangeResult::Unknown;
@@ -68,9 +66,8 @@ impl KeyOwner {
                 match self.send_change(node, *step).await {
                     Some(ChangeResult::Done) => break,
                     Some(failed) => return failed,
-                    None => assert!(Instant::now() < deadline, "node {node} doesn't serve"),
+                    None => wait.retry(format!("node {node} doesn't serve")).await,
                 }
-                pace(PAUSE).await;
             }
         }
         ChangeResult::Done

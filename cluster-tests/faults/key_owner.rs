@@ -10,7 +10,6 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use super::key_client::{Api, KeyClient};
 use super::test_cluster::NODES;
@@ -19,7 +18,7 @@ use crate::harness::http::ClientSettings;
 use crate::harness::key_group::{ChangeResult, KeyGroup};
 use crate::harness::key_model::{NAMES, Origin, RestoreMode, Step};
 use crate::harness::rng::Rng;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 use crate::keys::rotation::{send, version_of};
 
 /// Delay between two changes, and before a request is repeated.
@@ -62,13 +61,14 @@ impl RunningKeyOwner {
     /// Waits until a new cluster keeps removed keys and accepts AWS clients, and then starts the client.
     pub(super) async fn start(endpoints: &Vec<ClientSettings>, rng: Rng) -> Self {
         let get = async |path| send(&endpoints[0], "GET", path, &Value::Null).await;
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
         while get("/v1/key/deleted/*").await.json()["keep_hours"].as_u64() <= Some(0)
             || get("/v1/key/describe/aws-kms-clients").await.status != 200
         {
-            assert!(Instant::now() < deadline, "the cluster is not set up");
-            pace(PAUSE).await;
+            wait.retry("the cluster is not set up").await;
         }
+
         let aws = AwsClient::named(endpoints[0].port, "admin").await;
         let owner = Arc::new(Mutex::new(KeyOwner {
             client: KeyClient::new(endpoints, aws),
@@ -100,12 +100,12 @@ impl RunningKeyOwner {
             ended.is_err_and(|error| error.is_cancelled()),
             "the owner of keys has panicked"
         );
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
         for group in 0..owner.groups.len() {
             for node in 0..NODES {
                 while let Err(problem) = owner.compare_with_model(group, node).await {
-                    assert!(Instant::now() < deadline, "node {node}: {problem}");
-                    pace(PAUSE).await;
+                    wait.retry(format!("node {node}: {problem}")).await;
                 }
             }
         }
@@ -228,14 +228,13 @@ impl KeyOwner {
 
     /// Waits until each node has decrypted a ciphertext that the model doesn't know. Panics if a node rejects it.
     pub(super) async fn expect_decryption_everywhere(&mut self, name: &str, ciphertext: &[u8]) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
         for node in 0..NODES {
             loop {
                 match self.client.decrypt(node, Api::Kes, name, ciphertext).await {
                     Some(response) => break expect_allowed(node, response),
-                    None => assert!(Instant::now() < deadline, "node {node} doesn't serve"),
+                    None => wait.retry(format!("node {node} doesn't serve")).await,
                 }
-                pace(PAUSE).await;
             }
         }
     }

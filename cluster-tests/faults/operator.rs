@@ -10,7 +10,7 @@ use super::key_owner::{KeyOwner, OwnerStatistics, RunningKeyOwner};
 use super::test_cluster::{Keystore, MembershipCommand, TestCluster};
 use crate::harness::history::{Call, CallResponse, OperationCounts};
 use crate::harness::rng::Rng;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 use crate::harness::workload::{Client, Load, Outcome};
 
 const CLIENTS: usize = 8;
@@ -144,6 +144,7 @@ impl OperatedCluster {
             self.replace_refusing(node, &refusal).await;
         }
         let began = Instant::now();
+        let wait = Wait::up_to(2 * WAIT_TIMEOUT).every(PAUSE);
         loop {
             let complaints = self.unavailable_nodes().await;
             if complaints.is_empty() {
@@ -169,14 +170,11 @@ impl OperatedCluster {
                 let refusal = format!("{complaint}; {explanation}");
                 self.replace_refusing(*node, &refusal).await;
             }
-            assert!(
-                began.elapsed() < 2 * WAIT_TIMEOUT,
-                "not whole: {complaints:?}"
-            );
-            pace(PAUSE).await;
+
+            wait.retry(format!("not whole: {complaints:?}")).await;
         }
-        self.until_members_are_the_founders(began + 2 * WAIT_TIMEOUT)
-            .await;
+
+        self.until_members_are_the_founders(wait).await;
         None
     }
 
@@ -191,7 +189,7 @@ impl OperatedCluster {
         complaints
     }
 
-    async fn until_members_are_the_founders(&self, deadline: Instant) {
+    async fn until_members_are_the_founders(&self, wait: Wait) {
         let founders: Vec<_> = (0..self.stage.size())
             .map(|node| (self.stage.name_and_address(node).0, true))
             .collect();
@@ -202,8 +200,8 @@ impl OperatedCluster {
                 if members == founders {
                     break;
                 }
-                assert!(Instant::now() < deadline, "members at {node}: {members:?}");
-                pace(PAUSE).await;
+
+                wait.retry(format!("members at {node}: {members:?}")).await;
             }
         }
     }
@@ -239,7 +237,8 @@ impl OperatedCluster {
     /// Removes a member through another node.
     pub(super) async fn remove(&mut self, node: usize) {
         let (name, _) = self.stage.name_and_address(node);
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
         let mut told = None;
         loop {
             let at = self.serving_node_other_than(node).await;
@@ -249,13 +248,13 @@ impl OperatedCluster {
                 return;
             }
             // Check the deadline after reading the members, because a slow command may have succeeded.
-            assert!(Instant::now() < deadline, "remove {name}: {told:?}");
+            wait.assert_time_left(format!("remove {name}: {told:?}"));
             told = Some(
                 self.stage
                     .send_membership_command(at, MembershipCommand::Remove(name.clone()))
                     .await,
             );
-            pace(PAUSE).await;
+            wait.pause().await;
         }
     }
 
@@ -268,7 +267,7 @@ impl OperatedCluster {
 
     /// Adds a node to the cluster with the command `order`, and waits until it serves.
     pub(super) async fn admit(&mut self, node: usize, order: MembershipCommand) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
         loop {
             let at = self.serving_node_other_than(node).await;
             let told = self.stage.send_membership_command(at, order.clone()).await;
@@ -276,11 +275,9 @@ impl OperatedCluster {
             if told.is_ok() && complaint.is_none() {
                 return;
             }
-            assert!(
-                Instant::now() < deadline,
-                "{order:?}: {told:?}, {complaint:?}"
-            );
-            pace(PAUSE).await;
+
+            wait.retry(format!("{order:?}: {told:?}, {complaint:?}"))
+                .await;
         }
     }
 
@@ -289,7 +286,9 @@ impl OperatedCluster {
     /// A node with a new address can be the leader. It is then the only one that serves, because the others can't reach
     /// it.
     pub(super) async fn serving_node_other_than(&mut self, node: usize) -> usize {
-        let (deadline, size) = (Instant::now() + WAIT_TIMEOUT, self.stage.size());
+        let size = self.stage.size();
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
         loop {
             let mut complaints = Vec::new();
             for other in (1..=size).map(|step| (node + step) % size) {
@@ -298,8 +297,8 @@ impl OperatedCluster {
                     Some(complaint) => complaints.push((other, complaint)),
                 }
             }
-            assert!(Instant::now() < deadline, "nobody serves: {complaints:?}");
-            pace(PAUSE).await;
+
+            wait.retry(format!("nobody serves: {complaints:?}")).await;
         }
     }
 
@@ -329,12 +328,13 @@ impl OperatedCluster {
     pub(super) async fn check_undeleted_keys(&self, outcome: &Outcome, certain: &[String]) {
         let endpoints = self.stage.endpoints();
         let mut client = Client::new(&endpoints, &self.load.history);
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         let mut lost = 0;
         for name in &outcome.kept {
             self.load.history.record_possible_key(name);
-            client.until_agreed(name, deadline).await;
-            if Instant::now() > deadline {
+            client.until_agreed(name, wait).await;
+            if wait.is_over() {
                 // The disagreement has been recorded. Checking more keys would add nothing.
                 break;
             }

@@ -10,7 +10,7 @@ use crate::harness::history::{Call, CallResponse};
 use crate::harness::machine::faulty_disk::DiskFault;
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::rng::Rng;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 const DONE: CallOutcome<CallResponse> = CallOutcome::Answer(CallResponse::Done);
 
@@ -38,10 +38,10 @@ async fn retry_until_available(
     call: Call,
     name: &str,
 ) -> CallOutcome<CallResponse> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         match send_call(stage, node, call, name).await {
-            CallOutcome::Unavailable => assert!(Instant::now() < deadline, "nobody leads"),
+            CallOutcome::Unavailable => wait.assert_time_left("nobody leads"),
             told => return told,
         }
     }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use keswick_test_services::cluster_config;
 use rustix::process::Signal;
 use serde_json::Value;
-use tokio::time::Instant;
 
 use super::certs::api_key;
 use super::cluster_limit::ClusterPermit;
@@ -17,7 +16,7 @@ use super::machine::tap::RecordingRelay;
 use super::rng::Rng;
 use super::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use super::single_node::generate_root_key;
-use super::wait::{WAIT_TIMEOUT, pace};
+use super::wait::{WAIT_TIMEOUT, Wait};
 use crate::harness::wait::wait_for;
 
 /// The feature level of this program.
@@ -247,13 +246,11 @@ impl Node {
     /// Waits until the key `name` exists. Nodes create predefined keys after they have become ready, and respond with 503
     /// until then.
     pub(crate) async fn until_key_exists(&self, name: &str) {
-        let (path, deadline) = (
-            format!("/v1/key/describe/{name}"),
-            Instant::now() + WAIT_TIMEOUT,
-        );
+        let path = format!("/v1/key/describe/{name}");
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
         while self.call("GET", &path).await.status != 200 {
-            assert!(Instant::now() < deadline, "{name} does not exist");
-            pace(Duration::from_millis(20)).await;
+            wait.retry(format!("{name} does not exist")).await;
         }
     }
 
@@ -264,18 +261,16 @@ impl Node {
 
     /// Waits until `/v1/ready` returns 200.
     pub(crate) async fn until_ready(&self) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
         loop {
             let answer = self.dial().get("/v1/ready").await;
             match answer {
                 Ok(answer) if answer.status == 200 => return,
-                other => assert!(
-                    Instant::now() < deadline,
-                    "{} is not ready: {other:?}",
-                    self.name
-                ),
+                other => {
+                    wait.retry(format!("{} is not ready: {other:?}", self.name))
+                        .await
+                }
             }
-            pace(Duration::from_millis(20)).await;
         }
     }
 }
@@ -513,7 +508,7 @@ impl Cluster {
 
     /// Waits until a running node reports a running leader, and returns the leader's index.
     pub(crate) async fn leader(&self) -> usize {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         loop {
             for node in self.nodes.iter().filter(|node| node.is_running()) {
                 let leader = node.status().await.map(|status| status["leader"].clone());
@@ -524,8 +519,8 @@ impl Cluster {
                     return found;
                 }
             }
-            assert!(Instant::now() < deadline, "nobody leads");
-            pace(Duration::from_millis(50)).await;
+
+            wait.retry("nobody leads").await;
         }
     }
 }

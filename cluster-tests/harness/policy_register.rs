@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::access::Access;
-use super::wait::pace;
+use super::wait::Wait;
 use super::workload::Client;
 
 /// A policy under test. Each write sets a different, numbered rule.
@@ -48,7 +46,7 @@ impl PolicyUnderTest {
         client: &mut Client<A>,
         limit: Duration,
     ) {
-        let deadline = Instant::now() + limit;
+        let wait = Wait::up_to(limit).every(Duration::from_millis(20));
         loop {
             let mut shown = Vec::new();
             for node in 0..client.nodes() {
@@ -59,12 +57,12 @@ impl PolicyUnderTest {
             {
                 return self.check(client, 0, first);
             }
-            if Instant::now() > deadline {
+            if wait.is_over() {
                 let name = &self.name;
                 return client
                     .record_violation(format!("{name}: the nodes do not agree: {shown:?}"));
             }
-            pace(Duration::from_millis(20)).await;
+            wait.pause().await;
         }
     }
 

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::certs;
 pub(crate) use super::ports::free_port;
-use super::wait::{WAIT_TIMEOUT, pace, poll, wait_for};
+use super::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
 
 /// Environment variables that point cloud credential discovery at a closed port instead of this machine's metadata
 /// service.
@@ -356,14 +356,11 @@ impl Server {
     /// Sends SIGTERM and waits until the server refuses connections. All later responses come from a server that is
     /// shutting down.
     pub(crate) async fn begin_stop(&self) {
-        let since = Instant::now();
         self.signal(Signal::TERM);
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(2));
         while TcpStream::connect(self.address()).is_ok() {
-            assert!(
-                since.elapsed() < WAIT_TIMEOUT,
-                "still accepting after SIGTERM"
-            );
-            pace(Duration::from_millis(2)).await;
+            wait.retry("still accepting after SIGTERM").await;
         }
     }
 

@@ -11,7 +11,7 @@ use super::access::{Access, CallOutcome, Endpoints};
 use super::history::{Call, CallResponse, History};
 use super::policy_register::PolicyUnderTest;
 use super::rng::Rng;
-use super::wait::pace;
+use super::wait::{Wait, pace};
 
 /// Request timeout, after which a client moves on to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -110,18 +110,19 @@ impl<A: Access> Client<A> {
         name: &str,
         limit: Duration,
     ) -> CallResponse {
-        let deadline = Instant::now() + limit;
+        let wait = Wait::up_to(limit).every(*PAUSE);
         loop {
             let answer = self.send_call(node, call, name).await;
-            if answer != CallResponse::Unknown || Instant::now() > deadline {
+            if answer != CallResponse::Unknown || wait.is_over() {
                 return answer;
             }
-            pace(*PAUSE).await;
+            wait.pause().await;
         }
     }
 
-    /// Reads `name` from all nodes until they agree. Records a violation if the deadline passes first.
-    pub(crate) async fn until_agreed(&mut self, name: &str, deadline: Instant) {
+    /// Reads `name` from all nodes until they agree. Records a violation if `wait` times out first.
+    pub(crate) async fn until_agreed(&mut self, name: &str, wait: Wait) {
+        let wait = wait.every(*PAUSE);
         loop {
             let mut answers = Vec::new();
             for node in 0..self.nodes() {
@@ -131,11 +132,11 @@ impl<A: Access> Client<A> {
             if same && answers[0] != CallResponse::Unknown {
                 return;
             }
-            if Instant::now() > deadline {
+            if wait.is_over() {
                 let text = format!("{name}: the nodes do not agree: {answers:?}");
                 return self.record_violation(text);
             }
-            pace(*PAUSE).await;
+            wait.pause().await;
         }
     }
 }
@@ -244,10 +245,10 @@ impl Load {
     /// Waits until `more` additional keys have been created.
     pub(crate) async fn until_created(&self, more: usize, limit: Duration) {
         let wanted = self.created_count() + more;
-        let deadline = Instant::now() + limit;
+
+        let wait = Wait::up_to(limit).every(*PAUSE);
         while self.created_count() < wanted {
-            assert!(Instant::now() < deadline, "no more keys are created");
-            pace(*PAUSE).await;
+            wait.retry("no more keys are created").await;
         }
     }
 
@@ -348,10 +349,10 @@ impl Outcome {
     ///
     /// The first reads may differ, because a deletion takes a moment to reach all nodes.
     pub(crate) async fn check<E: Endpoints>(&self, endpoints: &E, limit: Duration) {
-        let deadline = Instant::now() + limit;
+        let wait = Wait::up_to(limit);
         let mut client = Client::new(endpoints, &self.history);
         for name in self.history.names() {
-            client.until_agreed(&name, deadline).await;
+            client.until_agreed(&name, wait).await;
             for node in 0..endpoints.nodes() {
                 client.send_call(node, Call::LastRead, &name).await;
             }

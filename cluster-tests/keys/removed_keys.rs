@@ -15,7 +15,7 @@ use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, until};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, until};
 use crate::keys::rotation::{assert_decrypts, decrypt, encrypt, hmac, rotate, send, send_ok};
 
 const PAUSE: Duration = Duration::from_millis(20);
@@ -27,19 +27,15 @@ pub(crate) fn succeeded(output: &Output) -> String {
 
 /// Repeats `ask` until the response has the status `expected`, because a change takes a moment to reach other nodes.
 pub(crate) async fn until_status(expected: u16, ask: impl AsyncFn() -> Response) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     loop {
         let answer = ask().await;
         if answer.status == expected {
             return;
         }
-        assert!(
-            Instant::now() < deadline,
-            "{}: {}",
-            answer.status,
-            answer.text()
-        );
-        pace(PAUSE).await;
+
+        wait.retry(format!("{}: {}", answer.status, answer.text()))
+            .await;
     }
 }
 
@@ -155,11 +151,12 @@ async fn a_purged_key_is_gone_from_the_disk() {
             "secret",
         )
     };
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     while parts().is_empty() {
-        assert!(Instant::now() < deadline, "nothing sealed was found");
-        pace(PAUSE).await;
+        wait.retry("nothing sealed was found").await;
     }
+
     let parts = parts();
     let kes = |server: &Server, args: &[&str]| run.kes(server.port, &api_key("admin"), args);
     succeeded(&kes(&server, &["key", "rm", "-k", "secret"]));
@@ -168,11 +165,17 @@ async fn a_purged_key_is_gone_from_the_disk() {
         "it could not be restored"
     );
     succeeded(&kes(&server, &["key", "purge", "-k", "secret"]));
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !files_with(&run, &parts).is_empty() {
-        assert!(Instant::now() < deadline, "{:?}", files_with(&run, &parts));
-        pace(PAUSE).await;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
+    loop {
+        let files = files_with(&run, &parts);
+        if files.is_empty() {
+            break;
+        }
+
+        wait.retry(format!("{files:?}")).await;
     }
+
     let refused = kes(&server, &["key", "restore", "-k", "secret"]);
     assert!(!refused.status.success(), "{refused:?}");
 
@@ -262,7 +265,8 @@ async fn keys_are_rotated_and_purged_on_schedule() {
     send_ok(&dial, "PUT", "/v1/key/create/k", &Value::Null).await;
     let first = encrypt(&dial, "k").await;
     send_ok(&dial, "DELETE", "/v1/key/delete/old", &Value::Null).await;
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     loop {
         let key = send_ok(&dial, "GET", "/v1/key/describe/k?versions", &Value::Null).await;
         let deleted = send_ok(&dial, "GET", "/v1/key/deleted/*", &Value::Null).await;
@@ -274,9 +278,10 @@ async fn keys_are_rotated_and_purged_on_schedule() {
             assert_eq!(key["rotate_every_hours"], 2, "{key}");
             break;
         }
-        assert!(Instant::now() < deadline, "{key} {deleted}");
-        pace(PAUSE).await;
+
+        wait.retry(format!("{key} {deleted}")).await;
     }
+
     assert_decrypts(&dial, "k", &first).await;
 }
 

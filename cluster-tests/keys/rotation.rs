@@ -14,7 +14,7 @@ use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -45,7 +45,7 @@ pub(crate) async fn send_ok(
 
 /// Rotates `key` and returns the new version. Retries until a new cluster has reached the required feature level.
 pub(crate) async fn rotate(dial: &ClientSettings, key: &str) -> u64 {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     let path = format!("/v1/key/rotate/{key}");
     loop {
         let answer = send(dial, "PUT", &path, &Value::Null).await;
@@ -53,8 +53,7 @@ pub(crate) async fn rotate(dial: &ClientSettings, key: &str) -> u64 {
             return answer.json()["version"].as_u64().expect("a number");
         }
         assert!(answer.text().contains("feature level"), "{}", answer.text());
-        assert!(Instant::now() < deadline, "{}", answer.text());
-        pace(PAUSE).await;
+        wait.retry(answer.text()).await;
     }
 }
 
@@ -119,9 +118,9 @@ async fn a_rotated_key_is_the_same_on_all_nodes_and_after_a_restart() {
         }
         ciphertexts.push(ciphertext);
         for dial in &dials {
-            let deadline = Instant::now() + WAIT_TIMEOUT;
+            let wait = Wait::up_to(WAIT_TIMEOUT);
             while version_in(&encrypt(dial, "k").await) as usize != version {
-                assert!(Instant::now() < deadline, "it encrypts with an old version");
+                wait.assert_time_left("it encrypts with an old version");
             }
         }
     }
@@ -217,15 +216,17 @@ async fn timed_a_node_that_missed_a_rotation_never_decrypts_incorrectly() {
         let ciphertext = encrypt(&dials[version % 2], "k").await;
         assert_eq!(version_in(&ciphertext) as usize, version);
         cluster.nodes[2].server().signal(Signal::CONT);
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
         loop {
             let answer = decrypt(&dials[2], "k", &ciphertext).await;
             match answer.status {
                 200 => break,
-                503 if Instant::now() < deadline => pace(PAUSE).await,
+                503 if !wait.is_over() => wait.pause().await,
                 _ => panic!("{}", answer.text()),
             }
         }
+
         all.store(true, Ordering::Relaxed);
         pace(Duration::from_millis(300)).await;
         all.store(false, Ordering::Relaxed);
@@ -259,7 +260,8 @@ async fn snapshots_have_all_versions_and_old_keystores_reject_rotation() {
     other.write("root.key", run.read("root.key"));
     let server = Server::with_config(&other, "server.yml", &config);
     let dial = ClientSettings::named(server.port, "admin");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     loop {
         let restored = kes(
             &server,
@@ -270,9 +272,9 @@ async fn snapshots_have_all_versions_and_old_keystores_reject_rotation() {
         }
         let complaint = String::from_utf8_lossy(&restored.stderr).into_owned();
         assert!(complaint.contains("feature level"), "{complaint}");
-        assert!(Instant::now() < deadline, "{complaint}");
-        pace(PAUSE).await;
+        wait.retry(complaint).await;
     }
+
     for ciphertext in [&old, &new] {
         assert_decrypts(&dial, "k", ciphertext).await;
     }

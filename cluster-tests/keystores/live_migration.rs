@@ -8,12 +8,11 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::harness::clients::migration_load::MigrationLoad;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::keystores::migration::{MigrationBlocker, stored_key_names};
 
 /// A server that migrates its keys, and clients that use the keys continuously.
@@ -91,7 +90,8 @@ impl StandaloneMigration {
         let dial = ClientSettings::named(self.server.port, "admin");
         let mut connection = dial.connect().await.expect("connect");
         let request = Request::new("GET", "/v1/status");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(10));
         loop {
             let answer = connection.exchange(&request).await.expect("an answer");
             let migration = answer.json()["keystore"]["migration"].take();
@@ -103,8 +103,8 @@ impl StandaloneMigration {
             if has_copied || has_problem {
                 return migration;
             }
-            assert!(Instant::now() < deadline, "{migration}");
-            pace(Duration::from_millis(10)).await;
+
+            wait.retry(migration).await;
         }
     }
 
@@ -132,14 +132,14 @@ impl StandaloneMigration {
     }
 
     pub(crate) async fn until_complete(&self) {
-        let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
+        let wait = Wait::up_to(4 * WAIT_TIMEOUT).every(Duration::from_millis(200));
         loop {
             let migration = self.migration().await;
             if migration["step"] == "complete" {
                 return;
             }
-            assert!(Instant::now() < deadline, "{migration}");
-            pace(Duration::from_millis(200)).await;
+
+            wait.retry(migration).await;
         }
     }
 
@@ -150,7 +150,8 @@ impl StandaloneMigration {
         let server = &self.server;
         let reloads = || server.stdout().matches("SIGHUP signal completed").count();
         let refusals = || server.stderr().matches("\nFailed to ").count();
-        let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(4 * WAIT_TIMEOUT);
         loop {
             let (reloads_before, refusals_before) = (reloads(), refusals());
             server.signal(Signal::HUP);
@@ -173,7 +174,7 @@ impl StandaloneMigration {
                 is_explained,
                 "the cut-over was refused without a cause:\n{log}"
             );
-            assert!(Instant::now() < deadline, "every cut-over was refused");
+            wait.assert_time_left("every cut-over was refused");
             self.until_complete().await;
         }
     }
@@ -335,15 +336,17 @@ async fn a_conflicting_key_blocks_the_cut_over() {
     );
     std::fs::remove_file(run.path("new/extra")).expect("removed");
     journey.configure(new, Some(old));
-    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(2 * WAIT_TIMEOUT);
     let migration = loop {
         let migration = journey.migration().await;
         if !migration["problem"].as_str().unwrap_or_default().is_empty() {
             break migration;
         }
-        assert!(Instant::now() < deadline, "{migration}");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry(migration).await;
     };
+
     let problem = migration["problem"].as_str().expect("a problem");
     assert!(problem.contains("both"), "{problem}");
     assert_eq!(migration["step"], "copying");

@@ -15,7 +15,7 @@ use crate::harness::clients::migration_load::MigrationLoad;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::Request;
 use crate::harness::server::free_port;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// Advice in the error of a cut-over that can be repeated.
 const CUT_OVER_AGAIN: &str = "cut over again";
@@ -123,7 +123,8 @@ impl ClusterMigration {
             connections.push(node.dial().connect().await.expect("connect"));
         }
         let request = Request::new("GET", "/v1/cluster/status");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(2));
         let copier = 'found: loop {
             for (at, connection) in connections.iter_mut().enumerate() {
                 let answer = connection.exchange(&request).await.expect("an answer");
@@ -133,10 +134,12 @@ impl ClusterMigration {
                     eprintln!("killed at {migration}");
                     break 'found at;
                 }
-                assert!(Instant::now() < deadline, "{migration}");
+
+                wait.assert_time_left(migration);
             }
-            pace(Duration::from_millis(2)).await;
+            wait.pause().await;
         };
+
         let node = &mut self.cluster.nodes[copier];
         node.kill();
         drop(obstacle);
@@ -166,14 +169,14 @@ impl ClusterMigration {
 /// Waits until the migration reaches `step`.
 async fn until_step(node: &Node, step: &str) {
     // Allow extra time: each key takes a dozen calls, and other tests run concurrently.
-    let deadline = Instant::now() + 10 * WAIT_TIMEOUT;
+    let wait = Wait::up_to(10 * WAIT_TIMEOUT).every(Duration::from_millis(200));
     loop {
         let migration = migration(node).await;
         if migration["step"] == step {
             return;
         }
-        assert!(Instant::now() < deadline, "{migration}");
-        pace(Duration::from_millis(200)).await;
+
+        wait.retry(migration).await;
     }
 }
 

@@ -8,7 +8,7 @@ use crate::harness::certs::api_key;
 use crate::harness::clients::load::BackgroundClient;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// How long the server is configured to serve cached keys without its keystore.
 const OFFLINE: Duration = Duration::from_secs(25);
@@ -27,14 +27,14 @@ async fn status(admin: &ClientSettings) -> Value {
 }
 
 async fn until_status(admin: &ClientSettings, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-    let began = Instant::now();
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let status = status(admin).await;
         if is_so(&status) {
             return status;
         }
-        assert!(began.elapsed() < WAIT_TIMEOUT, "{what} is not so: {status}");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry(format!("{what} is not so: {status}")).await;
     }
 }
 
@@ -80,6 +80,7 @@ async fn timed_a_keystore_outage_is_reported_and_cached_keys_serve_for_the_confi
     let witness = BackgroundClient::start(admin.clone(), known.clone());
     std::fs::rename(run.path("hkeys"), run.path("away")).expect("rename");
     let taken = Instant::now();
+    let wait = Wait::up_to(OFFLINE + WAIT_TIMEOUT);
     let away = until_status(&admin, "offline", |status| {
         !status["cache"]["offline_since"].is_null()
     })
@@ -109,9 +110,9 @@ async fn timed_a_keystore_outage_is_reported_and_cached_keys_serve_for_the_confi
     let served = witness.finish().await;
     assert_eq!(served.failures, Vec::<String>::new(), "{served:?}");
     while status_code(&admin, &known).await == 200 {
-        assert!(taken.elapsed() < OFFLINE + WAIT_TIMEOUT, "served for ever");
-        pace(Duration::from_millis(50)).await;
+        wait.retry("served for ever").await;
     }
+
     assert!(taken.elapsed() >= OFFLINE, "{:?}", taken.elapsed());
     assert_eq!(status(&admin).await["cache"]["keys"], 0);
     until_error_logged(
@@ -124,9 +125,11 @@ async fn timed_a_keystore_outage_is_reported_and_cached_keys_serve_for_the_confi
 
     std::fs::rename(run.path("away"), run.path("hkeys")).expect("rename");
     let back = Instant::now();
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while status_code(&admin, &known).await != 200 || status_code(&admin, &cold).await != 200 {
-        assert!(back.elapsed() < WAIT_TIMEOUT, "not served again");
+        wait.assert_time_left("not served again");
     }
+
     let well = until_status(&admin, "online", |status| {
         status["keystore"]["state"] == "ok" && status["cache"]["offline_since"].is_null()
     })

@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// Returns the standard configuration with `section` as the body of `keystore`.
 fn with_keystore(section: &str) -> String {
@@ -212,15 +211,15 @@ async fn timed_a_key_that_another_server_replaced_is_not_used_any_more() {
     let after = hmac(&first, "k").await;
     assert_ne!(before, after);
     // The deadline is much shorter than the cache lifetime of a key.
-    let deadline = Instant::now() + Duration::from_secs(15);
+    let wait = Wait::up_to(Duration::from_secs(15)).every(Duration::from_millis(100));
     loop {
         // Keep using the key, because an unused key would expire from the cache anyway.
         let seen = hmac(&second, "k").await;
         if seen == after {
             return;
         }
-        assert!(Instant::now() < deadline, "the deleted key is still used");
-        pace(Duration::from_millis(100)).await;
+
+        wait.retry("the deleted key is still used").await;
     }
 }
 
@@ -237,13 +236,13 @@ fn mount(node: &Node, volume: &Path) {
 
 /// Tries to create a key, retrying on 503 for up to `limit`. Returns the status and body of the last response.
 async fn create(node: &Node, name: &str, limit: Duration) -> (u16, String) {
-    let deadline = Instant::now() + limit;
+    let wait = Wait::up_to(limit).every(Duration::from_millis(100));
     loop {
         let answer = node.call("PUT", &format!("/v1/key/create/{name}")).await;
-        if answer.status != 503 || Instant::now() >= deadline {
+        if answer.status != 503 || wait.is_over() {
             return (answer.status, answer.text());
         }
-        pace(Duration::from_millis(100)).await;
+        wait.pause().await;
     }
 }
 
@@ -350,11 +349,12 @@ async fn keys_do_not_migrate_to_a_directory_that_one_node_sees() {
     let output = cluster.nodes[1].kes(&["cluster", "migrate", "to-keystore", "-k"]);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while cluster.nodes[0].status().await.expect("a status")["migration"]["step"] != "complete" {
-        assert!(Instant::now() < deadline, "the migration does not complete");
-        pace(Duration::from_millis(50)).await;
+        wait.retry("the migration does not complete").await;
     }
+
     let last = &mut cluster.nodes[2];
     last.stop();
     std::fs::remove_file(last.run.path("mnt")).expect("a link");

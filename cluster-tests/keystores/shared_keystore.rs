@@ -9,11 +9,10 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 use crate::keys::removed_keys::{succeeded, until_status};
 
 const NAMES: usize = 60;
@@ -49,7 +48,7 @@ pub(crate) async fn request_with_retries(
     dial: &ClientSettings,
     request: &Request,
 ) -> (u16, Value, bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     let mut was_lost = false;
     loop {
         match dial.request(request).await {
@@ -58,8 +57,8 @@ pub(crate) async fn request_with_retries(
             }
             _ => was_lost = true,
         }
-        assert!(Instant::now() < deadline, "no answer from a node");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry("no answer from a node").await;
     }
 }
 
@@ -95,10 +94,9 @@ async fn client(number: usize, dial: ClientSettings, history: Arc<History>) {
 }
 
 async fn until_response_count(history: &History, count: usize) {
-    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+    let wait = Wait::up_to(2 * WAIT_TIMEOUT).every(Duration::from_millis(10));
     while history.answered.load(Ordering::Relaxed) < count {
-        assert!(Instant::now() < deadline, "nothing is created any more");
-        pace(Duration::from_millis(10)).await;
+        wait.retry("nothing is created any more").await;
     }
 }
 
@@ -153,15 +151,15 @@ async fn concurrent_creates_of_a_name_produce_one_key() {
 
 /// Waits until the cluster has completed all pending operations, including those that killed nodes began.
 async fn until_nothing_is_pending(node: &Node) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
     loop {
         let status = node.status().await.expect("a status");
         assert_eq!(status["keys_elsewhere"], true, "{status}");
         if status["pending"] == 0 && status["health"] != "no quorum" {
             return;
         }
-        assert!(Instant::now() < deadline, "{status}");
-        pace(Duration::from_millis(100)).await;
+
+        wait.retry(status).await;
     }
 }
 
@@ -184,10 +182,9 @@ async fn a_delete_reaches_the_caches_of_all_nodes() {
     assert_eq!(second.call("DELETE", "/v1/key/delete/k").await.status, 200);
     assert!(!stored_key_names(&directory).contains("k"));
     for node in &cluster.nodes {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(10));
         while hmac(node, "k").await.0 != 404 {
-            assert!(Instant::now() < deadline, "{} still has it", node.name);
-            pace(Duration::from_millis(10)).await;
+            wait.retry(format!("{} still has it", node.name)).await;
         }
     }
     assert_eq!(third.call("PUT", "/v1/key/create/k").await.status, 200);
@@ -227,11 +224,11 @@ async fn a_key_that_the_keystore_has_lost_never_has_two_values() {
         200
     );
     // The limit tells an invalidation from the expiry of the cache.
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let wait = Wait::up_to(Duration::from_secs(60)).every(Duration::from_millis(10));
     while hmac(second, "elsewhere").await == elsewhere {
-        assert!(Instant::now() < deadline, "the former key is still in use");
-        pace(Duration::from_millis(10)).await;
+        wait.retry("the former key is still in use").await;
     }
+
     assert_eq!(
         hmac(second, "elsewhere").await,
         hmac(first, "elsewhere").await

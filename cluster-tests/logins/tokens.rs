@@ -1,6 +1,6 @@
 //! Tests where and how long the token of a login works.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::TestDirectory;
 use crate::harness::services::issuer::IssuerKey;
 use crate::harness::single_node::generate_root_key;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 use crate::keys::rotation::send_ok;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -240,11 +240,12 @@ async fn a_token_is_audited_and_gains_neither_time_nor_rights() {
             .send("POST", "auth/token/create", &json!({"ttl": 1}))
             .await,
     );
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
     while encrypt(server.port, &child).await != 403 {
-        assert!(Instant::now() < deadline, "the token does not expire");
-        pace(Duration::from_millis(100)).await;
+        wait.retry("the token does not expire").await;
     }
+
     server.until_logged(&["the token of the client has expired"]);
     assert_eq!(encrypt(server.port, &parent.token).await, 200);
     for path in ["/v1/auth/ci/login", "/v1/key/encrypt/predefined-key"] {

@@ -10,7 +10,7 @@ use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Connection, ConnectionEnd, Request, Response};
 use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::keystores::outage::metric;
 
 async fn get(dial: &ClientSettings, path: &str) -> Response {
@@ -20,15 +20,16 @@ async fn get(dial: &ClientSettings, path: &str) -> Response {
 /// Waits until `/v1/ready` returns 503 with `text`, and checks that `/v1/live` and `/v1/status` are consistent with
 /// that.
 async fn until_not_ready(node: &Node, text: &str, phases: &[&str]) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let ready = get(&node.dial(), "/v1/ready").await;
         if ready.status == 503 && ready.text().contains(text) {
             break;
         }
-        assert!(Instant::now() < deadline, "{ready:?}");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry(format!("{ready:?}")).await;
     }
+
     let live = get(&node.dial(), "/v1/live").await;
     assert_eq!((live.status, live.text().as_str()), (200, ""));
     let status = get(&node.dial(), "/v1/status").await.json();
@@ -45,14 +46,14 @@ async fn can_decrypt(node: &Node) -> bool {
 
 /// Waits until the node reports no leader.
 async fn until_leaderless(node: &Node) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let status = node.status().await.expect("a status");
         if status["leader"] == "" {
             return;
         }
-        assert!(Instant::now() < deadline, "{status}");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry(status).await;
     }
 }
 
@@ -123,36 +124,38 @@ async fn a_node_is_ready_once_the_quorum_is_back_despite_a_failed_probe() {
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     let dial = cluster.nodes[0].dial();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while get(&dial, "/v1/status").await.json()["cache"]["offline_since"].is_null() {
-        assert!(Instant::now() < deadline, "the keystore is never away");
+        wait.assert_time_left("the keystore is never away");
         let create = Request::new("PUT", "/v1/key/create/my-key");
         let created = dial.request(&create).await.expect("an answer");
         assert_eq!(created.status, 503);
     }
+
     // Wait for a probe to fail. The next one, which would detect the quorum by itself, is then several seconds away.
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     let failed = metric(&dial, "kes_keystore_failed_requests").await;
     while metric(&dial, "kes_keystore_failed_requests").await <= failed {
-        assert!(Instant::now() < deadline, "the keystore is not asked again");
-        pace(Duration::from_millis(50)).await;
+        wait.retry("the keystore is not asked again").await;
     }
+
     cluster.start_all();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
     loop {
         let ready = get(&dial, "/v1/ready").await;
         if ready.status == 200 {
             break;
         }
         assert_eq!(ready.status, 503, "{}", ready.text());
-        assert!(Instant::now() < deadline, "{}", ready.text());
-        pace(Duration::from_millis(20)).await;
+        wait.retry(ready.text()).await;
     }
 }
 
 /// Polls `/v1/status` over `connection` until it reports `phase`, and returns the status.
 async fn until_phase(connection: &mut Connection, phase: &str) -> Value {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let request = Request::new("GET", "/v1/status");
         let answer = connection.exchange(&request).await;
@@ -160,8 +163,8 @@ async fn until_phase(connection: &mut Connection, phase: &str) -> Value {
         if status["phase"] == phase {
             return status;
         }
-        assert!(Instant::now() < deadline, "never {phase}: {status}");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry(format!("never {phase}: {status}")).await;
     }
 }
 

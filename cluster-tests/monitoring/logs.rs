@@ -10,7 +10,7 @@ use crate::harness::certs::{api_key, identity};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
 use crate::harness::server::Server;
-use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// Subscribes to a log stream, and asserts that the response head arrives without waiting for an event.
 async fn subscribe(dial: &ClientSettings, path: &str) -> Connection {
@@ -291,20 +291,18 @@ async fn excess_subscribers_are_refused_without_affecting_other_clients() {
     assert!(growth < 32 * 1024 * 1024, "grew by {growth} bytes");
     eprintln!("512 subscribers, 10,000 refused: grew by {growth} bytes");
     drop(deaf);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     for path in paths {
         let is_free = async || {
             let mut stream = admin.connect().await.expect("connect");
             let head = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
             stream.send(head.as_bytes()).await;
-            let head = stream.read_head(deadline).await;
+            let head = stream.read_head(Instant::now() + WAIT_TIMEOUT).await;
             head.expect("head").status == 200
         };
         while !is_free().await {
-            assert!(
-                Instant::now() < deadline,
-                "{path}: places are never free again"
-            );
+            wait.assert_time_left(format!("{path}: places are never free again"));
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::services::otlp::{NodeMetricValues, Receiver};
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Returns a configuration section that exports metrics every second.
 fn export_config(endpoint: &str, more: &str) -> String {
@@ -32,14 +32,15 @@ async fn scrape(dial: &ClientSettings) -> NodeMetricValues {
 async fn next_export(receiver: &Receiver, node: &str) -> NodeMetricValues {
     // Skip one export, which may already be in progress.
     let wanted = receiver.series(node).len() + 2;
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let mut exports = receiver.series(node);
         if exports.len() >= wanted {
             return exports.pop().expect("an export");
         }
-        assert!(Instant::now() < deadline, "no metrics of '{node}'");
-        pace(Duration::from_millis(50)).await;
+
+        wait.retry(format!("no metrics of '{node}'")).await;
     }
 }
 
@@ -165,7 +166,8 @@ async fn timed_failed_exports_are_counted_logged_once_and_block_nothing() {
         let more = format!("    protocol: {protocol}\n    timeout: 4s\n");
         let mut server = start(&run, &export_config(&endpoint, &more));
         let dial = ClientSettings::named(server.port, "admin");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         loop {
             let begun = Instant::now();
             let told = scrape(&dial).await;
@@ -176,9 +178,10 @@ async fn timed_failed_exports_are_counted_logged_once_and_block_nothing() {
             if told["kes_metric_exports_total{outcome=\"failed\"}"] >= 2.0 {
                 break;
             }
-            assert!(Instant::now() < deadline, "nothing is counted");
-            pace(Duration::from_millis(50)).await;
+
+            wait.retry("nothing is counted").await;
         }
+
         server.until_logged(&["failed to export metrics"]);
         let text = server.stderr();
         let lines = text.lines();

@@ -25,7 +25,7 @@ use crate::harness::http::{ClientSettings, Request};
 use crate::harness::prerequisite::{faketime_library, required_path};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::prometheus::Prometheus;
-use crate::harness::wait::pace;
+use crate::harness::wait::{Wait, pace};
 use crate::monitoring::diagnose::until_finding;
 use crate::security::audit::config_at;
 
@@ -223,15 +223,15 @@ impl MonitoredSetup {
 
     /// Waits until Prometheus returns a result for `query`.
     async fn until_query_has_result(&self, query: &str) {
-        let deadline = Instant::now() + LIMIT;
+        let wait = Wait::up_to(LIMIT).every(Duration::from_millis(100));
         while self.prometheus.query(query).is_empty() {
-            assert!(Instant::now() < deadline, "never: {query}");
-            pace(Duration::from_millis(100)).await;
+            wait.retry(format!("never: {query}")).await;
         }
     }
 
     async fn until_firing(&mut self, names: &[&str]) {
         let began = Instant::now();
+        let wait = Wait::up_to(LIMIT).every(Duration::from_millis(250));
         loop {
             self.seen.append(&mut self.prometheus.firing_alerts());
             let missing: Vec<_> = names
@@ -242,12 +242,9 @@ impl MonitoredSetup {
                 eprintln!("{names:?} after {:?}", began.elapsed());
                 return;
             }
-            assert!(
-                began.elapsed() < LIMIT,
-                "{missing:?} do not fire, {:?} did",
-                self.seen
-            );
-            pace(Duration::from_millis(250)).await;
+
+            wait.retry(format!("{missing:?} do not fire, {:?} did", self.seen))
+                .await;
         }
     }
 }
@@ -282,10 +279,9 @@ async fn assert_dashboard_has_data(prometheus: &Prometheus) {
     let mut open = queries();
     assert!(open.len() > 40, "{}", open.len());
     // Allow extra time: a Raft snapshot needs a fixed number of changes, which take longer on a slow machine.
-    let deadline = Instant::now() + 4 * LIMIT;
+    let wait = Wait::up_to(4 * LIMIT).every(Duration::from_millis(500));
     while !open.is_empty() {
-        assert!(Instant::now() < deadline, "no data: {open:#?}");
-        pace(Duration::from_millis(500)).await;
+        wait.retry(format!("no data: {open:#?}")).await;
         open.retain(|(_, query)| !has_value(&prometheus.query(query)));
     }
 }
@@ -389,9 +385,10 @@ async fn use_unusable_keys(stage: &mut MonitoredSetup) {
 /// Pauses one leader after the other, each for longer than an election takes.
 async fn pause_leaders(stage: &mut MonitoredSetup) {
     const ALERTS: [&str; 2] = ["KesLeaderChanges", "KesProcessPaused"];
-    let deadline = Instant::now() + LIMIT;
+
+    let wait = Wait::up_to(LIMIT);
     while !ALERTS.iter().all(|alert| stage.seen.contains(*alert)) {
-        assert!(Instant::now() < deadline, "only {:?} fire", stage.seen);
+        wait.assert_time_left(format!("only {:?} fire", stage.seen));
         let leader = stage.cluster.leader().await;
         stage.cluster.nodes[leader].server().pause();
         pace(Duration::from_secs(3)).await;
@@ -399,6 +396,7 @@ async fn pause_leaders(stage: &mut MonitoredSetup) {
         stage.cluster.until_all_ready().await;
         stage.seen.append(&mut stage.prometheus.firing_alerts());
     }
+
     until_finding(stage.cluster.nodes[0].server(), "leader_changes", "node");
 }
 
@@ -649,11 +647,13 @@ async fn fill_audit_queue(stage: &mut MonitoredSetup, survivor: usize) -> bool {
             .load
             .spawn(repeat(dial.clone(), create, Arc::clone(&is_over)));
     }
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !stage.seen.contains(ALERT) && Instant::now() < deadline {
-        pace(Duration::from_millis(250)).await;
+
+    let wait = Wait::up_to(Duration::from_secs(20)).every(Duration::from_millis(250));
+    while !stage.seen.contains(ALERT) && !wait.is_over() {
+        wait.pause().await;
         stage.seen.append(&mut stage.prometheus.firing_alerts());
     }
+
     is_over.store(true, Ordering::Relaxed);
     stage.seen.contains(ALERT)
 }
@@ -693,10 +693,11 @@ async fn every_query_has_data_and_every_alert_fires() {
     assert_dashboard_has_data(&stage.prometheus).await;
     eprintln!("all queries have data after {:?}", began.elapsed());
     // On a busy machine, alerts may fire because of the slow start. Wait for them to clear.
-    let deadline = Instant::now() + LIMIT;
-    while !stage.prometheus.firing_alerts().is_empty() && Instant::now() < deadline {
-        pace(Duration::from_millis(100)).await;
+    let wait = Wait::up_to(LIMIT).every(Duration::from_millis(100));
+    while !stage.prometheus.firing_alerts().is_empty() && !wait.is_over() {
+        wait.pause().await;
     }
+
     let quiet = stage.prometheus.firing_alerts();
     assert_eq!(quiet, BTreeSet::new(), "of a cluster that is well");
     cause_denials_and_failed_handshakes(&mut stage).await;

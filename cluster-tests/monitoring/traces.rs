@@ -12,7 +12,7 @@ use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::services::otlp::{Receiver, Span};
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const CALLER: &str = "00f067aa0ba902b7";
@@ -283,10 +283,9 @@ impl TracedServer {
     }
 
     async fn until_dropped(&self, spans: u64) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         while self.metric("kes_trace_spans_dropped").await < spans {
-            assert!(Instant::now() < deadline, "nothing is dropped");
-            pace(Duration::from_millis(50)).await;
+            wait.retry("nothing is dropped").await;
         }
     }
 
@@ -363,11 +362,12 @@ async fn timed_a_slow_receiver_does_not_delay_requests() {
         let mut traced = TracedServer::start(&endpoint, &format!("    protocol: {protocol}\n"));
         let slowest = traced.highest_latency(3000).await;
         assert!(slowest < LATENCY_MAX, "{slowest:?}");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         while traced.metric("kes_trace_spans_exported").await == 0 {
-            assert!(Instant::now() < deadline, "{}", traced.server.stderr());
-            pace(Duration::from_millis(50)).await;
+            wait.retry(traced.server.stderr()).await;
         }
+
         assert!(traced.stop() < Duration::from_secs(6), "{protocol}");
     }
 }
@@ -469,15 +469,12 @@ async fn a_renewed_ca_of_the_receiver_is_used_without_a_restart() {
         traced.highest_latency(3).await;
         traced.until_dropped(3).await;
         run.write("receiver.crt", certificate);
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(100));
         while receiver.spans().is_empty() || receiver.series("").is_empty() {
-            assert!(
-                Instant::now() < deadline,
-                "{protocol}: {}",
-                traced.server.stderr()
-            );
+            wait.assert_time_left(format!("{protocol}: {}", traced.server.stderr()));
             traced.highest_latency(1).await;
-            pace(Duration::from_millis(100)).await;
+            wait.pause().await;
         }
     }
 }

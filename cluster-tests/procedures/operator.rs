@@ -1,11 +1,11 @@
 //! An operator who makes one mistake in a procedure, and then does what the messages say.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::definition::{Continuation, Procedure, Step};
 use super::site::{Site, SiteError};
 use crate::harness::rng::Rng;
-use crate::harness::wait::WAIT_TIMEOUT;
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Bounds for the time between the beginning of an action and its interruption, in milliseconds. Some actions take only
 /// a few milliseconds, so a single large bound would rarely interrupt them.
@@ -56,7 +56,7 @@ pub(super) struct Operator<'a> {
     /// Parts of the messages that the operator has followed.
     followed: Vec<&'a str>,
     /// Time after which following messages counts as an endless loop.
-    deadline: Instant,
+    wait: Wait,
 }
 
 impl<'a> Operator<'a> {
@@ -66,7 +66,7 @@ impl<'a> Operator<'a> {
             site: Site::new(),
             rng,
             followed: Vec::new(),
-            deadline: Instant::now() + 2 * WAIT_TIMEOUT,
+            wait: Wait::up_to(2 * WAIT_TIMEOUT),
         }
     }
 
@@ -152,7 +152,7 @@ impl<'a> Operator<'a> {
             let Err(error) = self.site.perform(action, node) else {
                 return Ok(());
             };
-            assert!(Instant::now() < self.deadline, "the messages lead nowhere");
+            self.wait.assert_time_left("the messages lead nowhere");
             let advice = match &error {
                 SiteError::Failed(message) => {
                     let advice = procedure.advice_for(message);

@@ -16,7 +16,7 @@ use crate::harness::certs::api_key;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{Request, Response};
 use crate::harness::server::{Server, TestDirectory, free_port};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, poll};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, poll};
 use crate::root_keys::auto_unseal::service_settings;
 
 /// Time after which the operator stops waiting for a node to become ready, and reads its messages.
@@ -281,14 +281,14 @@ impl Site {
     }
 
     fn until_ready(&mut self, node: usize) -> Result<(), SiteError> {
-        let deadline = Instant::now() + READY_TIMEOUT;
+        let wait = Wait::up_to(READY_TIMEOUT);
         self.wait(|site| {
             let ready = site.send(node, "GET", "/v1/ready", WAIT_TIMEOUT);
             if ready.as_ref().is_some_and(|ready| ready.status == 200) {
                 return Some(Ok(()));
             }
             let reason = ready.map_or_else(String::new, |ready| ready.text());
-            if Instant::now() < deadline && !reason.contains("sealed") {
+            if !wait.is_over() && !reason.contains("sealed") {
                 site.pause(Duration::from_millis(100));
                 return None;
             }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 use crate::harness::certs::api_key;
 use crate::harness::cluster::{Cluster, Node};
@@ -18,7 +17,7 @@ use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::single_node::generate_root_key;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::keys::rotation::{assert_decrypts, decrypt, encrypt, send_ok};
 use crate::keystores::shared_keystore::request_with_retries;
 use crate::root_keys::auto_unseal::{has_root_key, rotate_root_key, use_key};
@@ -89,13 +88,12 @@ pub(crate) fn unseal(
 
 /// Waits until a starting node, which is sealed, responds to `/v1/ready`. Returns the response.
 async fn until_sealed(dial: &ClientSettings) -> Response {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
     loop {
         match dial.get("/v1/ready").await {
             Ok(answer) => return answer,
-            Err(error) => assert!(Instant::now() < deadline, "{error:?}"),
+            Err(error) => wait.retry(format!("{error:?}")).await,
         }
-        pace(Duration::from_millis(20)).await;
     }
 }
 

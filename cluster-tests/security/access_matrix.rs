@@ -2,8 +2,6 @@
 //!
 //! The requests are generated from the route tables, so a new route is included.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use keswick_access::Access;
 use keswick_api::{FrontEnd, ListedRoute, all_routes};
@@ -14,7 +12,7 @@ use crate::harness::certs::{api_key, encode_base64, identity};
 use crate::harness::clients::aws::AwsClient;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request, Response};
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 use crate::keys::rotation::send_ok;
 use crate::security::access::{OTHER_APIS, post};
 
@@ -128,10 +126,10 @@ impl Caller {
         let route = routes
             .iter()
             .find(|route| route.target == "/v1/key/generate/NAME");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         while self.call(node.port, route.expect("a route")).await != verdict {
-            assert!(Instant::now() < deadline, "{}: not {verdict:?}", node.name);
-            pace(Duration::from_millis(50)).await;
+            wait.retry(format!("{}: not {verdict:?}", node.name)).await;
         }
     }
 }

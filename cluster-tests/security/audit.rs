@@ -19,7 +19,7 @@ use crate::harness::certs::{api_key, identity};
 use crate::harness::http::{ClientSettings, Connection, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 
 /// Returns the recorded `http.yml` configuration with an audit log added.
 fn config(mode: &str, file: &str) -> String {
@@ -354,14 +354,12 @@ async fn abort_requests_mid_body(server: &Server) {
     drop((answer, body));
     let run = Arc::clone(&server.run);
     let is_recorded = move || requests(&run).contains_key("/v1/key/encrypt/gone-2");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
     while !is_recorded() {
-        assert!(
-            Instant::now() < deadline,
-            "no record of a stream that was reset"
-        );
-        pace(Duration::from_millis(20)).await;
+        wait.retry("no record of a stream that was reset").await;
     }
+
     driver.abort();
 }
 
@@ -489,14 +487,17 @@ async fn best_effort_mode_serves_requests_while_the_audit_log_is_unwritable() {
         let text = admin.get("/v1/metrics").await.expect("metrics").text();
         text.lines().any(|have| have == line)
     };
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while !metric("kes_audit_writable 0").await {
-        assert!(Instant::now() < deadline, "the metrics do not tell");
+        wait.assert_time_left("the metrics do not tell");
     }
+
     std::fs::remove_dir(run.path("audit.jsonl")).expect("out of the way");
     while !metric("kes_audit_writable 1").await {
-        assert!(Instant::now() < deadline, "it does not heal");
+        wait.assert_time_left("it does not heal");
     }
+
     let mut server = server;
     stop_server(&mut server);
     // No record is lost as long as the buffer has space.
@@ -545,11 +546,12 @@ async fn kill_repeatedly(sync: &str, method: &'static str, route: &'static str) 
                 seen
             });
         }
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(10));
         while successes.load(Ordering::Relaxed) < 40 {
-            assert!(Instant::now() < deadline, "round {round}: not served");
-            pace(Duration::from_millis(10)).await;
+            wait.retry(format!("round {round}: not served")).await;
         }
+
         // Kill the server at a different point in each round.
         pace(Duration::from_millis(130 * round)).await;
         server.kill();

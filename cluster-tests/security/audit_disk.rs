@@ -7,13 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
 use crate::harness::server::{Server, TestDirectory};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 use crate::keystores::shared_keystore::request_with_retries;
 use crate::security::audit::{config_at, requests_in};
 
@@ -74,10 +73,9 @@ impl Load {
     async fn until_more(what: &str, count: &AtomicUsize) {
         let enough = count.load(Ordering::Relaxed) + 50;
         // Allow extra time: filling the disk takes more than 10 MiB of records.
-        let deadline = Instant::now() + 3 * WAIT_TIMEOUT;
+        let wait = Wait::up_to(3 * WAIT_TIMEOUT).every(Duration::from_millis(20));
         while count.load(Ordering::Relaxed) < enough {
-            assert!(Instant::now() < deadline, "{what}");
-            pace(Duration::from_millis(20)).await;
+            wait.retry(what).await;
         }
     }
 

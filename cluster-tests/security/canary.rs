@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::harness::certs::{decode_base64, hex};
 use crate::harness::cluster::{Cluster, Node};
@@ -16,7 +15,7 @@ use crate::harness::http::Request;
 use crate::harness::machine::tap::RecordingRelay;
 use crate::harness::server::free_port;
 use crate::harness::services::otlp::Receiver;
-use crate::harness::wait::pace;
+use crate::harness::wait::Wait;
 
 /// Key material that is imported.
 const CANARY: &str = "Q2FuYXJ5IGtleSBieXRlcywgZWFzeSB0byBmaW5kISE=";
@@ -165,11 +164,12 @@ async fn until_snapshot(node: &Node) {
             }
         });
     }
-    let deadline = Instant::now() + SNAPSHOT_LIMIT;
+
+    let wait = Wait::up_to(SNAPSHOT_LIMIT);
     while !has_snapshot(node) {
-        assert!(Instant::now() < deadline, "no snapshot was written");
-        pace(Duration::from_millis(50)).await;
+        wait.retry("no snapshot was written").await;
     }
+
     is_over.store(true, Ordering::Relaxed);
     clients.join_all().await;
 }

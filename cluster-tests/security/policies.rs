@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rcgen::{KeyPair, PKCS_ED25519};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use crate::harness::certs::{Credentials, api_key, identity, identity_of_key};
 use crate::harness::cluster::Cluster;
@@ -14,7 +13,7 @@ use crate::harness::http::{ClientSettings, Connection, Request, Response};
 use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// A client that doesn't appear in the configuration.
 struct UnconfiguredClient {
@@ -489,10 +488,9 @@ async fn policy_changes_reach_all_nodes() {
 
 /// Waits until `stranger` gets `status` when it describes a key that doesn't exist.
 async fn until_describe(stranger: &UnconfiguredClient, port: u16, status: u16) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
     while stranger.describe(port).await != status {
-        assert!(Instant::now() < deadline, "not {status} on {port}");
-        pace(Duration::from_millis(20)).await;
+        wait.retry(format!("not {status} on {port}")).await;
     }
 }
 
@@ -655,7 +653,8 @@ async fn cluster_permissions_expire_on_a_removed_or_isolated_node() {
         }
         let port = cluster.nodes[node].port;
         let admin = ClientSettings::named(port, "admin");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         loop {
             let status = assigned.describe(port).await;
             let is_ready = admin.get("/v1/ready").await.expect("an answer").status;
@@ -663,9 +662,9 @@ async fn cluster_permissions_expire_on_a_removed_or_isolated_node() {
                 break;
             }
             assert!([404, 503].contains(&status), "{status}");
-            assert!(Instant::now() < deadline, "{node}: {status}, {is_ready}");
-            pace(Duration::from_millis(50)).await;
+            wait.retry(format!("{node}: {status}, {is_ready}")).await;
         }
+
         assert_eq!(stranger.describe(port).await, 503);
         let described = admin.get("/v1/key/describe/predefined-key").await;
         assert_eq!(described.expect("an answer").status, ready);

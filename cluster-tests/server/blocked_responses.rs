@@ -10,7 +10,7 @@ use crate::harness::clients::frames::{
 };
 use crate::harness::http::ClientSettings;
 use crate::harness::server::Server;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// A client sends requests but never reads, so the responses fill its socket buffers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,10 +31,9 @@ async fn a_client_that_reads_no_responses_is_disconnected() {
     let gone = async {
         // Allow several times the server's write timeout. The timeout restarts whenever the kernel's buffers accept
         // more data, which can happen until the TCP retry interval exceeds it.
-        let deadline = Instant::now() + Duration::from_secs(110);
+        let wait = Wait::up_to(Duration::from_secs(110)).every(Duration::from_millis(200));
         while is_established(sent.port(), server.port) {
-            assert!(Instant::now() < deadline, "still open");
-            pace(Duration::from_millis(200)).await;
+            wait.retry("still open").await;
         }
     };
     tokio::select! {

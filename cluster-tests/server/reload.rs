@@ -4,7 +4,6 @@
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
-use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::time::Instant;
@@ -15,7 +14,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, poll};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll};
 use crate::security::access::AUDIT;
 
 /// Returns `config` with a policy that lets the identity `unknown` read the status.
@@ -37,14 +36,10 @@ pub(crate) async fn status_as(server: &Server, name: &str) -> u16 {
 
 /// Polls `/v1/status` as the client `name` until the status code is `wanted`.
 async fn wait_for_status(server: &Server, name: &str, wanted: u16) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while status_as(server, name).await != wanted {
-        assert!(
-            Instant::now() < deadline,
-            "{name} never got {wanted}:\n{}",
-            server.stderr()
-        );
-        pace(Duration::from_millis(50)).await;
+        wait.retry(format!("{name} never got {wanted}:\n{}", server.stderr()))
+            .await;
     }
 }
 
@@ -248,14 +243,12 @@ async fn a_new_server_certificate_is_used_for_new_connections_only() {
     run.write("server.crt", certificate);
     run.write("server.key", key);
     server.signal(Signal::HUP);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while peer_certificate(&dial.connect().await.expect("connect")) == before {
-        assert!(
-            Instant::now() < deadline,
-            "the old certificate is still served"
-        );
-        pace(Duration::from_millis(50)).await;
+        wait.retry("the old certificate is still served").await;
     }
+
     let answer = old
         .exchange(&Request::new("GET", "/v1/status"))
         .await
@@ -285,7 +278,8 @@ async fn log_subscribers_stay_and_missing_predefined_keys_are_created() {
     );
     run.write("server.yml", run.fill_placeholders(&more, server.port));
     server.signal(Signal::HUP);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     while dial
         .get("/v1/key/describe/late")
         .await
@@ -293,12 +287,9 @@ async fn log_subscribers_stay_and_missing_predefined_keys_are_created() {
         .status
         != 200
     {
-        assert!(
-            Instant::now() < deadline,
-            "the new predefined key was not created"
-        );
-        pace(Duration::from_millis(50)).await;
+        wait.retry("the new predefined key was not created").await;
     }
+
     let create = Request::new("PUT", "/v1/key/create/after-reload");
     assert_eq!(dial.request(&create).await.expect("create").status, 200);
     let mut lines = ChunkedLineBuffer::default();

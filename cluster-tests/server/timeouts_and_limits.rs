@@ -16,7 +16,7 @@ use crate::harness::clients::frames::{GO_AWAY, RawH2};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, ConnectionEnd, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
-use crate::harness::wait::{WAIT_TIMEOUT, poll, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
 use crate::security::access::OTHER_APIS;
 use crate::security::audit::config_at;
 
@@ -55,7 +55,8 @@ async fn connections_leave_file_descriptors_for_the_audit_log() {
     let silent: Vec<TcpStream> = (0..300)
         .map(|_| TcpStream::connect(server.address()).expect("connect"))
         .collect();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let metrics = Request::new("GET", "/v1/metrics");
         let metrics = client.exchange(&metrics).await.expect("metrics").text();
@@ -66,8 +67,10 @@ async fn connections_leave_file_descriptors_for_the_audit_log() {
         if open > 32.0 {
             break;
         }
-        assert!(Instant::now() < deadline, "{open} connections");
+
+        wait.assert_time_left(format!("{open} connections"));
     }
+
     let older = || {
         let entries = std::fs::read_dir(run.dir()).expect("directory");
         let names = entries.map(|entry| entry.expect("entry").file_name());
@@ -79,8 +82,9 @@ async fn connections_leave_file_descriptors_for_the_audit_log() {
     while older() < 4 {
         let answer = client.exchange(&generate).await.expect("an answer");
         assert_eq!(answer.status, 200, "{}", answer.text());
-        assert!(Instant::now() < deadline, "no new files");
+        wait.assert_time_left("no new files");
     }
+
     drop(silent);
 }
 
@@ -232,7 +236,7 @@ async fn disconnected_subscribers_release_their_slots() {
 
 /// Waits until 200 clients can subscribe at the same time again.
 async fn until_subscriber_slots_are_free(admin: &ClientSettings) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let wait = Wait::up_to(WAIT_TIMEOUT);
     loop {
         let mut all = Vec::new();
         let is_free = loop {
@@ -248,7 +252,8 @@ async fn until_subscriber_slots_are_free(admin: &ClientSettings) {
         if is_free {
             return;
         }
-        assert!(Instant::now() < deadline, "places stay taken");
+
+        wait.assert_time_left("places stay taken");
     }
 }
 

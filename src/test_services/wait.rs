@@ -1,5 +1,6 @@
 //! Polling with timeouts. This is the only test module that may sleep, which `scripts/tidy/main.rs` enforces.
 
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 /// Timeout for events that must eventually happen.
@@ -30,6 +31,58 @@ pub fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<
             return None;
         }
         std::thread::sleep(PAUSE);
+    }
+}
+
+/// Time limit and pause of a polling loop in async code, where [`wait_for`] would block the runtime.
+///
+/// The loop calls [`Wait::retry`] after each failed attempt. Loops that use the same `Wait` share its time limit.
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+pub struct Wait {
+    start: Instant,
+    limit: Duration,
+    pause: Duration,
+}
+
+impl Wait {
+    /// Starts a wait that times out after `limit`, with 50 ms between attempts.
+    pub fn up_to(limit: Duration) -> Self {
+        Self {
+            start: Instant::now(),
+            limit,
+            pause: Duration::from_millis(50),
+        }
+    }
+
+    /// Sets the pause between attempts.
+    pub fn every(self, pause: Duration) -> Self {
+        Self { pause, ..self }
+    }
+
+    /// Pauses before the next attempt. Panics with `problem`, the result of the last attempt, after the time limit.
+    #[track_caller]
+    pub fn retry(&self, problem: impl Display) -> tokio::time::Sleep {
+        self.assert_time_left(problem);
+        self.pause()
+    }
+
+    /// Panics with `problem` after the time limit. Doesn't pause, so a loop that generates load keeps its speed.
+    #[track_caller]
+    pub fn assert_time_left(&self, problem: impl Display) {
+        let limit = self.limit;
+        assert!(!self.is_over(), "timed out after {limit:?}: {problem}");
+    }
+
+    /// Returns whether the time limit has passed, for loops that handle a timeout without a panic.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.start.elapsed() >= self.limit
+    }
+
+    /// Pauses before the next attempt, without checking the time limit.
+    pub fn pause(&self) -> tokio::time::Sleep {
+        tokio::time::sleep(self.pause)
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::rng::Rng;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 const CLIENTS: usize = 3;
 
@@ -86,15 +86,15 @@ impl Shared {
 
     /// Tries the nodes in turn, starting at `first`. Also returns whether an attempt has failed.
     async fn send_with_failover(&self, first: usize, operation: &str, name: &str) -> (u16, bool) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(CLIENT_PAUSE);
         for node in first.. {
             if let Some((status, _)) = self.send(node, operation, name).await {
                 return (status, node != first);
             }
-            if Instant::now() > deadline {
+            if wait.is_over() {
                 break;
             }
-            pace(CLIENT_PAUSE).await;
+            wait.pause().await;
         }
         panic!("no node can {operation} {name}");
     }
@@ -186,16 +186,13 @@ impl Shared {
                 self.use_key(node, name).await;
             }
         }
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(CLIENT_PAUSE);
         for name in &mut names {
             for node in 0..3 {
                 while !self.use_key(node, name).await {
-                    assert!(
-                        Instant::now() < deadline,
-                        "node {node} does not serve {}",
-                        name.text
-                    );
-                    pace(CLIENT_PAUSE).await;
+                    wait.retry(format!("node {node} does not serve {}", name.text))
+                        .await;
                 }
             }
         }
@@ -240,15 +237,13 @@ impl Clients {
             .changes
             .each_ref()
             .map(|changes| changes.load(Ordering::Relaxed) + count);
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(CLIENT_PAUSE);
         for (changes, wanted) in self.shared.changes.iter().zip(wanted) {
             while changes.load(Ordering::Relaxed) < wanted {
                 let ended = self.tasks.lock().expect("tasks").try_join_next();
-                assert!(
-                    ended.is_none() && Instant::now() < deadline,
-                    "a client has stopped: {ended:?}"
-                );
-                pace(CLIENT_PAUSE).await;
+                assert!(ended.is_none(), "a client has stopped: {ended:?}");
+                wait.retry("a client makes no more changes").await;
             }
         }
     }
@@ -257,22 +252,17 @@ impl Clients {
     pub(super) async fn create_key_in_use(&self) -> String {
         let text = format!("in-use-{}", self.shared.uses.load(Ordering::Relaxed));
         self.shared.send_with_failover(0, "create", &text).await;
-        let (mut name, deadline) = (
-            Name {
-                text,
-                exists: true,
-                ..Name::default()
-            },
-            Instant::now() + WAIT_TIMEOUT,
-        );
+        let mut name = Name {
+            text,
+            exists: true,
+            ..Name::default()
+        };
+
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(CLIENT_PAUSE);
         for node in 0..3 {
             while !self.shared.use_key(node, &mut name).await {
-                assert!(
-                    Instant::now() < deadline,
-                    "node {node} does not serve {}",
-                    name.text
-                );
-                pace(CLIENT_PAUSE).await;
+                wait.retry(format!("node {node} does not serve {}", name.text))
+                    .await;
             }
         }
         name.text
@@ -281,7 +271,8 @@ impl Clients {
     /// Tries to create a key that the keystore has lost, and asserts that the nodes end up with at most one value for it.
     pub(super) async fn assert_no_second_key(&self, name: &str) {
         self.shared.send_with_failover(0, "create", name).await;
-        let deadline = Instant::now() + DELETION_DELAY_MAX;
+
+        let wait = Wait::up_to(DELETION_DELAY_MAX).every(CLIENT_PAUSE);
         loop {
             let mut values = BTreeSet::new();
             for node in 0..3 {
@@ -295,8 +286,8 @@ impl Clients {
             if values.len() <= 1 {
                 return;
             }
-            assert!(Instant::now() < deadline, "violated: two values of {name}");
-            pace(CLIENT_PAUSE).await;
+
+            wait.retry(format!("violated: two values of {name}")).await;
         }
     }
 

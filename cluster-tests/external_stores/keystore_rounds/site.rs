@@ -6,7 +6,6 @@ use std::time::Duration;
 use keswick_test_services::bao::Bao;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use super::clients::Clients;
 use crate::external_stores::openbao::{config, documented_block, documented_store, usual_role};
@@ -14,7 +13,7 @@ use crate::harness::cluster::{Cluster, Node};
 use crate::harness::machine::proxy::Network;
 use crate::harness::rng::Rng;
 use crate::harness::server::{TestDirectory, free_port, output_within};
-use crate::harness::wait::{WAIT_TIMEOUT, pace, poll, wait_for};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
 
 /// Pause before an operator repeats a command or looks at the status again.
 const OPERATOR_PAUSE: Duration = Duration::from_millis(200);
@@ -229,15 +228,15 @@ impl<'a> Site<'a> {
     /// Repeats `kes ARGS` at the node `at` until it succeeds, or fails with the message `done`, which means that an earlier
     /// attempt has taken effect.
     async fn command(&self, at: usize, args: &[&str], done: Option<&str>) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(OPERATOR_PAUSE);
         loop {
             let output = self.cluster.nodes[at].kes(&[args, &["-k"]].concat());
             let error = String::from_utf8_lossy(&output.stderr);
             if output.status.success() || done.is_some_and(|done| error.contains(done)) {
                 return;
             }
-            assert!(Instant::now() < deadline, "{args:?}: {error}");
-            pace(OPERATOR_PAUSE).await;
+
+            wait.retry(format!("{args:?}: {error}")).await;
         }
     }
 
@@ -283,15 +282,15 @@ impl<'a> Site<'a> {
     }
 
     async fn until_status(&self, is_wanted: impl Fn(&Value) -> bool) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(OPERATOR_PAUSE);
         for node in &self.cluster.nodes {
             loop {
                 let status = node.status().await;
                 if status.as_ref().is_some_and(&is_wanted) {
                     break;
                 }
-                assert!(Instant::now() < deadline, "{}: {status:?}", node.name);
-                pace(OPERATOR_PAUSE).await;
+
+                wait.retry(format!("{}: {status:?}", node.name)).await;
             }
         }
     }

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::harness::access::Endpoints as _;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::http_access::NodeHttpConnections;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 /// Returns the number of keys to create before the migration: `KES_MIGRATION_KEYS`, or 100.
 fn initial_key_count() -> usize {
@@ -55,7 +54,7 @@ impl MigrationLoad {
         first: usize,
         request: &Request,
     ) -> Option<(u16, Value)> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(20));
         let mut last = String::new();
         for node in (0..nodes.nodes()).cycle().skip(first % nodes.nodes()) {
             match nodes.exchange(node, request, WAIT_TIMEOUT).await {
@@ -66,12 +65,12 @@ impl MigrationLoad {
                 Some(answer) => last = format!("{} {}", answer.status, answer.text()),
                 None => last = format!("node {node} gave no answer"),
             }
-            if Instant::now() > deadline {
+            if wait.is_over() {
                 break;
             }
             self.retried.fetch_add(1, Ordering::Relaxed);
             *self.last_failure.lock().expect("a text") = format!("{}: {last}", request.path);
-            pace(Duration::from_millis(20)).await;
+            wait.pause().await;
         }
         self.record_problem(format!("{} {}: {last}", request.method, request.path));
         None
@@ -105,12 +104,11 @@ impl MigrationLoad {
     /// Waits until each client has run seven more rounds. That is about a hundred requests in total, enough for every
     /// node to see the latest change.
     pub(crate) async fn until_more_client_rounds(&self) {
-        let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+        let wait = Wait::up_to(2 * WAIT_TIMEOUT).every(Duration::from_millis(20));
         let target = |rounds: &AtomicUsize| rounds.load(Ordering::Relaxed) + 7;
         for (rounds, until) in self.rounds.iter().zip(self.rounds.each_ref().map(target)) {
             while rounds.load(Ordering::Relaxed) < until {
-                assert!(Instant::now() < deadline, "a client is not served");
-                pace(Duration::from_millis(20)).await;
+                wait.retry("a client is not served").await;
             }
         }
     }

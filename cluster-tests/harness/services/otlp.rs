@@ -20,19 +20,19 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
-use opentelemetry_proto::tonic::metrics::v1::number_data_point;
-use opentelemetry_proto::tonic::metrics::v1::{HistogramDataPoint, NumberDataPoint};
+use opentelemetry_proto::tonic::metrics::v1::{
+    HistogramDataPoint, NumberDataPoint, number_data_point,
+};
 use prost::Message as _;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
 use self::route::ServiceRouter;
-use crate::harness::wait::{WAIT_TIMEOUT, pace};
+use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 #[path = "../../../src/raft/transport/route.rs"]
 mod route;
@@ -270,14 +270,14 @@ impl Receiver {
         trace: &str,
         is_complete: impl Fn(&[Span]) -> bool,
     ) -> Vec<Span> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let wait = Wait::up_to(WAIT_TIMEOUT);
         loop {
             let mut spans = self.spans();
             spans.retain(|span| span.trace == trace);
-            if is_complete(&spans) || Instant::now() > deadline {
+            if is_complete(&spans) || wait.is_over() {
                 return spans;
             }
-            pace(Duration::from_millis(50)).await;
+            wait.pause().await;
         }
     }
 }
