@@ -2,21 +2,22 @@
 
 use serde_json::{Value, json};
 
-use crate::apis::aws_kms::ENABLED;
 use crate::apis::aws_requests::expect;
+use crate::harness::api_settings::AWS_KMS_API;
 use crate::harness::certs::identity;
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::keys::rotate;
+use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::Cluster;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
-use crate::keys::rotation::{rotate, send_ok};
 
 const KEY: &str = "predefined-key";
 const ALIAS: &str = "alias/team/backups";
 
 /// Starts a cluster, and waits for the feature level that stores attributes.
-pub(crate) async fn start(nodes: usize) -> (Cluster, AwsClient) {
+pub(super) async fn start(nodes: usize) -> (Cluster, AwsClient) {
     let mut cluster = Cluster::prepare(nodes);
-    cluster.append_config_section(ENABLED);
+    cluster.append_config_section(AWS_KMS_API);
     cluster.start_all();
     cluster.until_all_ready().await;
     for name in [KEY, "aws-kms-clients"] {
@@ -179,7 +180,7 @@ async fn policies_see_the_key_of_an_alias_and_listings_show_each_alias_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_external_keystore_rejects_aliases_and_logs_that_it_ignores_tags() {
-    let config = format!("{}{ENABLED}", recorded_config("http.yml"));
+    let config = format!("{}{AWS_KMS_API}", recorded_config("http.yml"));
     let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
     let (port, admin) = (server.port, AwsClient::named(server.port, "admin").await);
     let created = expect(

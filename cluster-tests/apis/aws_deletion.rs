@@ -4,12 +4,13 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 
-use crate::apis::aws_kms::ENABLED;
+use crate::harness::api_settings::AWS_KMS_API;
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::keys::{assert_decrypts, encrypt, rotate};
+use crate::harness::clients::requests::send_ok;
 use crate::harness::http::ClientSettings;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::single_node::single_node_config;
-use crate::keys::rotation::{assert_decrypts, encrypt, rotate, send_ok};
 
 /// The response promises that the key can be restored until a date. A server that can't restore keys must therefore
 /// reject the deletion.
@@ -18,7 +19,7 @@ async fn a_scheduled_deletion_can_be_cancelled_or_is_rejected() {
     for (kept, days) in [("0s", None), ("240h", Some(10))] {
         let run = TestDirectory::new();
         let config = format!(
-            "{}  keep_deleted: {kept}\n{ENABLED}",
+            "{}  keep_deleted: {kept}\n{AWS_KMS_API}",
             single_node_config(&run)
         );
         let server = Server::with_config(&run, "server.yml", &config);

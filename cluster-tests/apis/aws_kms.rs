@@ -5,15 +5,14 @@ use std::process::Command;
 
 use serde_json::json;
 
+use crate::harness::api_settings::AWS_KMS_API;
 use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::keys::rotate;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::services::moto::Moto;
 use crate::harness::single_node::single_node_config;
 use crate::harness::wait::WAIT_TIMEOUT;
-use crate::keys::rotation::rotate;
-
-pub(crate) const ENABLED: &str = "aws_kms:\n  enabled: true\n";
 
 /// Returns the AWS credentials of the admin, as `KEY=value` lines.
 fn credentials(run: &TestDirectory, server: &Server) -> String {
@@ -28,7 +27,7 @@ fn credentials(run: &TestDirectory, server: &Server) -> String {
 async fn responses_match_those_of_moto() {
     let run = TestDirectory::new();
     let moto = Moto::start();
-    let config = format!("{}{ENABLED}", single_node_config(&run));
+    let config = format!("{}{AWS_KMS_API}", single_node_config(&run));
     let server = Server::with_config(&run, "server.yml", &config);
     // Wait for the feature level that rotations need, which a new cluster reaches shortly after it starts.
     rotate(
@@ -57,7 +56,7 @@ async fn responses_match_those_of_moto() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsigned_requests_are_rejected() {
     let run = TestDirectory::new();
-    let config = format!("{}{ENABLED}", single_node_config(&run));
+    let config = format!("{}{AWS_KMS_API}", single_node_config(&run));
     let server = Server::with_config(&run, "server.yml", &config);
     let body = json!({"KeyId": "aws-kms-clients", "Plaintext": "aGk="}).to_string();
     let request = Request::new("POST", "/")
@@ -95,7 +94,7 @@ async fn unsigned_requests_are_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wildcard_rules_do_not_grant_the_aws_kms_clients_key() {
     let run = TestDirectory::new();
-    let config = format!("{}{ENABLED}", single_node_config(&run));
+    let config = format!("{}{AWS_KMS_API}", single_node_config(&run));
     let server = Server::with_config(&run, "server.yml", &config);
     let hmac = |key: &str| {
         let path = format!("/v1/key/hmac/{key}");

@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 
 use crate::apis::aws_aliases::start;
 use crate::apis::aws_requests::expect;
-use crate::apis::transit::{self, Client};
+use crate::harness::api_settings::{AWS_KMS_API, TRANSIT_API};
 use crate::harness::certs::api_key;
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::transit::Client;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 
 const KEY: &str = "predefined-key";
@@ -40,8 +41,8 @@ async fn only_the_admin_sees_the_key_that_only_the_admin_may_describe() {
     let config = format!(
         "{}{}{}",
         recorded_config("http.yml"),
-        super::aws_kms::ENABLED,
-        transit::ENABLED
+        AWS_KMS_API,
+        TRANSIT_API
     );
     let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
     for (name, expected) in [

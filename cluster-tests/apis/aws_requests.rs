@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use crate::harness::clients::aws::AwsClient;
-use crate::security::lock_outs::cluster_with_all_apis;
+use crate::harness::cluster_setups::cluster_with_all_apis;
 
 const KEY: &str = "predefined-key";
 
 /// Sends a request, asserts its status and returns the body.
-pub(crate) async fn expect(
+pub(super) async fn expect(
     client: &AwsClient,
     port: u16,
     operation: &str,

@@ -2,16 +2,16 @@
 
 use serde_json::{Value, json};
 
-use crate::apis::aws_kms::ENABLED;
-use crate::edge::central::edge_config;
+use crate::harness::api_settings::AWS_KMS_API;
+use crate::harness::audit_log::{AUDIT, records_of};
 use crate::harness::certs::api_key;
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::requests::send;
 use crate::harness::cluster::Cluster;
+use crate::harness::edge::edge_config;
 use crate::harness::http::ClientSettings;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::keys::rotation::send;
-use crate::security::access::{AUDIT, records_of};
 
 /// Returns for each of `ports` whether it accepts the secret of `client`.
 async fn accepted(client: &AwsClient, ports: &[u16]) -> Vec<bool> {
@@ -78,7 +78,7 @@ async fn replace_secrets(run: &TestDirectory, ports: &[u16]) -> (AwsClient, AwsC
 async fn all_nodes_of_a_cluster_follow_a_replacement() {
     let mut cluster = Cluster::prepare(3);
     cluster.add_cluster_setting("rotate_keys: 24h");
-    cluster.append_config_section(ENABLED);
+    cluster.append_config_section(AWS_KMS_API);
     cluster.start_all();
     cluster.until_all_ready().await;
     cluster.nodes[0].until_key_exists("aws-kms-clients").await;
@@ -108,12 +108,12 @@ async fn all_nodes_of_a_cluster_follow_a_replacement() {
 #[ignore = "slow: .ci/run runs it"]
 async fn servers_on_one_directory_and_an_edge_server_follow_a_replacement() {
     let run = TestDirectory::new();
-    let config = format!("{}\n{ENABLED}", recorded_config("http.yml"));
+    let config = format!("{}\n{AWS_KMS_API}", recorded_config("http.yml"));
     let first = Server::with_config(&run, "first.yml", &format!("{config}{AUDIT}"));
     let second = Server::with_config(&run, "second.yml", &config);
     let ca = run.path("server.crt").display().to_string();
     let config = edge_config(&[first.port], &ca, &api_key("admin"));
-    let edge = Server::with_config(&run, "edge.yml", &format!("{config}{ENABLED}"));
+    let edge = Server::with_config(&run, "edge.yml", &format!("{config}{AWS_KMS_API}"));
     let refused = change(&run, edge.port, &["--replace"]).expect_err("refused");
     assert!(refused.contains("central server"), "{refused}");
     replace_secrets(&run, &[first.port, second.port, edge.port]).await;
@@ -137,7 +137,10 @@ async fn a_signature_counts_only_for_listed_hosts_and_with_a_required_certificat
         ("hosts: kes.example.org", 400, 400),
         ("require_certificate: true", 400, 200),
     ] {
-        let config = format!("{}\n{ENABLED}  {setting}\n", recorded_config("http.yml"));
+        let config = format!(
+            "{}\n{AWS_KMS_API}  {setting}\n",
+            recorded_config("http.yml")
+        );
         let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
         let client = AwsClient::named(server.port, "allowall").await;
         let request = client.request("ListKeys", &json!({}));
@@ -159,7 +162,7 @@ async fn the_admin_restores_a_record_that_is_lost_after_a_migration() {
     const RECORD: &str = "aws-kms-clients--aws-secrets-1";
     let mut cluster = Cluster::prepare(1);
     let node = &mut cluster.nodes[0];
-    node.replace_in_config("cluster:\n", &format!("{ENABLED}cluster:\n"));
+    node.replace_in_config("cluster:\n", &format!("{AWS_KMS_API}cluster:\n"));
     node.start();
     node.until_key_exists("aws-kms-clients").await;
     node.kes_ok("identity aws --replace --keep-old 0s");

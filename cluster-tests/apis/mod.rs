@@ -1,14 +1,14 @@
 //! Tests of the Vault transit, AWS KMS and Kubernetes KMS APIs.
 
-pub(crate) mod aws_aliases;
-pub(crate) mod aws_deletion;
-pub(crate) mod aws_kms;
-pub(crate) mod aws_listings;
-pub(crate) mod aws_requests;
-pub(crate) mod aws_secrets;
-pub(crate) mod kubernetes_kms;
-pub(crate) mod transit;
-pub(crate) mod transit_digests;
-pub(crate) mod transit_keys;
-pub(crate) mod transit_requests;
-pub(crate) mod transit_tokens;
+mod aws_aliases;
+mod aws_deletion;
+mod aws_kms;
+mod aws_listings;
+mod aws_requests;
+mod aws_secrets;
+mod kubernetes_kms;
+mod transit;
+mod transit_digests;
+mod transit_keys;
+mod transit_requests;
+mod transit_tokens;

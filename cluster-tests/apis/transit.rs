@@ -7,15 +7,16 @@ use keswick_test_services::bao::Bao;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::harness::api_settings::TRANSIT_API;
 use crate::harness::certs::{api_key, encode_base64, identity};
+use crate::harness::clients::keys::rotate;
+use crate::harness::clients::requests::send_ok;
+use crate::harness::clients::transit::Client;
 use crate::harness::cluster::Cluster;
-use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::http::ClientSettings;
 use crate::harness::server::{Server, TestDirectory, free_port};
 use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
-use crate::keys::rotation::{rotate, send_ok};
-
-pub(crate) const ENABLED: &str = "transit:\n  enabled: true\n";
 
 /// Timeouts of routes that let an unoptimized server on a busy machine finish the largest requests.
 const LONG_TIMEOUTS: &str = "api:
@@ -24,43 +25,8 @@ const LONG_TIMEOUTS: &str = "api:
   /v1/key/rewrap/: { timeout: 2m }
 ";
 
-/// A transit client that authenticates with a token, by default without a certificate.
-pub(crate) struct Client {
-    pub(crate) dial: ClientSettings,
-    pub(crate) token: String,
-}
-
-impl Client {
-    pub(crate) fn admin(port: u16) -> Self {
-        Self {
-            dial: ClientSettings::anonymous(port),
-            token: api_key("admin"),
-        }
-    }
-
-    pub(crate) async fn send(&self, method: &str, path: &str, body: &Value) -> Response {
-        let mut request = Request::new(method, &format!("/v1/{path}"));
-        // Large bodies and batches keep an unoptimized server busy for a long time.
-        request.timeout = WAIT_TIMEOUT;
-        if !body.is_null() {
-            request = request.body(body.to_string());
-        }
-        if !self.token.is_empty() {
-            request = request.header("X-Vault-Token", &self.token);
-        }
-        self.dial.request(&request).await.expect("an answer")
-    }
-
-    /// Sends a request, asserts status 200 and returns the `data` member of the response.
-    pub(crate) async fn send_ok(&self, method: &str, path: &str, body: &Value) -> Value {
-        let answer = self.send(method, path, body).await;
-        assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
-        answer.json()["data"].clone()
-    }
-}
-
-pub(crate) fn single_node_server(run: &Arc<TestDirectory>) -> Server {
-    let config = format!("{}{ENABLED}{LONG_TIMEOUTS}", single_node_config(run));
+pub(super) fn single_node_server(run: &Arc<TestDirectory>) -> Server {
+    let config = format!("{}{TRANSIT_API}{LONG_TIMEOUTS}", single_node_config(run));
     // Remove the predefined key, because a test compares the list of keys.
     let config = config.replace("keys:\n  - name: predefined-key\n", "");
     Server::with_config(run, "server.yml", &config)
@@ -132,7 +98,7 @@ async fn a_separate_transit_port_leaves_the_kes_api_port_unchanged() {
     let run = TestDirectory::new();
     let port = free_port();
     let config = format!(
-        "{}{ENABLED}  address: 127.0.0.1:{port}\n",
+        "{}{TRANSIT_API}  address: 127.0.0.1:{port}\n",
         single_node_config(&run)
     );
     let server = Server::with_config(&run, "server.yml", &config);
@@ -362,7 +328,7 @@ async fn rotate_once_possible(client: &Client) {
 async fn openbao_unseals_itself() {
     let run = TestDirectory::new();
     let mut cluster = Cluster::prepare(3);
-    cluster.append_config_section(ENABLED);
+    cluster.append_config_section(TRANSIT_API);
     cluster.start_all();
     cluster.until_all_ready().await;
     let admin = cluster.nodes[0].dial();

@@ -3,11 +3,12 @@
 use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
 
-use crate::apis::transit::Client;
 use crate::apis::transit_keys::cluster_and_edge;
 use crate::harness::certs::{api_key, encode_base64, identity};
+use crate::harness::clients::keys::rotate;
+use crate::harness::clients::requests::send_ok;
+use crate::harness::clients::transit::Client;
 use crate::harness::http::ClientSettings;
-use crate::keys::rotation::{rotate, send_ok};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_hmac_is_that_of_the_kes_api_also_at_an_edge_server() {

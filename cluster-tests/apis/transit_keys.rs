@@ -2,12 +2,15 @@
 
 use serde_json::{Value, json};
 
-use crate::apis::transit::{Client, ENABLED, single_node_server};
-use crate::edge::central::{EDGE, central, edge_config};
+use crate::apis::transit::single_node_server;
+use crate::harness::api_settings::TRANSIT_API;
 use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, rotate};
+use crate::harness::clients::requests::{send, send_ok};
+use crate::harness::clients::transit::Client;
+use crate::harness::edge::{EDGE, central, edge_config};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
-use crate::keys::rotation::{assert_decrypts, decrypt, encrypt, rotate, send, send_ok};
 
 /// Starts a cluster of one node, and waits for its final feature level.
 async fn cluster() -> Server {
@@ -22,19 +25,19 @@ fn server_with(config: &str) -> Server {
     Server::with_config(
         &TestDirectory::new(),
         "server.yml",
-        &format!("{config}{ENABLED}"),
+        &format!("{config}{TRANSIT_API}"),
     )
 }
 
 /// Starts an edge server in front of `central`.
-pub(crate) fn edge_with_transit(central: &Server) -> Server {
+pub(super) fn edge_with_transit(central: &Server) -> Server {
     let ca = central.run.path("server.crt");
     let ca = ca.to_str().expect("text");
     server_with(&edge_config(&[central.port], ca, &api_key(EDGE)))
 }
 
 /// Starts a cluster like [`cluster`], and an edge server in front of it that has all rights there.
-pub(crate) async fn cluster_and_edge() -> (Server, Server) {
+pub(super) async fn cluster_and_edge() -> (Server, Server) {
     let central = cluster().await;
     let ca = central.run.path("server.crt").display().to_string();
     let edge = server_with(&edge_config(&[central.port], &ca, &api_key("admin")));

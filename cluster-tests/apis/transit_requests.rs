@@ -4,10 +4,11 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::apis::transit::{Client, single_node_server};
+use crate::apis::transit::single_node_server;
 use crate::apis::transit_keys::edge_with_transit;
-use crate::edge::central::central;
 use crate::harness::certs::encode_base64;
+use crate::harness::clients::transit::Client;
+use crate::harness::edge::central;
 use crate::harness::http::Request;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::apis::transit::{Client, ENABLED, single_node_server};
+use crate::apis::transit::single_node_server;
+use crate::harness::api_settings::TRANSIT_API;
 use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::requests::send_ok;
+use crate::harness::clients::transit::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::server::TestDirectory;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
-use crate::keys::rotation::send_ok;
 
 const LOOKUP: &str = "auth/token/lookup-self";
 
@@ -30,7 +32,7 @@ async fn child_of(parent: &Client, settings: &Value) -> Client {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_child_token_has_the_rights_of_its_parent_at_every_node_until_they_are_revoked() {
     let mut cluster = Cluster::prepare(3);
-    cluster.append_config_section(ENABLED);
+    cluster.append_config_section(TRANSIT_API);
     cluster.start_all();
     cluster.until_all_ready().await;
     cluster.nodes[0].until_key_exists("predefined-key").await;

@@ -6,18 +6,16 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::harness::clients::keys::hmac;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster_setups::cluster_with_sealed_member;
 use crate::harness::http::Request;
 use crate::harness::rng::Rng;
+use crate::harness::root_keys::load_root_keys;
 use crate::harness::server::free_port;
 use crate::harness::single_node::generate_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 use crate::harness::workload::Load;
-
-async fn hmac(node: &Node, name: &str) -> (u16, Value) {
-    let answer = node.call("PUT", &format!("/v1/key/hmac/{name}")).await;
-    (answer.status, answer.json()["hmac"].clone())
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_form_one_keystore_in_any_start_order() {
@@ -417,40 +415,6 @@ async fn a_node_with_another_root_key_cannot_join() {
             .status,
         200
     );
-}
-
-/// Writes `keys` into the node's root key file and reloads the node.
-fn load_root_keys(node: &mut Node, keys: &str) {
-    node.run.write("root.key", keys);
-    node.server().reload();
-}
-
-/// Rotates the root key of a single-node cluster. The old root key still issues the node's certificate, so a node that
-/// has only the old key can join.
-fn rotate_single_node_root_key(node: &mut Node) {
-    let old = node.run.read("root.key");
-    generate_root_key(&node.run, "new.key");
-    let new = node.run.read("new.key");
-    load_root_keys(node, &format!("{new}{old}"));
-    let rotated = node.kes(&["cluster", "root-key", "rotate", "-k"]);
-    assert!(rotated.status.success(), "{rotated:?}");
-    load_root_keys(node, &format!("{old}{new}"));
-}
-
-/// Returns a two-node cluster whose second node is sealed: it lacks the current root key. `prepare` can modify that
-/// node before it starts.
-pub(crate) async fn cluster_with_sealed_member(prepare: impl FnOnce(&mut Node)) -> Cluster {
-    let mut cluster = Cluster::start(1).await;
-    rotate_single_node_root_key(&mut cluster.nodes[0]);
-    let cluster_port = free_port();
-    cluster.add("late", cluster_port, "");
-    prepare(&mut cluster.nodes[1]);
-    cluster.nodes[1].start();
-    let address = format!("127.0.0.1:{cluster_port}");
-    let join = ["cluster", "join", "-k", "--learner", "late", &address];
-    let joined = cluster.nodes[0].kes(&join);
-    assert!(joined.status.success(), "{joined:?}");
-    cluster
 }
 
 /// A member that lacks the root key has all entries, but can't decrypt them. The cluster status and the member's

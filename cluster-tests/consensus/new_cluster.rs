@@ -1,6 +1,6 @@
 //! Tests the first moments of a cluster: the addresses that it stores, and the requests that a script sends immediately.
 
-use crate::apis::aws_kms::ENABLED;
+use crate::harness::api_settings::AWS_KMS_API;
 use crate::harness::clients::aws::AwsClient;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::server::free_port;
@@ -44,7 +44,7 @@ async fn changes_and_restores_wait_for_the_first_feature_level() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_replaces_only_the_unused_key_for_aws_secrets() {
-    let mut cluster = single_node(ENABLED).await;
+    let mut cluster = single_node(AWS_KMS_API).await;
     let node = &mut cluster.nodes[0];
     node.until_key_exists("aws-kms-clients").await;
     let client = AwsClient::named(node.port, "allowall").await;
@@ -57,7 +57,7 @@ async fn a_restore_replaces_only_the_unused_key_for_aws_secrets() {
     node.kes_ok("key info app");
     assert_eq!(AwsClient::named(node.port, "allowall").await, client);
 
-    node.replace_in_config(ENABLED, "keys:\n  - name: app\n");
+    node.replace_in_config(AWS_KMS_API, "keys:\n  - name: app\n");
     found_again(node).await;
     node.until_key_exists("app").await;
     let error = node.kes_error("cluster snapshot restore file");

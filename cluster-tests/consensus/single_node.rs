@@ -1,22 +1,21 @@
 //! Tests a single-node cluster: a standalone server that stores its keys durably.
 
-use std::collections::BTreeSet;
 use std::process::Output;
 use std::sync::Arc;
 
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::harness::canary::CANARY;
 use crate::harness::certs::{api_key, decode_base64};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::files::{contains_bytes, files_below};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::output::json_of;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within};
 use crate::harness::single_node::{generate_root_key, single_node_config};
+use crate::harness::stored_secrets::{encrypted_record_samples, files_with};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
-
-/// Key material that the tests import and then search for.
-const CANARY: &str = "Q2FuYXJ5IGtleSBieXRlcywgZWFzeSB0byBmaW5kISE=";
 
 async fn import_canary(dial: &ClientSettings) {
     let body = json!({"key": CANARY, "cipher": "AES256"}).to_string();
@@ -243,47 +242,6 @@ async fn a_reload_keeps_the_cluster() {
 /// Runs a `kes` client command as the admin against `server`.
 fn kes(server: &Server, args: &[&str]) -> Output {
     server.run.kes(server.port, &api_key("admin"), args)
-}
-
-fn json_of(output: &Output) -> Value {
-    assert!(output.status.success(), "{output:?}");
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
-}
-
-/// Finds the log entries of the key `name` in `content`. Returns a 32-byte sample of each record that is encrypted with
-/// the first root key.
-pub(crate) fn encrypted_record_samples(content: &[u8], name: &str) -> Vec<[u8; 32]> {
-    // Header of an encrypted record: the format and the root key epoch.
-    const SEALED: [u8; 5] = [1, 0, 0, 0, 1];
-    // IDs and length fields lie between the name and the record.
-    const DISTANCE_MAX: usize = 48;
-    let mut found = Vec::new();
-    for (at, part) in content.windows(name.len()).enumerate() {
-        if part != name.as_bytes() {
-            continue;
-        }
-        let rest = &content[at + name.len()..];
-        let near = &rest[..rest.len().min(DISTANCE_MAX)];
-        let sealed = near.windows(SEALED.len()).position(|part| part == SEALED);
-        let start = sealed.and_then(|start| rest.get(start + SEALED.len()..));
-        let Some(random) = start.and_then(|start| start.first_chunk::<32>()) else {
-            continue;
-        };
-        // Skip false matches: ciphertext has mostly distinct bytes, and doesn't contain the node's name as a log
-        // position does.
-        if BTreeSet::from(*random).len() > 20 && !contains_bytes(random, b"node1") {
-            found.push(*random);
-        }
-    }
-    found
-}
-
-/// Returns the files in the data directory that contain any of `parts`.
-pub(crate) fn files_with(run: &TestDirectory, parts: &[[u8; 32]]) -> Vec<String> {
-    let files = files_below(&run.path("data")).into_iter();
-    let with_part =
-        files.filter(|(_, content)| parts.iter().any(|part| contains_bytes(content, part)));
-    with_part.map(|(name, _)| name).collect()
 }
 
 /// Rotates the root key while the server serves. Afterwards the old key is not needed, and decrypts nothing that

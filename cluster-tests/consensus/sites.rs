@@ -1,29 +1,11 @@
 //! Tests a cluster with two sites: the planned switch, a takeover, and the return of the first site.
 
 use crate::harness::certs::api_key;
+use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt};
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster_setups::add_second_site;
+use crate::harness::diagnose::until_finding;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::keys::rotation::{assert_decrypts, decrypt, encrypt};
-use crate::monitoring::diagnose::until_finding;
-
-/// Gives the only node of `cluster` the site `east`, and adds `learners` nodes of the site `west`.
-pub(crate) async fn add_second_site(cluster: &mut Cluster, learners: usize, setting: &str) {
-    let first = &mut cluster.nodes[0];
-    let status = first.status().await.expect("a status");
-    let id = format!("id: \"{}\"", status["cluster_id"].as_str().expect("an ID"));
-    first.stop();
-    first.replace_in_config(
-        "\ncluster:\n",
-        &format!("\ncluster:\n  {id}\n  site: east\n"),
-    );
-    first.start();
-    first.until_ready().await;
-    for _ in 0..learners {
-        cluster
-            .add_learner(&format!("{id}\n  site: west\n  {setting}"))
-            .await;
-    }
-}
 
 async fn start() -> Cluster {
     let mut cluster = Cluster::start(1).await;

@@ -1,11 +1,12 @@
 //! Tests takeovers during which nodes return, or the operator forgets a step. Each test follows the advice of `kes diagnose`.
 
-use super::sites::{add_second_site, assert_takeover_refused, take_over, voters};
+use super::sites::{assert_takeover_refused, take_over, voters};
 use crate::harness::certs::api_key;
+use crate::harness::clients::keys::{assert_decrypts, encrypt};
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster_setups::add_second_site;
+use crate::harness::diagnose::until_finding;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::keys::rotation::{assert_decrypts, encrypt};
-use crate::monitoring::diagnose::until_finding;
 
 /// Starts the voter `node1` with the key `app`, and `learners` nodes at a second site.
 async fn start(learners: usize) -> Cluster {

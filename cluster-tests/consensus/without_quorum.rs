@@ -2,18 +2,19 @@
 
 use serde_json::{Value, json};
 
-use crate::edge::central::edge_config;
+use crate::harness::api_settings::OTHER_APIS;
+use crate::harness::audit_log::{AUDIT, records_of};
 use crate::harness::certs::{api_key, identity};
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt};
+use crate::harness::clients::requests::{post, send, send_ok};
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster_setups::DECRYPT_WITHOUT_QUORUM;
+use crate::harness::diagnose::until_finding;
+use crate::harness::edge::edge_config;
 use crate::harness::http::ClientSettings;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::keys::rotation::{assert_decrypts, decrypt, encrypt, send, send_ok};
-use crate::monitoring::diagnose::until_finding;
-use crate::security::access::{AUDIT, OTHER_APIS, post, records_of};
-
-pub(crate) const SETTING: &str = "without_quorum: decrypt";
 
 /// Starts three nodes with the essential key `essential`, and waits until all have it.
 async fn start(settings: &[&str]) -> Cluster {
@@ -49,7 +50,7 @@ async fn status_of(dial: &ClientSettings, operation: &str, key: &str) -> u16 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
-    let mut cluster = start(&[SETTING]).await;
+    let mut cluster = start(&[DECRYPT_WITHOUT_QUORUM]).await;
     let node = &cluster.nodes[0];
     let (admin, client) = (node.dial(), ClientSettings::named(node.port, "unknown"));
     let rules = json!({"allow": ["/v1/key/*", "/v1/status"], "deny": ["/v1/key/decrypt/denied"]});
@@ -171,7 +172,7 @@ async fn a_node_that_returns_alone_decrypts_and_is_sure_of_nothing_else() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: .ci/run runs it"]
 async fn an_essential_key_is_kept_until_every_former_member_has_stopped() {
-    let mut cluster = start(&[SETTING, "stale_reads: 1s"]).await;
+    let mut cluster = start(&[DECRYPT_WITHOUT_QUORUM, "stale_reads: 1s"]).await;
     cluster.nodes[2].kill();
     let node = &cluster.nodes[0];
     node.kes_ok("key create ordinary");
@@ -200,7 +201,10 @@ async fn a_node_only_decrypts_after_stale_reads_if_it_has_the_setting() {
     let mut cluster = start(&["stale_reads: 1s"]).await;
     let dial = cluster.nodes[0].dial();
     let ciphertext = encrypt(&dial, "essential").await;
-    for (setting, phase, status) in [("", "stale", 503), (SETTING, "decrypt only", 200)] {
+    for (setting, phase, status) in [
+        ("", "stale", 503),
+        (DECRYPT_WITHOUT_QUORUM, "decrypt only", 200),
+    ] {
         cluster.nodes[0].stop();
         cluster.nodes[0].replace_in_config("\ncluster:\n", &format!("\ncluster:\n  {setting}\n"));
         cluster.start_all();

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::durability::disk::{create_on, hmac};
+use crate::durability::disk::create_on;
+use crate::harness::clients::keys::hmac;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::files::files_below;
 use crate::harness::machine::volume::DiskCopy;

@@ -1,8 +1,8 @@
 //! Tests nodes whose data directory disappears while they run.
 
 use crate::harness::cluster::Cluster;
+use crate::harness::diagnose::until_finding;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::monitoring::diagnose::until_finding;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: .ci/run runs it"]

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::harness::clients::keys::hmac;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Connection, Request};
 use crate::harness::machine::volume::{UnmountedVolume, copy_directory};
@@ -87,22 +87,17 @@ async fn a_failed_write_exits_with_code_75_and_loses_no_keys() {
 }
 
 /// Replaces the node's data directory with a copy of `from`.
-pub(crate) fn replace_data(node: &Node, from: &Path) {
+pub(super) fn replace_data(node: &Node, from: &Path) {
     let data = node.run.path("data");
     std::fs::remove_dir_all(&data).expect("remove");
     copy_directory(from, &data);
 }
 
-pub(crate) async fn create_on(node: &Node, names: impl Iterator<Item = String>) {
+pub(super) async fn create_on(node: &Node, names: impl Iterator<Item = String>) {
     let mut connection = node.dial().connect().await.expect("connect");
     for name in names {
         assert_eq!(create(&mut connection, &name).await, Ok(200), "{name}");
     }
-}
-
-pub(crate) async fn hmac(node: &Node, name: &str) -> (u16, Value) {
-    let answer = node.call("PUT", &format!("/v1/key/hmac/{name}")).await;
-    (answer.status, answer.json()["hmac"].clone())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

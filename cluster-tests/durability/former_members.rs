@@ -1,7 +1,7 @@
 //! Tests nodes that return after a recovery or a removal, with their old data, with empty disks, or at other addresses.
 
-use super::disk::hmac;
 use super::recovery::{recover, report, until_excluded};
+use crate::harness::clients::keys::hmac;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 

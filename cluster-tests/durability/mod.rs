@@ -1,12 +1,12 @@
 //! Tests that keys survive crashes, failing disks and the loss of nodes.
 
-pub(crate) mod corruption;
-pub(crate) mod crash;
-pub(crate) mod crash_loop;
-pub(crate) mod deleted_directory;
-pub(crate) mod disk;
-pub(crate) mod former_members;
-pub(crate) mod old_disks;
-pub(crate) mod recovery;
-pub(crate) mod scheduled_snapshots;
-pub(crate) mod snapshots;
+mod corruption;
+mod crash;
+mod crash_loop;
+mod deleted_directory;
+mod disk;
+mod former_members;
+mod old_disks;
+mod recovery;
+mod scheduled_snapshots;
+mod snapshots;

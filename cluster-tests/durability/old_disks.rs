@@ -7,8 +7,10 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::durability::disk::{create_on, hmac, replace_data};
+use crate::durability::disk::{create_on, replace_data};
+use crate::harness::clients::keys::hmac;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster_setups::DECRYPT_WITHOUT_QUORUM;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::machine::proxy::LinkMode;
 use crate::harness::machine::volume::copy_directory;
@@ -307,7 +309,7 @@ async fn the_last_current_disk_survives_two_old_ones() {
 #[ignore = "slow: .ci/run runs it"]
 async fn a_node_that_has_rejected_its_leader_does_not_decrypt_without_a_quorum_after_a_restart() {
     let mut cluster = Cluster::prepare(3);
-    cluster.add_cluster_setting(crate::consensus::without_quorum::SETTING);
+    cluster.add_cluster_setting(DECRYPT_WITHOUT_QUORUM);
     cluster.start_all();
     cluster.until_all_ready().await;
     let copies = DiskCopies::copy_first_two(&mut cluster).await;

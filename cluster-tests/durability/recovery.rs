@@ -4,21 +4,21 @@ use std::process::Output;
 
 use serde_json::{Value, json};
 
-use crate::durability::disk::{create_on, hmac};
+use crate::durability::disk::create_on;
+use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, hmac, rotate};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::machine::volume::DiskCopy;
 use crate::harness::server::free_port;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
-use crate::keys::rotation::{assert_decrypts, decrypt, encrypt, rotate};
 
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 
-pub(crate) fn recover(node: &Node, flags: &[&str]) -> Output {
+pub(super) fn recover(node: &Node, flags: &[&str]) -> Output {
     let command = ["cluster", "recover", "--config", "server.yml"];
     node.kes(&[&command, flags].concat())
 }
 
-pub(crate) fn report(output: &Output) -> Value {
+pub(super) fn report(output: &Output) -> Value {
     assert!(output.status.success(), "{output:?}");
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
@@ -46,7 +46,7 @@ fn rejoin_with_empty_disk(cluster: &mut Cluster, index: usize, at: usize) {
     assert!(joined.status.success(), "{joined:?}");
 }
 
-pub(crate) async fn until_excluded(node: &mut Node) {
+pub(super) async fn until_excluded(node: &mut Node) {
     let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
     while !node
         .server()

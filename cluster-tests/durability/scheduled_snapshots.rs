@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
+use crate::harness::clients::keys::{assert_decrypts, encrypt};
+use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::diagnose::until_finding;
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::keys::rotation::{assert_decrypts, encrypt, send_ok};
-use crate::monitoring::diagnose::until_finding;
 
 fn directory(node: &Node) -> PathBuf {
     node.run.path(&format!("backups-{}", node.name))

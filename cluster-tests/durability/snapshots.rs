@@ -9,17 +9,16 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::harness::canary::CANARY;
 use crate::harness::certs::{api_key, decode_base64};
 use crate::harness::cluster::{Cluster, FEATURE_LEVEL};
 use crate::harness::files::{contains_bytes, named_files_below};
 use crate::harness::http::{ClientSettings, Connection, Request, Response};
+use crate::harness::output::json_of;
+use crate::harness::root_keys::install_root_keys;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::single_node::{generate_root_key, single_node_config};
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
-use crate::root_keys::root_rotation::install_root_keys;
-
-/// Key material that is imported and later searched for in the snapshot file.
-const CANARY: &str = "Q2FuYXJ5IGtleSBieXRlcywgZWFzeSB0byBmaW5kISE=";
 
 /// Maximum size of one chunk of an upload.
 const CHUNK_BYTES: usize = 512 << 10;
@@ -149,11 +148,6 @@ impl SingleNodeCluster {
 
 fn text(path: &std::path::Path) -> &str {
     path.to_str().expect("a path")
-}
-
-fn json_of(output: &Output) -> Value {
-    assert!(output.status.success(), "{output:?}");
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
 async fn begin(connection: &mut Connection) -> Response {

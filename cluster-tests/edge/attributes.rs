@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::apis::aws_kms::ENABLED;
-use crate::edge::central::edge_config;
+use crate::harness::api_settings::AWS_KMS_API;
 use crate::harness::certs::{api_key, identity};
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::requests::send;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::edge::edge_config;
 use crate::harness::http::ClientSettings;
 use crate::harness::server::Server;
-use crate::keys::rotation::send;
 
 /// Starts a central server with the key `target`. The identity `unknown` may do everything but describe keys.
 async fn central_server() -> Cluster {
@@ -30,7 +30,7 @@ async fn central_server() -> Cluster {
 fn edge_server(central: &Node, name: &str) -> Server {
     let ca = central.run.path("server.crt").display().to_string();
     let config = edge_config(&[central.port], &ca, &api_key(name));
-    let config = format!("{config}{ENABLED}transit:\n  enabled: true\n");
+    let config = format!("{config}{AWS_KMS_API}transit:\n  enabled: true\n");
     Server::with_config(&central.run, &format!("{name}.yml"), &config)
 }
 

@@ -10,72 +10,17 @@ use tokio::time::Instant;
 use crate::harness::certs::{api_key, identity};
 use crate::harness::clients::load::BackgroundClient;
 use crate::harness::cluster::Cluster;
+use crate::harness::edge::{EDGE, central, central_config, edge_config, edge_of, restart_central};
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
 use crate::harness::single_node::single_node_config;
+use crate::harness::startup::startup_error;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
-/// Test identity that no policy in the recorded configuration mentions.
-pub(crate) const EDGE: &str = "unknown";
 /// Time within which requests must be served again after the central server returns.
 const RECOVERY: Duration = Duration::from_secs(20);
 /// Time within which an edge server must report ready once it serves requests again. It checks its keystore every 10 s.
 const READINESS: Duration = Duration::from_secs(15);
-const DOCUMENT: &str = include_str!("../../src/docs/deploy/keystores.md");
-
-/// Returns YAML block `number` of the documentation section "Another KES server".
-fn documented_yaml(number: usize) -> &'static str {
-    let section = DOCUMENT.split("## Another KES server").nth(1);
-    let block = section.expect("the section").split("```yaml\n").nth(number);
-    let block = block.expect("a block");
-    block.split("```").next().expect("its end")
-}
-
-/// Returns the standard test configuration with the documented policy for the edge server.
-pub(crate) fn central_config() -> String {
-    let policy = documented_yaml(2).replace("${KES_EDGE_IDENTITY}", &identity(EDGE));
-    recorded_config("http.yml").replacen("policy:\n", &policy, 1)
-}
-
-/// Returns the standard test configuration with the documented keystore: central servers at `ports`, whose certificates
-/// are in `ca`.
-pub(crate) fn edge_config(ports: &[u16], ca: &str, api_key: &str) -> String {
-    let endpoints: Vec<String> = ports
-        .iter()
-        .map(|port| format!("https://127.0.0.1:{port}"))
-        .collect();
-    let store = documented_yaml(1)
-        .replace(
-            "https://kes.example.org:7373",
-            &endpoints.join("\n      - "),
-        )
-        .replace("${KES_CENTRAL_API_KEY}", api_key)
-        .replace("/etc/kes/central-ca.pem", ca);
-    let usual = recorded_config("http.yml");
-    let (before, _) = usual.split_once("keystore:").expect("a keystore");
-    format!("{before}{store}")
-}
-
-pub(crate) fn edge_of(central: &Server) -> Server {
-    let ca = central.run.path("server.crt");
-    let ca = ca.to_str().expect("text");
-    let config = edge_config(&[central.port], ca, &api_key(EDGE));
-    Server::with_config(&TestDirectory::new(), "edge.yml", &config)
-}
-
-pub(crate) fn central() -> Server {
-    Server::with_config(&TestDirectory::new(), "central.yml", &central_config())
-}
-
-/// Starts the central server again on the same port.
-pub(crate) fn restart_central(run: &Arc<TestDirectory>, port: u16) -> Server {
-    let args = ["server", "--config", "central.yml", "--addr"].map(str::to_owned);
-    let args: Vec<String> = args
-        .into_iter()
-        .chain([format!("127.0.0.1:{port}")])
-        .collect();
-    Server::try_start(run, port, &args).expect("a server")
-}
 
 async fn send_request_as(
     name: &str,
@@ -353,18 +298,6 @@ async fn an_edge_server_reports_that_the_central_server_rejects_its_identity() {
         assert_eq!(answer.status, 502, "{path}: {}", answer.text());
     }
     edge.until_logged(&["keystore.kes", &identity(EDGE)]);
-}
-
-/// Asserts that the server rejects `config`, and returns its error output.
-fn startup_error(run: &Arc<TestDirectory>, config: &str) -> String {
-    let port = free_port();
-    run.write("refused.yml", run.fill_placeholders(config, port));
-    let address = format!("127.0.0.1:{port}");
-    let mut command = run.command(&["server", "--config", "refused.yml", "--addr", &address]);
-    let output = output_within(&mut command, WAIT_TIMEOUT);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    said
 }
 
 #[test]

@@ -7,10 +7,10 @@ use keswick_test_services::{RunningFake, azure};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::harness::clients::requests::request_with_retries;
 use crate::harness::cluster::Cluster;
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
-use crate::keystores::shared_keystore::request_with_retries;
 
 /// Number of races that run concurrently, one per key name.
 const CONCURRENT_RACES: usize = 25;

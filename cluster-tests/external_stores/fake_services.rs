@@ -11,14 +11,15 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
-use super::openbao::{assert_recovers, config, create, send_request, startup_error};
+use super::openbao::{assert_recovers, config, create, send_request};
+use crate::harness::audit_log::requests;
 use crate::harness::certs::{hex, server_tls};
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::otlp::{Receiver, Span};
+use crate::harness::startup::startup_error;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
-use crate::security::audit::requests;
 
 /// A faked keystore service and its configuration.
 struct Case {

@@ -5,9 +5,9 @@ use keswick_test_services::bao::Bao;
 use serde_json::json;
 
 use super::openbao::{documented_block, documented_store};
+use crate::harness::migration::blocker::MigrationBlocker;
+use crate::harness::migration::standalone::StandaloneMigration;
 use crate::harness::server::TestDirectory;
-use crate::keystores::live_migration::StandaloneMigration;
-use crate::keystores::migration::MigrationBlocker;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]

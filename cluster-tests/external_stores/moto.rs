@@ -10,12 +10,13 @@ use serde_json::{Value, json};
 
 use super::openbao::{
     RECOVERY, assert_recovers, config, create, create_cached_key, create_uncached_keys,
-    send_request, startup_error, witness,
+    send_request, witness,
 };
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::moto::Moto;
+use crate::harness::startup::startup_error;
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 /// Returns the documented configuration, pointed at `moto`.

@@ -15,8 +15,8 @@ use crate::harness::clients::load::BackgroundClient;
 use crate::harness::documented::keystore_block;
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
+use crate::harness::startup::{check_config, startup_error};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
-use crate::server::config_check::check;
 
 /// Time within which requests must be served again after the keystore returns.
 pub(super) const RECOVERY: Duration = Duration::from_secs(20);
@@ -454,18 +454,6 @@ async fn a_changed_prefix_is_reported_and_replaces_no_keys() {
     ]);
 }
 
-/// Asserts that the server rejects `config`, and returns its error output.
-pub(super) fn startup_error(run: &Arc<TestDirectory>, config: &str) -> String {
-    let port = free_port();
-    run.write("refused.yml", run.fill_placeholders(config, port));
-    let address = format!("127.0.0.1:{port}");
-    let mut command = run.command(&["server", "--config", "refused.yml", "--addr", &address]);
-    let output = output_within(&mut command, WAIT_TIMEOUT);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    said
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn timed_wrong_settings_are_reported_at_startup_or_reload() {
@@ -549,7 +537,7 @@ async fn the_config_check_reports_missing_permissions() {
         let role = bao.app_role(&policy, &usual_role());
         let config = config(&documented_store(&bao, &role));
         run.write("server.yml", run.fill_placeholders(&config, 7373));
-        let (code, stdout, stderr) = check(&run, "server.yml");
+        let (code, stdout, stderr) = check_config(&run, "server.yml");
         assert_eq!(code, Some(0), "{stderr}");
         assert!(stdout.starts_with("A server can start"), "{stdout}");
         assert!(stderr.contains(missing), "{policy}: {stderr}");

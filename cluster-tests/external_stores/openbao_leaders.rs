@@ -121,7 +121,9 @@ impl User {
             if !matches!(answer.status, 502 | 503) {
                 return (answer, is_first);
             }
-            let (path, text) = (&request.path, answer.text());
+
+            let path = &request.path;
+            let text = answer.text();
             wait.assert_time_left(format!("{path}: {text}"));
             is_first = false;
             wait.pause().await;

@@ -4,8 +4,8 @@ use keswick_test_services::bao::Bao;
 use serde_json::json;
 
 use super::openbao::{documented_block, documented_store};
+use crate::harness::migration::cluster::ClusterMigration;
 use crate::harness::server::TestDirectory;
-use crate::keystores::migration::ClusterMigration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]

@@ -6,11 +6,11 @@ use keswick_test_services::bao::Bao;
 use serde_json::json;
 
 use super::openbao::{config, documented_block, documented_store, send_request};
+use crate::harness::clients::requests::request_with_retries;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::Request;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
-use crate::keystores::shared_keystore::request_with_retries;
 
 /// Number of keys to test per version of the KV engine. It is enough to detect a server that trusts stale reads, which
 /// would lose a few keys in a hundred.

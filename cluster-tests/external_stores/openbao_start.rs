@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::openbao::{create, send_request, set_up, startup_error, usual_role};
+use super::openbao::{create, send_request, set_up, usual_role};
 use crate::harness::cluster::Cluster;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
+use crate::harness::startup::{assert_serves, assert_waits_for, startup_error};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
-use crate::server::start_order::{assert_serves, assert_waits_for};
 
 /// Returns the section `keystore` of a configuration that ends with it.
 fn keystore_section(config: &str) -> &str {

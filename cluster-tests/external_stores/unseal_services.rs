@@ -11,17 +11,17 @@ use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::harness::clients::keys::{assert_decrypts, encrypt, use_key};
+use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::machine::tap::RecordingRelay;
+use crate::harness::root_keys::{PLAIN_ROOT_KEY, rotate_root_key};
 use crate::harness::server::TestDirectory;
 use crate::harness::services::moto::Moto;
 use crate::harness::services::otlp::Receiver;
+use crate::harness::services::soft_hsm::SoftHsm;
+use crate::harness::stored_secrets::{contains_root_key, has_root_key};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::keys::rotation::{assert_decrypts, encrypt, send_ok};
-use crate::root_keys::auto_unseal::{
-    PLAIN_ROOT_KEY, contains_root_key, has_root_key, rotate_root_key, use_key,
-};
-use crate::root_keys::hsm::SoftHsm;
 
 /// An unseal service and the configuration that nodes need for it.
 struct Service {

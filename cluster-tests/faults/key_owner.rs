@@ -14,12 +14,13 @@ use tokio::task::JoinSet;
 use super::key_client::{Api, KeyClient};
 use super::test_cluster::NODES;
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::keys::version_of;
+use crate::harness::clients::requests::send;
 use crate::harness::http::ClientSettings;
 use crate::harness::key_group::{ChangeResult, KeyGroup};
 use crate::harness::key_model::{NAMES, Origin, RestoreMode, Step};
 use crate::harness::rng::Rng;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
-use crate::keys::rotation::{send, version_of};
 
 /// Delay between two changes, and before a request is repeated.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);

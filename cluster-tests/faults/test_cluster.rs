@@ -7,6 +7,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::timeout;
 
+use crate::harness::api_settings::OTHER_APIS;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::ClientSettings;
 use crate::harness::machine::faulty_disk::{self, DiskFault};
@@ -15,7 +16,6 @@ use crate::harness::machine::volume::DiskCopy;
 use crate::harness::rng::Rng;
 use crate::harness::server::free_port;
 use crate::harness::wait::WAIT_TIMEOUT;
-use crate::security::access::OTHER_APIS;
 
 /// Timeout for querying the state of a node, which may have to query other nodes first.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,11 +29,11 @@ pub(super) enum Keystore {
 }
 
 /// Number of nodes in a cluster.
-pub(crate) const NODES: usize = 3;
+pub(super) const NODES: usize = 3;
 
 /// A membership command of the operator. Members are identified by name.
 #[derive(Clone, Debug)]
-pub(crate) enum MembershipCommand {
+pub(super) enum MembershipCommand {
     /// `kes cluster join`, with the name and address of the node.
     Join(String, String),
     /// `kes cluster remove`.

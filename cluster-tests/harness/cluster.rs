@@ -268,7 +268,7 @@ impl Node {
                 Ok(answer) if answer.status == 200 => return,
                 other => {
                     wait.retry(format!("{} is not ready: {other:?}", self.name))
-                        .await
+                        .await;
                 }
             }
         }

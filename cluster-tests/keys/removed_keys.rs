@@ -1,6 +1,5 @@
 //! Tests removed, restored and disabled keys: all nodes agree on their state, and purged keys disappear from disk.
 
-use std::process::Output;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,36 +7,20 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::consensus::single_node::{encrypted_record_samples, files_with};
 use crate::harness::certs::api_key;
+use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, rotate};
+use crate::harness::clients::requests::{send, send_ok, until_status};
 use crate::harness::cluster::Cluster;
-use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::http::{ClientSettings, Request};
 use crate::harness::machine::proxy::LinkMode;
+use crate::harness::output::succeeded;
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::single_node::single_node_config;
+use crate::harness::stored_secrets::{encrypted_record_samples, files_with};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, until};
-use crate::keys::rotation::{assert_decrypts, decrypt, encrypt, hmac, rotate, send, send_ok};
+use crate::keys::rotation::hmac;
 
 const PAUSE: Duration = Duration::from_millis(20);
-
-pub(crate) fn succeeded(output: &Output) -> String {
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout.clone()).expect("text")
-}
-
-/// Repeats `ask` until the response has the status `expected`, because a change takes a moment to reach other nodes.
-pub(crate) async fn until_status(expected: u16, ask: impl AsyncFn() -> Response) {
-    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
-    loop {
-        let answer = ask().await;
-        if answer.status == expected {
-            return;
-        }
-
-        wait.retry(format!("{}: {}", answer.status, answer.text()))
-            .await;
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_key_can_be_restored_on_any_node_even_if_its_name_was_reused() {

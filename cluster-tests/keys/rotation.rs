@@ -8,85 +8,22 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::edge::central::{EDGE, central_config, edge_config};
 use crate::harness::certs::{api_key, decode_base64, identity};
+use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, rotate, version_of};
+use crate::harness::clients::requests::{send, send_ok};
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::http::{ClientSettings, Request, Response};
+use crate::harness::edge::{EDGE, central_config, edge_config};
+use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace};
 
 const PAUSE: Duration = Duration::from_millis(20);
 
-pub(crate) async fn send(
-    dial: &ClientSettings,
-    method: &str,
-    path: &str,
-    body: &Value,
-) -> Response {
-    let request = match body {
-        Value::Null => Request::new(method, path),
-        body => Request::new(method, path).body(body.to_string()),
-    };
-    dial.request(&request).await.expect("an answer")
-}
-
-/// Sends a request, asserts status 200 and returns the JSON body.
-pub(crate) async fn send_ok(
-    dial: &ClientSettings,
-    method: &str,
-    path: &str,
-    body: &Value,
-) -> Value {
-    let answer = send(dial, method, path, body).await;
-    assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
-    answer.json()
-}
-
-/// Rotates `key` and returns the new version. Retries until a new cluster has reached the required feature level.
-pub(crate) async fn rotate(dial: &ClientSettings, key: &str) -> u64 {
-    let wait = Wait::up_to(WAIT_TIMEOUT).every(PAUSE);
-    let path = format!("/v1/key/rotate/{key}");
-    loop {
-        let answer = send(dial, "PUT", &path, &Value::Null).await;
-        if answer.status == 200 {
-            return answer.json()["version"].as_u64().expect("a number");
-        }
-        assert!(answer.text().contains("feature level"), "{}", answer.text());
-        wait.retry(answer.text()).await;
-    }
-}
-
-pub(crate) async fn encrypt(dial: &ClientSettings, key: &str) -> Value {
-    let path = format!("/v1/key/encrypt/{key}");
-    let body = json!({"plaintext": "aGVsbG8=", "context": "Y29udGV4dA=="});
-    send_ok(dial, "PUT", &path, &body).await["ciphertext"].clone()
-}
-
-pub(crate) async fn decrypt(dial: &ClientSettings, key: &str, ciphertext: &Value) -> Response {
-    let path = format!("/v1/key/decrypt/{key}");
-    let body = json!({"ciphertext": ciphertext, "context": "Y29udGV4dA=="});
-    send(dial, "PUT", &path, &body).await
-}
-
-pub(crate) async fn assert_decrypts(dial: &ClientSettings, key: &str, ciphertext: &Value) {
-    let answer = decrypt(dial, key, ciphertext).await;
-    assert_eq!(answer.json()["plaintext"], "aGVsbG8=", "{}", answer.text());
-}
-
-pub(crate) async fn hmac(dial: &ClientSettings, key: &str) -> Value {
+pub(super) async fn hmac(dial: &ClientSettings, key: &str) -> Value {
     let path = format!("/v1/key/hmac/{key}");
     let body = json!({"message": "cm9vdA=="});
     send_ok(dial, "PUT", &path, &body).await["hmac"].clone()
-}
-
-/// Returns the key version that is encoded in a ciphertext.
-pub(crate) fn version_of(ciphertext: &[u8]) -> u32 {
-    let (rest, number) = ciphertext.split_last_chunk::<4>().expect("a nonce");
-    match rest.ends_with(b"kes-vers") {
-        true => u32::from_be_bytes(*number),
-        false => 1,
-    }
 }
 
 /// Returns the key version of a ciphertext in a JSON response.

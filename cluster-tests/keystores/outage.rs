@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::harness::certs::api_key;
 use crate::harness::clients::load::BackgroundClient;
+use crate::harness::clients::requests::metric;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
@@ -36,13 +37,6 @@ async fn until_status(admin: &ClientSettings, what: &str, is_so: impl Fn(&Value)
 
         wait.retry(format!("{what} is not so: {status}")).await;
     }
-}
-
-pub(crate) async fn metric(admin: &ClientSettings, name: &str) -> f64 {
-    let text = admin.get("/v1/metrics").await.expect("metrics").text();
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let value = line.map(|value| value.trim().parse().expect("a number"));
-    value.unwrap_or(0.0)
 }
 
 fn generate(key: &str) -> Request {

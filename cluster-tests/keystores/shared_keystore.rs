@@ -10,10 +10,12 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::harness::clients::keys::hmac;
+use crate::harness::clients::requests::{request_with_retries, until_status};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::output::succeeded;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
-use crate::keys::removed_keys::{succeeded, until_status};
 
 const NAMES: usize = 60;
 
@@ -41,25 +43,6 @@ struct History {
     /// Key name, plaintext data key and encrypted data key.
     data_keys: Mutex<Vec<(String, Value, Value)>>,
     answered: AtomicUsize,
-}
-
-/// Retries `request` on 503 and on connection errors. Returns the status, the body and whether a retry was needed.
-pub(crate) async fn request_with_retries(
-    dial: &ClientSettings,
-    request: &Request,
-) -> (u16, Value, bool) {
-    let wait = Wait::up_to(WAIT_TIMEOUT);
-    let mut was_lost = false;
-    loop {
-        match dial.request(request).await {
-            Ok(answer) if answer.status != 503 => {
-                return (answer.status, answer.json(), was_lost);
-            }
-            _ => was_lost = true,
-        }
-
-        wait.retry("no answer from a node").await;
-    }
 }
 
 /// Tries to create every name through one node, and then uses the key, regardless of which client created it.
@@ -161,11 +144,6 @@ async fn until_nothing_is_pending(node: &Node) {
 
         wait.retry(status).await;
     }
-}
-
-async fn hmac(node: &Node, name: &str) -> (u16, Value) {
-    let answer = node.call("PUT", &format!("/v1/key/hmac/{name}")).await;
-    (answer.status, answer.json()["hmac"].clone())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::apis::transit::Client;
+use crate::harness::audit_log::config_with_audit_log;
+use crate::harness::clients::transit::Client;
 use crate::harness::http::Response;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::single_node::generate_root_key;
 use crate::harness::wait::WAIT_TIMEOUT;
-use crate::security::audit::config_at;
 
 /// Settings of a mount whose keys are in `issuer.pem`.
 const PEM_ISSUER: &str = "method: jwt, issuer: 'https://issuer.test', public_keys: [issuer.pem]";
@@ -32,7 +32,8 @@ fn section(mount: &str, role: &str) -> String {
 /// Starts a standalone server with that [`section`], an audit log and debug messages.
 fn start(run: &Arc<TestDirectory>, mount: &str, role: &str) -> Server {
     generate_root_key(run, "token.key");
-    let config = config_at("required", "audit.jsonl").replace("error: on", "error: debug");
+    let config =
+        config_with_audit_log("required", "audit.jsonl").replace("error: on", "error: debug");
     Server::with_config(run, "server.yml", &(config + &section(mount, role)))
 }
 

@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 
 use super::{PEM_ISSUER, ROLE, check, claims, client, encrypt, log_in, section, start, token_of};
 use crate::harness::certs::identity;
+use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::TestDirectory;
 use crate::harness::services::issuer::IssuerKey;
 use crate::harness::single_node::generate_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
-use crate::keys::rotation::send_ok;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_works_at_every_node_with_the_same_secret_while_its_policy_exists() {

@@ -2,21 +2,22 @@
 
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Output;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::harness::audit_log::config_with_audit_log;
+use crate::harness::canary::{import, use_key_and_collect_secrets};
 use crate::harness::certs::{api_key, identity, server_pem_with_lifetime};
+use crate::harness::clients::keys::rotate;
+use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::Cluster;
+use crate::harness::diagnose::{findings, kes, printed, until_finding};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::single_node::generate_root_key;
-use crate::harness::wait::{WAIT_TIMEOUT, poll, wait_for};
-use crate::keys::rotation::{rotate, send_ok};
-use crate::security::audit::config_at;
-use crate::security::canary::{import, use_key_and_collect_secrets};
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// Findings that a busy test machine can cause.
 const CAUSED_BY_LOAD: [&str; 4] = [
@@ -25,38 +26,6 @@ const CAUSED_BY_LOAD: [&str; 4] = [
     "slow_network",
     "leader_changes",
 ];
-
-fn kes(server: &Server, client: &str, command: &str) -> Output {
-    let args = Vec::from_iter(command.split(' ').chain(["-k"]));
-    server.run.kes(server.port, &api_key(client), &args)
-}
-
-/// Returns what `command` prints for the admin, on both streams.
-fn printed(server: &Server, command: &str) -> String {
-    let output = kes(server, "admin", command);
-    String::from_utf8([output.stdout, output.stderr].concat()).expect("text")
-}
-
-/// Returns the findings that `client` gets, after checking that the exit code agrees with them.
-fn findings(server: &Server, client: &str) -> Vec<Value> {
-    let output = kes(server, client, "diagnose --json");
-    let diagnosis: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let findings = diagnosis["findings"].as_array().expect("findings");
-    let is_ok = findings.iter().all(|finding| finding["severity"] == "note");
-    assert_eq!(diagnosis["ok"], is_ok);
-    assert_eq!(output.status.code(), Some(i32::from(!is_ok)));
-    findings.clone()
-}
-
-/// Waits for a finding with `code` that contains `text`, and returns it.
-#[track_caller]
-pub(crate) fn until_finding(server: &Server, code: &str, text: &str) -> Value {
-    let matches = |finding: &Value| finding["code"] == code && finding.to_string().contains(text);
-    let found = poll(WAIT_TIMEOUT, || {
-        findings(server, "admin").into_iter().find(matches)
-    });
-    found.unwrap_or_else(|| panic!("no {code} with {text:?}: {}", printed(server, "diagnose")))
-}
 
 /// Sends a request for `/v1/key/PATH` as `client`, and returns the status of the response.
 async fn put(server: &Server, client: &str, path: &str, body: &Value) -> u16 {
@@ -313,7 +282,7 @@ async fn an_edited_audit_log_causes_no_outage_and_a_broken_one_hides_no_other_fa
     let server = Server::with_config(
         &run,
         "server.yml",
-        &config_at("required", "{RUN}/log/audit"),
+        &config_with_audit_log("required", "{RUN}/log/audit"),
     );
     assert_eq!(
         put(&server, "admin", "create/first", &Value::Null).await,

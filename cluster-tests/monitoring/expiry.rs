@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::edge::central::{EDGE, central, edge_config};
+use crate::harness::audit_log::config_with_audit_log;
 use crate::harness::certs::{api_key, client_pem, client_pem_for_days, identity};
 use crate::harness::cluster::Cluster;
+use crate::harness::diagnose::until_finding;
+use crate::harness::edge::{EDGE, central, edge_config};
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
 use crate::harness::prerequisite::faketime_library;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::wait::WAIT_TIMEOUT;
-use crate::monitoring::diagnose::until_finding;
-use crate::security::audit::config_at;
 
 /// Returns the JSON of `kes diagnose` for the admin with this `certificate`.
 fn diagnose_with(server: &Server, certificate: &str) -> String {
@@ -69,7 +69,7 @@ fn a_verified_client_certificate_is_announced_until_it_is_renewed() {
     let run = TestDirectory::new();
     let [old, renewed] = [-88..2, -1..5].map(|days| client_pem_for_days("admin", days));
     run.write("trusted.crt", format!("{old}{renewed}"));
-    let config = config_at("required", "{RUN}/audit.jsonl")
+    let config = config_with_audit_log("required", "{RUN}/audit.jsonl")
         .replace("tls:\n", "tls:\n  auth: on\n  ca: trusted.crt\n");
     let server = Server::with_config(&run, "server.yml", &config);
     let found = diagnose_with(&server, &old);
@@ -106,7 +106,7 @@ fn a_filling_audit_disk_is_announced_while_requests_still_succeed() {
     let server = Server::with_config(
         &run,
         "server.yml",
-        &config_at("required", "{RUN}/log/audit.jsonl"),
+        &config_with_audit_log("required", "{RUN}/log/audit.jsonl"),
     );
     let succeeds = |args: &[&str]| {
         run.kes(server.port, &api_key("admin"), args)

@@ -6,12 +6,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::harness::certs::api_key;
+use crate::harness::clients::requests::metric;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Connection, ConnectionEnd, Request, Response};
 use crate::harness::pty::Terminal;
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
-use crate::keystores::outage::metric;
 
 async fn get(dial: &ClientSettings, path: &str) -> Response {
     dial.get(path).await.expect("an answer")

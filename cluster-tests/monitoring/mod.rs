@@ -1,10 +1,10 @@
 //! Tests of logs, metrics, traces and diagnoses.
 
-pub(crate) mod diagnose;
-pub(crate) mod expiry;
-pub(crate) mod health;
-pub(crate) mod log_records;
-pub(crate) mod logs;
-pub(crate) mod metrics_export;
-pub(crate) mod prometheus;
-pub(crate) mod traces;
+mod diagnose;
+mod expiry;
+mod health;
+mod log_records;
+mod logs;
+mod metrics_export;
+mod prometheus;
+mod traces;

@@ -15,19 +15,19 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::consensus::cluster::cluster_with_sealed_member;
-use crate::consensus::sites::add_second_site;
-use crate::consensus::without_quorum::SETTING as DECRYPT_WITHOUT_QUORUM;
-use crate::edge::central::edge_config;
+use crate::harness::audit_log::config_with_audit_log;
 use crate::harness::certs::{api_key, client_pem, client_pem_for_days, server_pem_with_lifetime};
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster_setups::{
+    DECRYPT_WITHOUT_QUORUM, add_second_site, cluster_with_sealed_member,
+};
+use crate::harness::diagnose::until_finding;
+use crate::harness::edge::edge_config;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::prerequisite::{faketime_library, required_path};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::services::prometheus::Prometheus;
 use crate::harness::wait::{Wait, pace};
-use crate::monitoring::diagnose::until_finding;
-use crate::security::audit::config_at;
 
 const RULES: &str = include_str!("../../scripts/prometheus/alerts.yml");
 const EXAMPLE: &str = include_str!("../../scripts/prometheus/prometheus.yml");
@@ -157,7 +157,7 @@ impl MonitoredSetup {
             "edge.yml",
             &config.replace(OPS, SCRAPER),
         );
-        let config = config_at("best-effort", "{RUN}/audit.jsonl");
+        let config = config_with_audit_log("best-effort", "{RUN}/audit.jsonl");
         let audited = Server::with_config(&TestDirectory::new(), "server.yml", &config);
         let ops = TestDirectory::new();
         let mut ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();

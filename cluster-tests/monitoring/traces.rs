@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use tokio::net::TcpSocket;
 
-use crate::edge::central::{EDGE, central_config, edge_config};
 use crate::harness::certs::{api_key, server_pem, server_tls};
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::edge::{EDGE, central_config, edge_config};
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::services::otlp::{Receiver, Span};

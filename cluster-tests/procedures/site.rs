@@ -11,13 +11,13 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::edge::central::central;
 use crate::harness::certs::api_key;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::edge::central;
 use crate::harness::http::{Request, Response};
+use crate::harness::root_keys::service_settings;
 use crate::harness::server::{Server, TestDirectory, free_port};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, poll};
-use crate::root_keys::auto_unseal::service_settings;
 
 /// Time after which the operator stops waiting for a node to become ready, and reads its messages.
 const READY_TIMEOUT: Duration = Duration::from_secs(4);

@@ -2,61 +2,26 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::edge::central::{EDGE, central, restart_central};
-use crate::harness::certs::api_key;
+use crate::harness::clients::keys::{assert_decrypts, encrypt, use_key};
+use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::{Cluster, Node};
-use crate::harness::files::{contains_bytes, files_below};
-use crate::harness::http::ClientSettings;
+use crate::harness::edge::{central, restart_central};
+use crate::harness::root_keys::{PLAIN_ROOT_KEY, rotate_root_key, service_settings};
 use crate::harness::server::Server;
-use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
-use crate::keys::rotation::{assert_decrypts, encrypt, send_ok};
-
-/// Root key setting without an unseal service.
-pub(crate) const PLAIN_ROOT_KEY: &str = "    file: {RUN}/root.key\n";
+use crate::harness::stored_secrets::has_root_key;
+use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
 
 /// Returns the root key settings with `services` as unseal services.
-pub(crate) fn services(services: &[(&str, &Server)]) -> String {
+pub(super) fn services(services: &[(&str, &Server)]) -> String {
     let mut settings = format!("{PLAIN_ROOT_KEY}    unseal:\n");
     for (name, server) in services {
         settings.push_str(&service_settings(name, server));
     }
     settings
-}
-
-/// Returns the entry of `cluster.root_key.unseal` that names `server` as the service `name`.
-pub(crate) fn service_settings(name: &str, server: &Server) -> String {
-    format!(
-        "      {name}:
-        kes:
-          endpoint: https://127.0.0.1:{}
-          key: predefined-key
-          credentials: {{ key: \"{}\" }}
-          tls: {{ ca: {} }}
-",
-        server.port,
-        api_key(EDGE),
-        server.run.path("server.crt").display()
-    )
-}
-
-/// Returns whether `content` contains the root key `key`, as text or as raw bytes.
-pub(crate) fn contains_root_key(content: &[u8], key: &str) -> bool {
-    let text = key.trim().trim_start_matches("kes:root:v1:");
-    let raw = URL_SAFE_NO_PAD.decode(text).expect("a root key");
-    contains_bytes(content, text.as_bytes()) || contains_bytes(content, &raw[..16])
-}
-
-/// Returns whether any file of `node`, inside or outside its data directory, contains the root key `key`.
-pub(crate) fn has_root_key(node: &Node, key: &str) -> bool {
-    let mut files = files_below(node.run.dir()).into_iter();
-    files.any(|(_, content)| contains_root_key(&content, key))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -128,30 +93,6 @@ fn a_node_that_waits_for_its_unseal_service_can_be_stopped() {
         waiting.try_wait().expect("a process")
     });
     assert_eq!(status.code(), Some(0));
-}
-
-/// Rotates the root key from `current` to `new` as the manual describes, until the nodes no longer need `current`.
-pub(crate) fn rotate_root_key(cluster: &mut Cluster, current: &str, new: &str) {
-    for keys in [format!("{current}{new}"), format!("{new}{current}")] {
-        for node in &mut cluster.nodes {
-            node.run.write("root.key", &keys);
-            node.reload();
-        }
-    }
-    let rotated = cluster.nodes[1].kes(&["cluster", "root-key", "rotate", "-k"]);
-    assert!(rotated.status.success(), "{rotated:?}");
-}
-
-/// Encrypts and decrypts until `is_over` is set. Returns the number of rounds.
-pub(crate) async fn use_key(dial: ClientSettings, is_over: Arc<AtomicBool>) -> u64 {
-    let mut uses = 0;
-    while !is_over.load(Ordering::Relaxed) {
-        let ciphertext = encrypt(&dial, "k").await;
-        assert_decrypts(&dial, "k", &ciphertext).await;
-        uses += 1;
-        pace(Duration::from_millis(5)).await;
-    }
-    uses
 }
 
 /// Follows the manual to switch from a plaintext root key to an unseal service, and then to a second service.

@@ -2,14 +2,15 @@
 
 use serde_json::Value;
 
+use crate::harness::clients::keys::{assert_decrypts, encrypt};
+use crate::harness::clients::requests::send_ok;
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::server::{TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::keys::rotation::{assert_decrypts, encrypt, send_ok};
 
 const ROOT_KEY: &str = "  root_key:\n";
 
-pub(crate) fn new_secret(run: &TestDirectory) -> String {
+pub(super) fn new_secret(run: &TestDirectory) -> String {
     let made = output_within(
         &mut run.command(&["cluster", "join-secret", "new"]),
         WAIT_TIMEOUT,
@@ -19,7 +20,7 @@ pub(crate) fn new_secret(run: &TestDirectory) -> String {
 }
 
 /// Switches a running cluster to the join secret `secret`.
-pub(crate) async fn use_join_secret(cluster: &mut Cluster, secret: &str) {
+pub(super) async fn use_join_secret(cluster: &mut Cluster, secret: &str) {
     let with_secret = format!("  join_secret: {{ file: '{{RUN}}/join.secret' }}\n{ROOT_KEY}");
     for node in &mut cluster.nodes {
         node.replace_in_config(ROOT_KEY, &with_secret);

@@ -11,20 +11,21 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 
 use crate::harness::certs::api_key;
+use crate::harness::clients::keys::{assert_decrypts, decrypt, encrypt, use_key};
+use crate::harness::clients::requests::{request_with_retries, send_ok};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::files::{contains_bytes, files_below};
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
+use crate::harness::root_keys::rotate_root_key;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::single_node::generate_root_key;
+use crate::harness::stored_secrets::has_root_key;
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
-use crate::keys::rotation::{assert_decrypts, decrypt, encrypt, send_ok};
-use crate::keystores::shared_keystore::request_with_retries;
-use crate::root_keys::auto_unseal::{has_root_key, rotate_root_key, use_key};
 use crate::root_keys::join_secrets::{new_secret, use_join_secret};
 
 /// Runs `kes` with `args` and without an API key, passing `input` on standard input.
-pub(crate) fn kes(run: &TestDirectory, args: &[&str], input: &str) -> Output {
+pub(super) fn kes(run: &TestDirectory, args: &[&str], input: &str) -> Output {
     run.write("typed", input);
     let mut command = run.command(args);
     command.stdin(File::open(run.path("typed")).expect("a file"));
@@ -33,7 +34,7 @@ pub(crate) fn kes(run: &TestDirectory, args: &[&str], input: &str) -> Output {
 
 /// Splits a root key into shares: the key that the command-line arguments `key` specify, or a new one. Returns the line
 /// for the nodes' key file, and the shares.
-pub(crate) fn split(run: &TestDirectory, key: &[&str]) -> (String, Vec<String>) {
+pub(super) fn split(run: &TestDirectory, key: &[&str]) -> (String, Vec<String>) {
     let _ = std::fs::remove_file(run.path("split.key"));
     let args = [
         "cluster",
@@ -67,7 +68,7 @@ fn share_root_key(cluster: &mut Cluster) -> (Arc<TestDirectory>, Vec<String>) {
 }
 
 /// Submits `shares` to `nodes` with `kes cluster unseal`, and returns the command's output.
-pub(crate) fn unseal(
+pub(super) fn unseal(
     run: &TestDirectory,
     nodes: &[ClientSettings],
     shares: &str,

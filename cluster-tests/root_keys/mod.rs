@@ -1,8 +1,8 @@
 //! Tests of root keys, the ways to unseal them, and join secrets.
 
-pub(crate) mod auto_unseal;
-pub(crate) mod hsm;
-pub(crate) mod join_secrets;
-pub(crate) mod key_shares;
-pub(crate) mod protection;
-pub(crate) mod root_rotation;
+mod auto_unseal;
+mod hsm;
+mod join_secrets;
+mod key_shares;
+mod protection;
+mod root_rotation;

@@ -1,11 +1,12 @@
 //! Tests that commands and running nodes say what opens a root key, and which step of a rotation is next.
 
-use crate::edge::central::central;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::diagnose::until_finding;
+use crate::harness::edge::central;
+use crate::harness::root_keys::PLAIN_ROOT_KEY;
 use crate::harness::server::TestDirectory;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::monitoring::diagnose::until_finding;
-use crate::root_keys::auto_unseal::{PLAIN_ROOT_KEY, services};
+use crate::root_keys::auto_unseal::services;
 use crate::root_keys::key_shares::{kes, split, unseal};
 
 /// Runs the command `line` without a server, and asserts its exit `code` and the `texts` on its standard error.

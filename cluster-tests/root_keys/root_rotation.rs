@@ -5,20 +5,13 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster::Cluster;
 use crate::harness::machine::proxy::LinkMode;
+use crate::harness::root_keys::install_root_keys;
 use crate::harness::server::free_port;
 use crate::harness::single_node::generate_root_key;
 
 const ROTATE: [&str; 4] = ["cluster", "root-key", "rotate", "-k"];
-
-/// Writes `keys` to the root key file of each node and reloads the node.
-pub(crate) fn install_root_keys<'a>(nodes: impl IntoIterator<Item = &'a mut Node>, keys: &str) {
-    for node in nodes {
-        node.run.write("root.key", keys);
-        node.reload();
-    }
-}
 
 /// Returns the root key of `cluster` and a new one, as lines of a root key file.
 fn old_and_new_root_key(cluster: &Cluster) -> (String, String) {

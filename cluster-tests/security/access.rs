@@ -7,16 +7,16 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::harness::api_settings::OTHER_APIS;
+use crate::harness::audit_log::{AUDIT, records_of};
 use crate::harness::certs::{api_key, client_pem, encode_base64, identity};
+use crate::harness::clients::keys::rotate;
+use crate::harness::clients::requests::{post, send_ok, status_of};
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::single_node::single_node_config;
 use crate::harness::wait::{WAIT_TIMEOUT, pace, wait_for};
-use crate::keys::rotation::{rotate, send_ok};
-
-pub(crate) const AUDIT: &str = "\naudit:\n  file:\n    path: {RUN}/audit.jsonl\n";
-pub(crate) const OTHER_APIS: &str = "aws_kms:\n  enabled: true\ntransit:\n  enabled: true\n";
 
 /// Starts a cluster of one node with all APIs and an audit log. Returns it with the settings of its admin.
 fn start(run: &Arc<TestDirectory>) -> (Server, ClientSettings) {
@@ -24,15 +24,6 @@ fn start(run: &Arc<TestDirectory>) -> (Server, ClientSettings) {
     let server = Server::with_config(run, "server.yml", &config);
     let admin = ClientSettings::named(server.port, "admin");
     (server, admin)
-}
-
-async fn status_of(dial: &ClientSettings, request: &Request) -> u16 {
-    dial.request(request).await.expect("a response").status
-}
-
-pub(crate) async fn post(dial: &ClientSettings, path: &str, body: &Value) {
-    let request = Request::new("POST", path).body(body.to_string());
-    assert_eq!(status_of(dial, &request).await, 200, "{path}");
 }
 
 /// Gives the client `unknown` the right to call `path`.
@@ -45,16 +36,6 @@ async fn grant(admin: &ClientSettings, path: &str) {
 async fn revoke(admin: &ClientSettings) {
     let request = Request::new("DELETE", "/v1/policy/delete/app");
     assert_eq!(status_of(admin, &request).await, 200);
-}
-
-/// Waits until the audit log has `count` records for `path`, and returns them.
-pub(crate) fn records_of(run: &TestDirectory, path: &str, count: usize) -> Vec<Value> {
-    wait_for(path, WAIT_TIMEOUT, || {
-        let log = run.read("audit.jsonl");
-        let records = log.lines().flat_map(serde_json::from_str::<Value>);
-        let records: Vec<_> = records.filter(|record| record["path"] == path).collect();
-        (records.len() == count).then_some(records)
-    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

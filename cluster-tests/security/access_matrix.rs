@@ -8,13 +8,13 @@ use keswick_api::{FrontEnd, ListedRoute, all_routes};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::harness::api_settings::OTHER_APIS;
 use crate::harness::certs::{api_key, encode_base64, identity};
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::requests::{post, send_ok};
 use crate::harness::cluster::{Cluster, Node};
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait};
-use crate::keys::rotation::send_ok;
-use crate::security::access::{OTHER_APIS, post};
 
 /// Test identity whose rights are stored in the cluster.
 const STORED: &str = "unknown";

@@ -2,7 +2,6 @@
 //! without one.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -15,6 +14,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::harness::audit_log::requests;
 use crate::harness::certs::{api_key, identity};
 use crate::harness::http::{ClientSettings, Connection, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
@@ -24,14 +24,6 @@ use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
 /// Returns the recorded `http.yml` configuration with an audit log added.
 fn config(mode: &str, file: &str) -> String {
     let audit = format!("audit:\n  mode: {mode}\n  file:\n    path: {{RUN}}/audit.jsonl\n{file}");
-    format!("{}{audit}", recorded_config("http.yml"))
-}
-
-/// Returns the recorded `http.yml` configuration with an audit log at `path`. Rotated files are not compressed, so that
-/// tests can read them at any time.
-pub(crate) fn config_at(mode: &str, path: &str) -> String {
-    let file = format!("    path: {path}\n    compress: none\n");
-    let audit = format!("audit:\n  mode: {mode}\n  file:\n{file}");
     format!("{}{audit}", recorded_config("http.yml"))
 }
 
@@ -70,40 +62,6 @@ fn verify(run: &TestDirectory) -> Value {
     let report: Value = serde_json::from_str(&report).unwrap_or_else(|_| panic!("{output:?}"));
     assert_eq!(report["ok"], output.status.success(), "{output:?}");
     report
-}
-
-/// Returns the request records in the audit log of `run`, by path.
-pub(crate) fn requests(run: &TestDirectory) -> HashMap<String, Vec<Value>> {
-    requests_in(run.dir())
-}
-
-/// Returns the request records in the audit log in `dir`, by path.
-pub(crate) fn requests_in(dir: &Path) -> HashMap<String, Vec<Value>> {
-    let mut found: HashMap<String, Vec<Value>> = HashMap::new();
-    for entry in std::fs::read_dir(dir).expect("directory") {
-        let name = entry
-            .expect("entry")
-            .file_name()
-            .to_string_lossy()
-            .into_owned();
-        let is_log = name == "audit.jsonl" || name.starts_with("audit.jsonl.0");
-        let text = if is_log {
-            std::fs::read_to_string(dir.join(&name)).expect("the log")
-        } else {
-            String::new()
-        };
-        for line in text.lines() {
-            // A line may be incomplete if the server was killed while writing it.
-            let Ok(record) = serde_json::from_str::<Value>(line) else {
-                continue;
-            };
-            if record["type"] == "request" {
-                let path = record["path"].as_str().expect("a path").to_owned();
-                found.entry(path).or_default().push(record);
-            }
-        }
-    }
-    found
 }
 
 fn stop_server(server: &mut Server) {

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use crate::harness::audit_log::{config_with_audit_log, requests_in};
+use crate::harness::clients::requests::request_with_retries;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
 use crate::harness::server::{Server, TestDirectory};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, pace, wait_for};
-use crate::keystores::shared_keystore::request_with_retries;
-use crate::security::audit::{config_at, requests_in};
 
 /// Clients that send requests continuously, and the counts of their outcomes.
 struct Load {
@@ -139,7 +139,7 @@ async fn a_full_disk_loses_no_record_and_recovers_when_space_is_freed() {
     // The server preallocates 24 MiB, and another 24 MiB when half of that is used.
     let _mount = Mount::tmpfs(&disk, "size=52m");
     std::fs::write(disk.join("ballast"), vec![0; 20 << 20]).expect("ballast");
-    let text = config_at("required", "{RUN}/disk/audit.jsonl");
+    let text = config_with_audit_log("required", "{RUN}/disk/audit.jsonl");
     let server = Server::with_config(&run, "server.yml", &text);
     let filler = format!("/v1/key/describe/{}", "x".repeat(600));
     let load = Load::start(server.port, Some(&filler));
@@ -164,7 +164,7 @@ async fn a_moved_file_or_a_read_only_disk_loses_no_record() {
     let run = TestDirectory::new();
     let disk = run.path("disk");
     std::fs::create_dir(&disk).expect("directory");
-    let text = config_at("required", "{RUN}/disk/audit.jsonl");
+    let text = config_with_audit_log("required", "{RUN}/disk/audit.jsonl");
     let server = Server::with_config(&run, "server.yml", &text);
     let log = disk.join("audit.jsonl");
     let load = Load::start(server.port, None);

@@ -1,19 +1,15 @@
 //! Tests that servers use renewed certificates without a signal.
 
-use crate::edge::central::{EDGE, central, edge_config, restart_central};
-use crate::harness::certs::{api_key, client_pem, server_pem};
+use crate::harness::certs::{api_key, client_pem};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::cluster::Cluster;
+use crate::harness::cluster_setups::cluster_with_all_apis;
+use crate::harness::edge::{EDGE, central, edge_config, restart_central};
 use crate::harness::http::{ClientSettings, Request};
+use crate::harness::reload::renew_server_certificate;
 use crate::harness::server::{Server, TestDirectory, output_within};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::security::lock_outs::{cluster_with_all_apis, services_of, unseal_with};
-
-pub(crate) fn renew_server_certificate(run: &TestDirectory) {
-    let (certificate, key) = server_pem();
-    run.write("server.key", key);
-    run.write("server.crt", certificate);
-}
+use crate::security::lock_outs::{services_of, unseal_with};
 
 /// Returns whether `kes key ls` succeeds at `server` if it trusts only the certificate in the server's directory.
 fn lists_keys(server: &Server) -> bool {

@@ -5,31 +5,19 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::keys::rotate;
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster_setups::cluster_with_all_apis;
+use crate::harness::root_keys::PLAIN_ROOT_KEY;
 use crate::harness::server::{Server, TestDirectory, free_port, output_within, recorded_config};
+use crate::harness::startup::check_config;
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::keys::rotation::rotate;
-use crate::root_keys::auto_unseal::PLAIN_ROOT_KEY;
-use crate::security::access::OTHER_APIS;
-use crate::server::config_check::check;
 
 const CYCLE: &str = "this service cannot start without root key";
 
-/// Starts a cluster of one node that serves all APIs.
-pub(crate) async fn cluster_with_all_apis() -> Cluster {
-    let mut cluster = Cluster::prepare(1);
-    cluster.append_config_section(OTHER_APIS);
-    cluster.start_all();
-    cluster.until_all_ready().await;
-    for name in ["predefined-key", "aws-kms-clients"] {
-        cluster.nodes[0].until_key_exists(name).await;
-    }
-    cluster
-}
-
 /// Returns the settings of an unseal service that reaches `node` through its KES, Vault transit and AWS KMS API. They use
 /// another host name than the cluster does.
-pub(crate) fn services_of(node: &Node) -> [String; 3] {
+pub(super) fn services_of(node: &Node) -> [String; 3] {
     let (endpoint, ca) = (
         format!("https://localhost:{}", node.port),
         node.run.path("server.crt"),
@@ -61,7 +49,7 @@ pub(crate) fn services_of(node: &Node) -> [String; 3] {
 }
 
 /// Makes `service` the unseal service of the running `node`. Returns the standard error of `kes cluster root-key wrap`.
-pub(crate) fn unseal_with(node: &mut Node, service: &str) -> String {
+pub(super) fn unseal_with(node: &mut Node, service: &str) -> String {
     node.replace_in_config(
         PLAIN_ROOT_KEY,
         &format!("{PLAIN_ROOT_KEY}    unseal: {{ other: {{ {service} }} }}\n"),
@@ -73,7 +61,7 @@ pub(crate) fn unseal_with(node: &mut Node, service: &str) -> String {
 }
 
 fn check_warns_of_cycle(node: &Node) -> bool {
-    let (code, out, err) = check(&node.run, "server.yml");
+    let (code, out, err) = check_config(&node.run, "server.yml");
     assert_eq!(code, Some(0), "{out}{err}");
     format!("{out}{err}").contains(CYCLE)
 }
@@ -223,7 +211,7 @@ async fn a_disabled_version_of_the_wrapping_key_is_named_as_a_cause() {
     rotate(&central.dial(), "predefined-key").await;
     let disabled = central.kes(&["key", "version", "disable", "-k", "predefined-key", "1"]);
     assert!(disabled.status.success(), "{disabled:?}");
-    let (code, _, error) = check(&node.run, "server.yml");
+    let (code, _, error) = check_config(&node.run, "server.yml");
     assert_eq!(code, Some(1), "{error}");
     assert!(
         error.contains("is disabled") && error.contains("kes key info predefined-key"),
@@ -252,7 +240,7 @@ fn one_file_for_the_private_key_and_the_certificate_gets_both() {
         ];
         let output = output_within(&mut run.command(&args), WAIT_TIMEOUT);
         assert!(output.status.success(), "{output:?}");
-        let (code, _, error) = check(&run, "server.yml");
+        let (code, _, error) = check_config(&run, "server.yml");
         assert_eq!(code, Some(0), "{cert}: {error}");
     }
 }

@@ -1,12 +1,12 @@
 //! Tests of identities, policies, the audit log and the secrecy of keys.
 
-pub(crate) mod access;
-pub(crate) mod access_matrix;
-pub(crate) mod audit;
-pub(crate) mod audit_disk;
-pub(crate) mod canary;
-pub(crate) mod certificate_renewal;
-pub(crate) mod identity;
-pub(crate) mod lock_outs;
-pub(crate) mod policies;
-pub(crate) mod syslog;
+mod access;
+mod access_matrix;
+mod audit;
+mod audit_disk;
+mod canary;
+mod certificate_renewal;
+mod identity;
+mod lock_outs;
+mod policies;
+mod syslog;

@@ -1,29 +1,15 @@
 //! Tests `kes server --check`, which reports configuration errors without starting a server or changing anything.
 
-use std::process::Output;
-
-use crate::harness::server::{TestDirectory, output_within, recorded_config};
+use crate::harness::server::{TestDirectory, recorded_config};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::WAIT_TIMEOUT;
-
-/// Runs the check on the configuration file `name`. Returns the exit code, standard output and standard error.
-pub(crate) fn check(run: &TestDirectory, name: &str) -> (Option<i32>, String, String) {
-    let args = ["server", "--config", name, "--check"];
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = output_within(&mut run.command(&args), WAIT_TIMEOUT);
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("a text");
-    (status.code(), text(stdout), text(stderr))
-}
+use crate::harness::startup::check_config;
 
 #[test]
 fn checking_a_configuration_changes_nothing() {
     let run = TestDirectory::new();
     let config = run.fill_placeholders(recorded_config("http.yml"), 7373);
     run.write("good.yml", &config);
-    let (code, stdout, stderr) = check(&run, "good.yml");
+    let (code, stdout, stderr) = check_config(&run, "good.yml");
     assert_eq!(code, Some(0), "{stderr}");
     assert!(
         stdout.starts_with("A server can start with 'good.yml'"),
@@ -36,7 +22,7 @@ fn checking_a_configuration_changes_nothing() {
         format!("{head}keystore:\n  fs:\n    path: {path}\n")
     };
     run.write("disk.yml", on_disk(&store.display().to_string()));
-    let (code, _, stderr) = check(&run, "disk.yml");
+    let (code, _, stderr) = check_config(&run, "disk.yml");
     assert_eq!(code, Some(0), "{stderr}");
     assert!(stderr.contains("does not exist"), "{stderr}");
     assert!(!store.exists(), "a check creates nothing");
@@ -51,7 +37,7 @@ fn checking_a_configuration_changes_nothing() {
         ("syntax.yml", "yaml"),
         ("missing.yml", "missing.yml"),
     ] {
-        let (code, stdout, stderr) = check(&run, name);
+        let (code, stdout, stderr) = check_config(&run, name);
         assert_eq!(code, Some(1), "{name}: {stdout}");
         assert!(stderr.starts_with("Error: "), "{name}: {stderr}");
         assert!(stderr.contains(problem), "{name}: {stderr}");
@@ -66,7 +52,7 @@ fn settings_for_unknown_api_paths_are_reported() {
     let config = config.replace("policy:\n", lister);
     let api = "api:\n  /v1/key/create: {timeout: 20s}\n  /v1/key/delete/: {timeout: 20s}\n";
     run.write("api.yml", format!("{config}\n{api}"));
-    let (code, _, stderr) = check(&run, "api.yml");
+    let (code, _, stderr) = check_config(&run, "api.yml");
     assert_eq!(code, Some(0), "{stderr}");
     for told in [
         "'api./v1/key/create' matches no path of the API and has no effect; did you mean \
@@ -92,7 +78,7 @@ fn unwritable_files_are_reported() {
             "server.yml",
             run.fill_placeholders(&format!("{cluster}{more}"), 7373),
         );
-        check(&run, "server.yml")
+        check_config(&run, "server.yml")
     };
     let accepted = |more: &str| {
         let (code, _, stderr) = checked(more);

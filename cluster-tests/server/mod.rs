@@ -1,14 +1,14 @@
 //! Tests of the start, the reload, the shutdown and the limits of a server.
 
-pub(crate) mod blocked_responses;
-pub(crate) mod config_check;
-pub(crate) mod docker;
-pub(crate) mod hostile;
-pub(crate) mod lifecycle;
+mod blocked_responses;
+mod config_check;
+mod docker;
+mod hostile;
+mod lifecycle;
 mod object_store_requests;
 mod pipelining;
-pub(crate) mod reload;
-pub(crate) mod reload_command;
-pub(crate) mod start_order;
+mod reload;
+mod reload_command;
+mod start_order;
 mod threads;
-pub(crate) mod timeouts_and_limits;
+mod timeouts_and_limits;

@@ -2,7 +2,7 @@
 
 use keswick_wire::error::NOT_ALLOWED;
 
-use crate::edge::central::{central, edge_of};
+use crate::harness::edge::{central, edge_of};
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
 

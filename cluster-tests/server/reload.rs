@@ -8,14 +8,16 @@ use std::path::Path;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
+use crate::harness::audit_log::AUDIT;
 use crate::harness::certs::{api_key, expired_server_pem, identity, server_pem};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
+use crate::harness::clients::requests::status_as;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
+use crate::harness::reload::reload_refused;
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::single_node::single_node_config;
-use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll};
-use crate::security::access::AUDIT;
+use crate::harness::wait::{WAIT_TIMEOUT, Wait};
 
 /// Returns `config` with a policy that lets the identity `unknown` read the status.
 fn with_unknown_allowed(config: &str) -> String {
@@ -26,14 +28,6 @@ fn with_unknown_allowed(config: &str) -> String {
     config.replace("policy:\n", &policy)
 }
 
-pub(crate) async fn status_as(server: &Server, name: &str) -> u16 {
-    ClientSettings::named(server.port, name)
-        .get("/v1/status")
-        .await
-        .expect("status")
-        .status
-}
-
 /// Polls `/v1/status` as the client `name` until the status code is `wanted`.
 async fn wait_for_status(server: &Server, name: &str, wanted: u16) {
     let wait = Wait::up_to(WAIT_TIMEOUT);
@@ -41,18 +35,6 @@ async fn wait_for_status(server: &Server, name: &str, wanted: u16) {
         wait.retry(format!("{name} never got {wanted}:\n{}", server.stderr()))
             .await;
     }
-}
-
-/// Sends SIGHUP, waits until the server reports that the reload failed, and returns its error output.
-pub(crate) fn reload_refused(server: &Server) -> String {
-    let before = server.stderr().matches("Failed to ").count();
-    server.signal(Signal::HUP);
-    let refused = || {
-        let text = server.stderr();
-        (text.matches("Failed to ").count() > before).then_some(text)
-    };
-    poll(WAIT_TIMEOUT, refused)
-        .unwrap_or_else(|| panic!("no refusal on stderr:\n{}", server.stderr()))
 }
 
 fn load(server: &Server) -> Vec<BackgroundClient> {

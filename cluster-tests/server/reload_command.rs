@@ -7,13 +7,13 @@ use futures_util::stream::FuturesUnordered;
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::harness::audit_log::AUDIT;
 use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::requests::status_as;
 use crate::harness::cluster::Cluster;
 use crate::harness::http::{ClientSettings, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::security::access::AUDIT;
-use crate::server::reload::status_as;
 
 /// Runs `kes reload --json` with `flags` as `client`, checks the exit code, and returns the output.
 #[track_caller]

@@ -4,40 +4,14 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::edge::central::{EDGE, central, edge_config, restart_central};
 use crate::harness::certs::api_key;
 use crate::harness::cluster::Cluster;
-use crate::harness::http::{ClientSettings, Request};
+use crate::harness::edge::{EDGE, central, edge_config, restart_central};
 use crate::harness::machine::mount::{Mount, rerun_in_namespace};
+use crate::harness::root_keys::{PLAIN_ROOT_KEY, service_settings};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
+use crate::harness::startup::{assert_serves, assert_waits_for};
 use crate::harness::wait::{WAIT_TIMEOUT, wait_for};
-use crate::root_keys::auto_unseal::{PLAIN_ROOT_KEY, service_settings};
-
-/// Asserts that `server` is live, and rejects readiness checks and requests for keys because it waits for `what`.
-pub(crate) async fn assert_waits_for(server: &Server, what: &str) {
-    let dial = ClientSettings::named(server.port, "admin");
-    assert_eq!(dial.get("/v1/live").await.expect("a response").status, 200);
-    for path in ["/v1/ready", "/v1/key/describe/any-key"] {
-        let response = dial.get(path).await.expect("a response");
-        assert_eq!(response.status, 503, "{path}: {}", response.text());
-        assert_eq!(
-            response.json()["message"],
-            format!("server is starting: waiting for {what}"),
-            "{path}"
-        );
-    }
-}
-
-/// Asserts that `server` has started and has the predefined key.
-pub(crate) async fn assert_serves(server: &Server) {
-    server.until_up();
-    let request = Request::new("PUT", "/v1/key/generate/predefined-key").body("{}");
-    let response = ClientSettings::named(server.port, "admin")
-        .request(&request)
-        .await;
-    let response = response.expect("a response");
-    assert_eq!(response.status, 200, "{}", response.text());
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_server_waits_for_its_central_server() {

@@ -10,6 +10,8 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::harness::api_settings::OTHER_APIS;
+use crate::harness::audit_log::config_with_audit_log;
 use crate::harness::certs::client_pem;
 use crate::harness::clients::aws::AwsClient;
 use crate::harness::clients::frames::{GO_AWAY, RawH2};
@@ -17,8 +19,6 @@ use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, ConnectionEnd, Request};
 use crate::harness::server::{Server, TestDirectory, free_port, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, poll, wait_for};
-use crate::security::access::OTHER_APIS;
-use crate::security::audit::config_at;
 
 /// Opens more silent sockets than a worker's limit of concurrent handshakes (256 in actix-tls). They must not block
 /// other clients' handshakes.
@@ -43,7 +43,7 @@ async fn timed_silent_sockets_do_not_block_other_handshakes() {
 async fn connections_leave_file_descriptors_for_the_audit_log() {
     let run = TestDirectory::new();
     let port = free_port();
-    let config = config_at("required", "{RUN}/audit.jsonl");
+    let config = config_with_audit_log("required", "{RUN}/audit.jsonl");
     let config = format!("{config}    rotate:\n      size: 16KiB\n");
     run.write("server.yml", run.fill_placeholders(&config, port));
     let address = format!("127.0.0.1:{port}");

@@ -3,12 +3,12 @@
 use serde_json::json;
 
 use super::{is_valid, sign};
-use crate::apis::transit::ENABLED;
+use crate::harness::api_settings::TRANSIT_API;
+use crate::harness::clients::transit::{assert_fails, post};
 use crate::harness::cluster::{Cluster, Node};
+use crate::harness::cluster_setups::{cluster_with_transit, found_again};
+use crate::harness::root_keys::rotate_root_key;
 use crate::harness::single_node::generate_root_key;
-use crate::root_keys::auto_unseal::rotate_root_key;
-use crate::vault_import::restore::found_again;
-use crate::vault_import::{assert_fails, post, start};
 
 fn run_key_commands(node: &Node, lines: &[&str]) {
     for line in lines {
@@ -24,7 +24,7 @@ fn assert_refused(node: &Node, line: &str, text: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn versions_and_removed_keys_keep_their_type() {
-    let cluster = start().await;
+    let cluster = cluster_with_transit().await;
     let (node, port) = (&cluster.nodes[0], cluster.nodes[0].port);
     node.kes_ok("key create --type ecdsa-p384 k");
     let first = sign(port, "k").await;
@@ -72,7 +72,7 @@ async fn versions_and_removed_keys_keep_their_type() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_warn_if_clients_cannot_use_a_key() {
-    let cluster = start().await;
+    let cluster = cluster_with_transit().await;
     let node = &cluster.nodes[0];
     run_key_commands(node, &["create plain", "create --type ed25519 k"]);
     for (line, warning) in [
@@ -93,7 +93,7 @@ async fn commands_warn_if_clients_cannot_use_a_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_needs_level_5_and_a_merge_keeps_the_versions_of_both_sides() {
-    let mut cluster = start().await;
+    let mut cluster = cluster_with_transit().await;
     let node = &mut cluster.nodes[0];
     node.kes_ok("key create --type mldsa-87 k");
     let first = sign(node.port, "k").await;
@@ -124,12 +124,12 @@ async fn a_snapshot_needs_level_5_and_a_merge_keeps_the_versions_of_both_sides()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_signing_key_never_reaches_an_external_keystore() {
-    let mut cluster = start().await;
+    let mut cluster = cluster_with_transit().await;
     let node = &mut cluster.nodes[0];
     node.kes_ok("key create --type ed25519 signer");
-    node.replace_in_config(ENABLED, "");
+    node.replace_in_config(TRANSIT_API, "");
     node.set_keystore(
-        &format!("keystore:\n  fs:\n    path: keys\n{ENABLED}"),
+        &format!("keystore:\n  fs:\n    path: keys\n{TRANSIT_API}"),
         true,
     );
     node.reload();
@@ -150,7 +150,7 @@ async fn only_a_schedule_of_its_own_rotates_a_signing_key() {
     let mut cluster = Cluster::prepare(1);
     cluster.remove_predefined_keys();
     cluster.add_cluster_setting("rotate_keys: 24h");
-    cluster.append_config_section(ENABLED);
+    cluster.append_config_section(TRANSIT_API);
     cluster.nodes[0].run.set_variable("KES_TEST_HOUR_MS", "300");
     cluster.start_all();
     cluster.until_all_ready().await;
@@ -166,7 +166,7 @@ async fn only_a_schedule_of_its_own_rotates_a_signing_key() {
 async fn signatures_survive_a_root_key_rotation_and_need_a_quorum() {
     let mut cluster = Cluster::prepare(3);
     cluster.add_cluster_setting("without_quorum: decrypt");
-    cluster.append_config_section(ENABLED);
+    cluster.append_config_section(TRANSIT_API);
     cluster.start_all();
     cluster.until_all_ready().await;
     let node = &cluster.nodes[0];

@@ -5,7 +5,8 @@ mod requests;
 
 use serde_json::{Value, json};
 
-use crate::vault_import::{post, with};
+use crate::harness::clients::transit::post;
+use crate::harness::json::with;
 
 /// Signs with `key` through the transit API. Returns a request that verifies the signature.
 async fn sign(port: u16, key: &str) -> Value {

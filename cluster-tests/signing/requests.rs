@@ -3,18 +3,20 @@
 use serde_json::{Value, json};
 
 use super::{is_valid, sign};
-use crate::apis::aws_kms;
-use crate::apis::transit::Client;
+use crate::harness::api_settings::AWS_KMS_API;
 use crate::harness::certs::{api_key, identity};
 use crate::harness::clients::aws::AwsClient;
+use crate::harness::clients::requests::{send, send_ok};
+use crate::harness::clients::transit::{Client, assert_fails, post};
 use crate::harness::cluster::Cluster;
+use crate::harness::cluster_setups::cluster_with_transit;
+use crate::harness::edge::start_edge_server;
 use crate::harness::http::ClientSettings;
-use crate::keys::rotation::{send, send_ok};
-use crate::vault_import::{assert_fails, post, start, start_edge_server, with};
+use crate::harness::json::with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transit_reports_the_same_errors_at_a_node_and_at_an_edge_server() {
-    let cluster = start().await;
+    let cluster = cluster_with_transit().await;
     let (node, edge) = (&cluster.nodes[0], start_edge_server(&cluster.nodes[0]));
     for (name, kind) in [("k", "ecdsa-p256"), ("aes", "aes256-gcm96")] {
         assert_eq!(
@@ -139,7 +141,7 @@ async fn transit_reports_the_same_errors_at_a_node_and_at_an_edge_server() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_wildcard_grants_signing_and_verify_needs_the_right_for_its_body() {
-    let cluster = start().await;
+    let cluster = cluster_with_transit().await;
     let node = &cluster.nodes[0];
     node.kes_ok("key create --type ed25519 k");
     node.kes_ok("key create aes");
@@ -200,7 +202,7 @@ async fn no_wildcard_grants_signing_and_verify_needs_the_right_for_its_body() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn aws_uses_version_1_and_reports_its_own_exceptions() {
     let mut cluster = Cluster::prepare(1);
-    cluster.append_config_section(aws_kms::ENABLED);
+    cluster.append_config_section(AWS_KMS_API);
     cluster.start_all();
     let node = &cluster.nodes[0];
     node.until_key_exists("aws-kms-clients").await;

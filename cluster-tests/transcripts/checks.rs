@@ -8,9 +8,10 @@ use regex_lite::Regex;
 use serde_json::Value;
 
 use super::http::EarlierResponses;
-use super::{mismatch_message, normalize, strings};
+use super::{mismatch_message, normalize};
 use crate::harness::certs::decode_base64;
 use crate::harness::http::{ConnectionEnd, Response};
+use crate::harness::json::strings;
 
 /// Headers that must match the recording, if it has them. Not compared: `connection: close` after a large body, which
 /// is up to the server, and `transfer-encoding`, which depends on the size.

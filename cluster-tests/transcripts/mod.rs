@@ -15,7 +15,7 @@ mod tls;
 use serde_json::Value;
 
 /// Recordings that show a defect of MinIO KES, each with the behavior that is asserted instead.
-pub(crate) const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
+const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
     (
         "http/routing/*+allow",
         "405 answers carry Allow (RFC 9110) besides Accept",
@@ -180,15 +180,6 @@ fn mismatch_message(what: &str, expected: impl AsRef<str>, got: impl AsRef<str>)
         cut(expected.as_ref()),
         cut(got.as_ref())
     )
-}
-
-/// Returns the strings in a JSON array.
-pub(crate) fn strings(value: &Value) -> Vec<String> {
-    let list = value.as_array().map(Vec::as_slice).unwrap_or_default();
-    list.iter()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect()
 }
 
 /// Parses the cases of one recording file.

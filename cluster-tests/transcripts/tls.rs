@@ -9,8 +9,9 @@ use rustls::ProtocolVersion;
 use rustls::crypto::aws_lc_rs::cipher_suite;
 use serde_json::{Value, json};
 
-use super::{mismatch_message, strings};
+use super::mismatch_message;
 use crate::harness::http::{ClientSettings, ConnectionEnd};
+use crate::harness::json::strings;
 
 /// Compares one handshake with its recording.
 pub(super) async fn compare(port: u16, case: &Value) -> Result<(), String> {

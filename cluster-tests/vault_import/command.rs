@@ -3,12 +3,13 @@
 use keswick_test_services::bao::Bao;
 use serde_json::{Value, json};
 
-use super::{assert_fails, post, start, start_edge_server, with};
-use crate::apis::transit::Client;
 use crate::harness::certs::{api_key, identity};
+use crate::harness::clients::requests::send_ok;
+use crate::harness::clients::transit::{Client, assert_fails, post};
 use crate::harness::cluster::Node;
-use crate::keys::rotation::send_ok;
-use crate::vault_import::restore::found_again;
+use crate::harness::cluster_setups::{cluster_with_transit, found_again};
+use crate::harness::edge::start_edge_server;
+use crate::harness::json::with;
 
 fn start_source(node: &Node) -> Bao {
     let bao = Bao::start(&node.run);
@@ -32,7 +33,7 @@ fn assert_import(node: &Node, bao: &Bao, arguments: &str, code: i32, texts: &[&s
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() {
-    let cluster = start().await;
+    let cluster = cluster_with_transit().await;
     let (node, bao) = (&cluster.nodes[0], start_source(&cluster.nodes[0]));
     assert_import(node, &bao, "", 1, &["no keys at the mount"]);
     let keys = [
@@ -123,7 +124,7 @@ async fn only_keys_that_can_be_copied_are_made_exportable_and_only_on_request() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
-    let cluster = start().await;
+    let cluster = cluster_with_transit().await;
     let (node, bao) = (&cluster.nodes[0], start_source(&cluster.nodes[0]));
     let source =
         |path: &str, body: &Value| bao.put(&format!("transit/{path}"), body)["data"].take();
@@ -206,7 +207,7 @@ async fn hmacs_equal_those_of_the_source_and_a_repeat_notices_every_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn conflicts_and_missing_rights_change_nothing_and_a_rate_limit_only_delays() {
-    let cluster = start().await;
+    let cluster = cluster_with_transit().await;
     let (node, bao) = (&cluster.nodes[0], start_source(&cluster.nodes[0]));
     bao.put("sys/mounts/sops", &json!({"type": "transit"}));
     for path in [
@@ -310,7 +311,7 @@ async fn a_cluster_that_has_just_started_is_not_told_to_update() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs OpenBao (KES_TEST_OPENBAO)"]
 async fn signing_keys_keep_their_public_keys_and_each_side_verifies_the_signatures_of_the_other() {
-    let mut cluster = start().await;
+    let mut cluster = cluster_with_transit().await;
     let node = &mut cluster.nodes[0];
     let bao = start_source(node);
     // The rig `signing` moves the larger RSA keys, which take long to generate.

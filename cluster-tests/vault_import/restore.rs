@@ -2,13 +2,15 @@
 
 use serde_json::{Value, json};
 
-use super::{assert_fails, post, start, start_edge_server, with};
-use crate::apis::transit::Client;
+use crate::harness::api_settings::TRANSIT_API;
 use crate::harness::certs::{api_key, decode_base64, encode_base64, identity};
-use crate::harness::cluster::Node;
+use crate::harness::clients::requests::{send, send_ok};
+use crate::harness::clients::transit::{Client, assert_fails, post};
+use crate::harness::cluster_setups::{cluster_with_transit, found_again};
+use crate::harness::edge::start_edge_server;
+use crate::harness::json::with;
+use crate::harness::root_keys::install_root_keys;
 use crate::harness::single_node::generate_root_key;
-use crate::keys::rotation::{send, send_ok};
-use crate::root_keys::root_rotation::install_root_keys;
 
 /// Returns the recorded keys by name. Each has a `backup`, and `items` that are requests to decrypt with their plaintext.
 fn vectors() -> serde_json::Map<String, Value> {
@@ -63,19 +65,11 @@ async fn assert_all_decrypt(port: u16) {
     }
 }
 
-/// Replaces the cluster of `node` with a new one that has the feature level `level`.
-pub(crate) async fn found_again(node: &mut Node, level: u32) {
-    node.kill();
-    std::fs::remove_dir_all(node.run.path("data")).expect("removed");
-    node.run.set_variable("KES_TEST_LEVEL", &level.to_string());
-    node.start();
-    node.until_ready().await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_vectors_decrypt_at_an_edge_server_and_after_a_root_key_rotation_a_restore_and_a_merge()
 {
-    let (mut cluster, vectors) = (start().await, vectors());
+    let mut cluster = cluster_with_transit().await;
+    let vectors = vectors();
     let node = &mut cluster.nodes[0];
     for (name, key) in &vectors {
         let (path, is_convergent) = (format!("restore/{name}"), name.ends_with("convergent"));
@@ -159,7 +153,8 @@ async fn all_vectors_decrypt_at_an_edge_server_and_after_a_root_key_rotation_a_r
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_derived_key_binds_the_context_in_old_and_new_versions() {
-    let (cluster, vectors) = (start().await, vectors());
+    let cluster = cluster_with_transit().await;
+    let vectors = vectors();
     let (node, edge) = (&cluster.nodes[0], start_edge_server(&cluster.nodes[0]));
     for (name, is_derived) in [
         ("aes256-gcm96-plain", false),
@@ -252,7 +247,8 @@ async fn only_a_derived_key_binds_the_context_in_old_and_new_versions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn imported_versions_are_removed_restored_and_erased_but_not_migrated() {
-    let (mut cluster, key) = (start().await, &vectors()["aes128-gcm96-derived"]);
+    let mut cluster = cluster_with_transit().await;
+    let key = &vectors()["aes128-gcm96-derived"];
     let node = &mut cluster.nodes[0];
     post(node.port, "restore/k", key).await.expect("restored");
     for line in [
@@ -283,9 +279,9 @@ async fn imported_versions_are_removed_restored_and_erased_but_not_migrated() {
         compared.text()
     );
 
-    node.replace_in_config(super::ENABLED, "");
+    node.replace_in_config(TRANSIT_API, "");
     node.set_keystore(
-        &format!("keystore:\n  fs:\n    path: keys\n{}", super::ENABLED),
+        &format!("keystore:\n  fs:\n    path: keys\n{TRANSIT_API}"),
         true,
     );
     node.reload();
@@ -309,7 +305,8 @@ async fn imported_versions_are_removed_restored_and_erased_but_not_migrated() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rejected_backup_changes_nothing_and_two_imports_can_be_merged() {
-    let (mut cluster, vectors) = (start().await, vectors());
+    let mut cluster = cluster_with_transit().await;
+    let vectors = vectors();
     let (node, key) = (&mut cluster.nodes[0], &vectors["retired"]);
     for (pointer, value, error) in [
         ("/policy/type", json!(3), "allow_sign_only"),
@@ -404,7 +401,8 @@ async fn a_rejected_backup_changes_nothing_and_two_imports_can_be_merged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_added_key_decrypts_a_version_that_differs_between_two_clones_of_the_source() {
-    let (cluster, key) = (start().await, &vectors()["counter"]);
+    let cluster = cluster_with_transit().await;
+    let key = &vectors()["counter"];
     let node = &cluster.nodes[0];
     let clone = changed_backup(key, |backup| {
         let secret = json!(encode_base64(&[7; 32]));
@@ -422,7 +420,8 @@ async fn an_added_key_decrypts_a_version_that_differs_between_two_clones_of_the_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_with_the_most_versions_fits_into_the_log() {
-    let (mut cluster, key) = (start().await, &vectors()["aes256-gcm96-plain"]);
+    let mut cluster = cluster_with_transit().await;
+    let key = &vectors()["aes256-gcm96-plain"];
     let (node, name) = (&mut cluster.nodes[0], "k".repeat(80));
     node.replace_in_config(
         "cache:",

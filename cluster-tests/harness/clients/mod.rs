@@ -2,6 +2,9 @@
 
 pub(crate) mod aws;
 pub(crate) mod frames;
+pub(crate) mod keys;
 pub(crate) mod load;
 pub(crate) mod migration_load;
+pub(crate) mod requests;
 pub(super) mod standin;
+pub(crate) mod transit;

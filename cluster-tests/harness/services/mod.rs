@@ -4,3 +4,4 @@ pub(crate) mod issuer;
 pub(crate) mod moto;
 pub(crate) mod otlp;
 pub(crate) mod prometheus;
+pub(crate) mod soft_hsm;
