@@ -1,10 +1,11 @@
 //! Tests the responses on which it depends whether MinIO encrypts its objects.
 
-use keswick_wire::error::NOT_ALLOWED;
-
 use crate::harness::edge::{central, edge_of};
 use crate::harness::http::{ClientSettings, Request, Response};
 use crate::harness::server::{Server, TestDirectory, recorded_config};
+
+/// The text by which the Go SDK recognizes a denial.
+const NOT_ALLOWED: &str = "not authorized: insufficient permissions";
 
 /// Sends `body` without a declared length, as MinIO does, over HTTP/1.1 and over HTTP/2.
 async fn send_like_minio(client: &ClientSettings, path: &str, body: &str) -> [Response; 2] {

@@ -9,6 +9,7 @@ mod links;
 mod proto_digest;
 mod real_time;
 mod shells;
+mod test_folders;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
@@ -101,6 +102,7 @@ const WALL_CLOCK_EXCEPTIONS: &[&str] = &[
 /// The only places that may read environment variables.
 const ENVIRONMENT: &[&str] = &[
     "base/build.rs",
+    "base/tasks/thread_counts.rs",
     "http_client/http_proxy.rs",
     "config/env.rs",
     "cli/",
@@ -240,6 +242,7 @@ impl Source {
     /// Checks one path as written in a `use`, an expression, a type or a macro.
     fn check_path(&mut self, segments: &[String], span: Span) {
         self.check_layer(segments, span);
+        self.check_test_folder(segments, span);
         if self.test_depth == 0 {
             self.siblings.extend(self.sibling(segments));
         }
@@ -319,6 +322,16 @@ impl Source {
             _ => return None,
         };
         (Some(target) != self.module.get(1)).then(|| target.clone())
+    }
+
+    fn check_test_folder(&mut self, segments: &[String], span: Span) {
+        // Outside `src/`, `module` holds only the enclosing `mod` blocks.
+        let inline_depth = self.module.len();
+        if let Some(folder) = test_folders::forbidden_import(&self.path, inline_depth, segments) {
+            let what =
+                format!("imports from the test folder `{folder}`: move the helper to `harness`");
+            self.violation(span, &what);
+        }
     }
 
     fn check_layer(&mut self, segments: &[String], span: Span) {

@@ -1,4 +1,4 @@
-//! Pauses for unit tests that poll for a condition. `cluster-tests/harness/wait.rs` is the equivalent for processes.
+//! Pauses for unit tests that poll for a condition. `test_services/wait.rs` is the equivalent for processes.
 
 use std::time::Duration;
 
