@@ -1,6 +1,6 @@
 # For 'kubectl apply'; how to use it: src/docs/deploy/kubernetes.md
 # Written by scripts/helm/render.sh.
-# Chart: 793459000 34994
+# Chart: 235775575 34994
 ---
 # Source: keswick/templates/availability.yaml
 apiVersion: networking.k8s.io/v1
@@ -259,7 +259,7 @@ metadata:
     app.kubernetes.io/instance: keswick
     app.kubernetes.io/version: "0.7.0"
   annotations:
-    checksum/template: b8e50d3a605226fedb7a748caa1f4ebfc9659970e58c4110a44c0ff7f6e57528
+    checksum/template: ccb74c05479b7cc24d27c4ad443959cac88ef03e186fb83984b8ce740d9b3849
 spec:
   replicas: 3
   serviceName: keswick-nodes
