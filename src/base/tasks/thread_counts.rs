@@ -16,7 +16,7 @@ const FILES_PER_WORKER: usize = 64;
 const MEMORY_PER_WORKER: usize = 32 << 20;
 
 /// Threads whose number doesn't depend on the machine, such as those of the logs and the database.
-const FIXED_THREADS: usize = 16;
+const FIXED_THREADS: usize = 24;
 
 /// Threads for each worker: itself, and its share of two blocking pools and of the signing threads.
 const THREADS_PER_WORKER: usize = 4;
@@ -32,9 +32,9 @@ pub enum ThreadCountError {
     InvalidWorkers(String),
     /// The limit for open files is too low.
     #[error(
-        "the limit for open files is {limit}, and a server needs at least {needed} \
-         ({FILES_PER_WORKER} for each of its {WORKERS_VARIABLE}); raise the limit ('ulimit -n', \
-         'LimitNOFILE=')"
+        "the limit for open files is {limit}, and a server needs at least {needed}; raise the \
+         limit ('ulimit -n', 'LimitNOFILE='){}",
+        other_remedy(*needed > FILES_PER_WORKER)
     )]
     TooFewFiles {
         /// The limit of the process.
@@ -44,9 +44,9 @@ pub enum ThreadCountError {
     },
     /// The limit for processes and threads is too low.
     #[error(
-        "the limit for processes leaves {limit} threads, and a server needs at least {needed} \
-         ({FIXED_THREADS}, and {THREADS_PER_WORKER} for each of its {WORKERS_VARIABLE}); raise the \
-         limit ('ulimit -u', 'TasksMax=', 'pids_limit')"
+        "the limit for processes leaves {limit} threads, and a server needs at least {needed}; \
+         raise the limit ('ulimit -u', 'TasksMax=', 'pids_limit'){}",
+        other_remedy(*needed > FIXED_THREADS + THREADS_PER_WORKER)
     )]
     TooFewThreads {
         /// The number of threads that the process may have.
@@ -54,6 +54,10 @@ pub enum ThreadCountError {
         /// The lowest sufficient number.
         needed: usize,
     },
+}
+
+fn other_remedy(has_several_workers: bool) -> String {
+    String::from_iter(has_several_workers.then(|| format!(", or lower {WORKERS_VARIABLE}")))
 }
 
 /// What a process may use. `usize::MAX` stands for no limit.
@@ -182,7 +186,7 @@ mod tests {
                     ..LARGE
                 },
                 "",
-                60,
+                58,
             ),
             (
                 Resources {
@@ -222,11 +226,11 @@ mod tests {
             ),
             (
                 Resources {
-                    threads: 19,
+                    threads: 27,
                     ..LARGE
                 },
                 "",
-                "at least 20",
+                "at least 28",
             ),
         ] {
             let error = ThreadCounts::fit(resources, setting).expect_err(setting);
