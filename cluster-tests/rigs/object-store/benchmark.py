@@ -84,10 +84,10 @@ def main() -> None:
     with workspace(kes=options.kes, minio=options.minio, mc=options.mc):
         cluster = Cluster()
         sidecar = Sidecar()
-        shell(f"{GRANT} --out direct --no-sidecar; echo MINIO_KMS_SECRET_KEY=minio-default:$(head -c 32 /dev/urandom | base64) >static.env")
+        shell(f"{GRANT} --out direct --no-sidecar; echo export MINIO_KMS_SECRET_KEY=minio-default:$(head -c 32 /dev/urandom | base64) >static.env")
         stores = {
             "its static key": Store(settings="static.env", first_port=FIRST_PORT + 2),
-            "three nodes": Store(settings="direct/service.env", first_port=FIRST_PORT + 1),
+            "three nodes": Store(settings="direct/env", first_port=FIRST_PORT + 1),
             "the sidecar": Store(),
         }
         for store in stores.values():

@@ -6,6 +6,7 @@ import threading
 import time
 import uuid
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 from machines import OWN_ADDRESS, Service, shell, succeeds
@@ -60,9 +61,9 @@ class Sidecar(Service):
 
 
 class Store:
-    """A MinIO of one or four processes, which read their variables from the file `settings`."""
+    """A MinIO of one or four processes, which read their variables from the shell file `settings`."""
 
-    def __init__(self, size: int = 1, settings: str = "minio-access/service.env", first_port: int = FIRST_PORT) -> None:
+    def __init__(self, size: int = 1, settings: str = "minio-access/env", first_port: int = FIRST_PORT) -> None:
         self.processes = {port: Service(f"minio{port}") for port in range(first_port, first_port + size)}
         self.settings = settings
         self.objects: dict[str, bytes] = {}
@@ -84,7 +85,8 @@ class Store:
             if not process.is_running():
                 # With CI=1, a distributed MinIO accepts directories on the system disk.
                 process.run(f"""export CI=1 MINIO_UPDATE=off MINIO_BROWSER=off MINIO_KMS_AUTO_ENCRYPTION=on
-                    export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password MINIO_CONFIG_ENV_FILE={self.settings}
+                    export MINIO_ROOT_USER=admin MINIO_ROOT_PASSWORD=test-password
+                    . ./{self.settings}
                     exec minio server --address :{port} {" ".join(disks) if len(disks) > 1 else f"disk{port}"}""")
 
         wait_for("MinIO to start or exit", lambda: self.has_exited() or all(map(is_healthy, self.processes)))
@@ -116,7 +118,8 @@ class Store:
                 self.write_marked(bucket, port)
             for path, content in self.objects.items():
                 assert request("GET", path, port=port) == content, f"{path} has changed"
-            shell(f"mc ls alice{port}")
+            # MinIO loads its users in the background. If that fails, it tries again only after minutes.
+            wait_for("the user to have access", partial(succeeds, f"mc ls alice{port}"), seconds=30)
 
 
 class Load:
