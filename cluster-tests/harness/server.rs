@@ -197,6 +197,13 @@ impl Server {
         })
     }
 
+    /// Starts a server for a test that bounds its memory, which grows with the number of workers.
+    pub(crate) fn with_two_workers(config: &str) -> Self {
+        let run = TestDirectory::new();
+        run.set_variable("KES_WORKERS", "2");
+        Self::with_config(&run, "server.yml", config)
+    }
+
     /// Starts a development server. SIGHUP terminates it, even if the parent of the tests ignores that signal.
     pub(crate) fn dev(run: &Arc<TestDirectory>) -> Self {
         let program = env!("CARGO_BIN_EXE_kes");

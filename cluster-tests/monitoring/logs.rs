@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 use crate::harness::certs::{api_key, identity};
 use crate::harness::clients::load::{BLOCKED_THRESHOLD, BackgroundClient};
 use crate::harness::http::{ChunkedLineBuffer, ClientSettings, Connection, Request};
-use crate::harness::server::Server;
+use crate::harness::server::{Server, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, Wait, wait_for};
 
 /// Subscribes to a log stream, and asserts that the response head arrives without waiting for an event.
@@ -226,7 +226,7 @@ async fn a_stream_over_http2_begins_at_once_and_carries_events() {
 /// A subscriber that doesn't read must not slow down the requests that produce events.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscriber_that_does_not_read_blocks_no_requests() {
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     let admin = ClientSettings::named(server.port, "admin");
     let deaf = subscribe(&admin, "/v1/log/audit").await;
     let before = server.resident_bytes();
@@ -257,7 +257,7 @@ const SUBSCRIBERS_MAX: usize = 256;
 /// Fills all subscriber slots with clients that never read, and then makes 10,000 more attempts to subscribe.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn excess_subscribers_are_refused_without_affecting_other_clients() {
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     let admin = ClientSettings::named(server.port, "admin");
     let paths = ["/v1/log/audit", "/v1/log/error"];
     let mut deaf = Vec::new();

@@ -17,7 +17,7 @@ use crate::harness::clients::frames::{
 };
 use crate::harness::clients::load::BackgroundClient;
 use crate::harness::http::{ClientSettings, ConnectionEnd, Request};
-use crate::harness::server::{Server, TestDirectory, recorded_config};
+use crate::harness::server::{Server, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, pace, poll};
 
 /// Maximum growth of resident memory during an attack, in bytes.
@@ -91,7 +91,7 @@ fn allow_many_sockets() {
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_five_hundred_slow_header_connections_do_not_keep_a_good_client_out() {
     allow_many_sockets();
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     let dial = ClientSettings::named(server.port, "unknown");
     let mut slow = JoinSet::new();
     for number in 0..500 {
@@ -136,7 +136,7 @@ async fn timed_five_hundred_slow_header_connections_do_not_keep_a_good_client_ou
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_a_trickle_of_header_bytes_does_not_extend_the_timeout() {
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     let mut connection = ClientSettings::named(server.port, "unknown")
         .connect()
         .await
@@ -184,7 +184,7 @@ fn closes_after(address: SocketAddr, bytes: &[u8], limit: Duration) -> Result<()
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_garbage_instead_of_a_handshake_closes_the_connection() {
     allow_many_sockets();
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     let inputs: [&[u8]; 6] = [
         b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n",
         &[0xff; 4096],
@@ -223,7 +223,7 @@ async fn timed_garbage_instead_of_a_handshake_closes_the_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_oversized_heads_are_refused() {
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     warm_up(&server).await;
     let dial = ClientSettings::named(server.port, "unknown");
     let filler = "a".repeat(4 * 1024 * 1024);
@@ -267,7 +267,7 @@ async fn timed_oversized_heads_are_refused() {
 async fn timed_a_stalled_body_fails_at_the_route_timeout() {
     let route = "api:\n  /v1/key/encrypt/:\n    timeout: 2s\npolicy:\n";
     let config = recorded_config("http.yml").replace("policy:\n", route);
-    let server = Server::with_config(&TestDirectory::new(), "server.yml", &config);
+    let server = Server::with_two_workers(&config);
     let heads = [
         "Content-Length: 1000\r\n\r\n{\"plaintext\":",
         "Transfer-Encoding: chunked\r\n\r\n5\r\n{\"pla\r\n",
@@ -295,7 +295,7 @@ async fn timed_a_stalled_body_fails_at_the_route_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_endless_bodies_are_cut_at_the_limit() {
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     warm_up(&server).await;
     let mut request =
         Request::new("PUT", "/v1/key/encrypt/predefined-key").body(vec![b'a'; 16 * 1024 * 1024]);
@@ -435,7 +435,7 @@ async fn assert_withstands_floods(
     who: &str,
     dial: impl Fn(&Server) -> ClientSettings,
 ) {
-    let server = Server::with_recorded_config(config);
+    let server = Server::with_two_workers(recorded_config(config));
     warm_up(&server).await;
     for (method, path) in ROUTES {
         let what = format!("empty DATA as {who}: {method} {path}, one connection, one stream");
@@ -535,7 +535,7 @@ const FRAME_ATTACKS: [(&str, AttackFrameGenerator); 7] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_floods_of_other_frames_are_withstood() {
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     warm_up(&server).await;
     let dial = ClientSettings::named(server.port, "unknown");
     for (name, abuse) in FRAME_ATTACKS {
@@ -567,7 +567,7 @@ async fn until_closed(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_broken_frames_end_the_connection() {
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     let dial = ClientSettings::named(server.port, "admin");
     let broken = [
         ("DATA on stream 0", frame(DATA, 0, 0, b"x")),

@@ -201,7 +201,7 @@ fn a_development_server_ends_at_sighup() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an idle machine, because it bounds real time"]
 async fn timed_the_server_starts_quickly_and_is_small_when_idle() {
-    let server = Server::with_recorded_config("http.yml");
+    let server = Server::with_two_workers(recorded_config("http.yml"));
     let began = Instant::now();
     let ready = ClientSettings::named(server.port, "admin")
         .get("/v1/ready")

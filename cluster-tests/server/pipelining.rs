@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use crate::harness::http::{ClientSettings, Request};
-use crate::harness::server::Server;
+use crate::harness::server::{Server, recorded_config};
 use crate::harness::wait::{WAIT_TIMEOUT, pace};
 
 /// Creates are slow enough for the following requests to queue up.
@@ -64,7 +64,7 @@ async fn timed_clients_that_never_read_neither_fill_the_memory_nor_disturb_other
     setrlimit(Resource::Nofile, files).expect("a higher limit");
     let requests = "GET /v1/status HTTP/1.1\r\nHost: a\r\n\r\n".repeat(7000);
     for count in [100, 1000] {
-        let server = Server::with_recorded_config("http.yml");
+        let server = Server::with_two_workers(recorded_config("http.yml"));
         let mut admin = ClientSettings::named(server.port, "admin")
             .connect()
             .await
