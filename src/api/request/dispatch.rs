@@ -208,7 +208,7 @@ pub(crate) fn log_failure(api: &Api, request: &Request<'_>, error: &ApiError) {
         return match key_problems::explain(api, request, error) {
             Some((kind, cause)) => {
                 api.guard()
-                    .log_key_problem(request, kind, error.unusable_version(), &cause)
+                    .log_key_problem(request, kind, error.unusable_version(), &cause);
             }
             None => api.keys().log_failure(request, error),
         };
