@@ -1,7 +1,9 @@
 //! Errors returned by cluster operations. They mean that the cluster is unavailable or can't be trusted, never that a
 //! record doesn't exist.
 
+use std::error::Error;
 use std::fmt;
+use std::sync::Arc;
 
 /// How many voters respond to this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,7 +84,119 @@ pub enum ClusterError {
          repair/recovery.md"
     )]
     Duplicated(String),
-    /// This node is stopping, or its disk failed.
+    /// The request has failed on this node, and is not retried here.
+    #[error(transparent)]
+    Local(LocalFailure),
+}
+
+impl ClusterError {
+    /// The error for a request that arrives or is still waiting while this node shuts down.
+    pub const SHUTTING_DOWN: Self = Self::Local(LocalFailure::ShuttingDown);
+
+    /// Returns the error for a call to a Raft instance that has ended.
+    pub fn raft_stopped(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::Local(LocalFailure::RaftStopped(cause.into().into()))
+    }
+
+    /// Returns the error for a task that has panicked or was cancelled.
+    pub fn task_failed(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::Local(LocalFailure::Task(cause.into().into()))
+    }
+
+    /// Returns the error for a proposal that was rejected or got an invalid response.
+    pub fn proposal_failed(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::Local(LocalFailure::Proposal(cause.into().into()))
+    }
+}
+
+/// An underlying error. It is shared, because all requests of a batch get the same error.
+type Cause = Arc<dyn Error + Send + Sync>;
+
+/// Reason why a request has failed on this node. Other nodes receive all reasons as one kind.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum LocalFailure {
+    /// The Raft instance has ended.
     #[error("Raft has stopped on this node: {0}")]
-    Stopped(String),
+    RaftStopped(Cause),
+    /// The node is shutting down.
+    #[error("the node is shutting down")]
+    ShuttingDown,
+    /// Leadership was offered to a node that must not lead.
+    #[error("this node cannot lead: it does not serve")]
+    CannotLead,
+    /// The task that handled the request has panicked or was cancelled.
+    #[error("a task of this node failed: {0}")]
+    Task(Cause),
+    /// The database has failed or is closed.
+    #[error("the storage of this node is unavailable: {0}")]
+    Storage(Cause),
+    /// A proposal that should always succeed was rejected or got an invalid response.
+    #[error("the proposed change failed: {0}")]
+    Proposal(Cause),
+    /// The random number generator has failed to provide a request ID.
+    #[error("failed to generate a request ID: {0}")]
+    RequestId(Cause),
+}
+
+impl LocalFailure {
+    /// Returns the text for another node, which puts its own explanation in front.
+    pub fn text_for_peer(&self) -> String {
+        match self {
+            Self::ShuttingDown | Self::CannotLead => self.to_string(),
+            Self::RaftStopped(cause)
+            | Self::Task(cause)
+            | Self::Storage(cause)
+            | Self::Proposal(cause)
+            | Self::RequestId(cause) => cause.to_string(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_names_its_situation_and_peers_get_only_the_cause() {
+        let cause = || Arc::new(std::io::Error::other("why"));
+        for (failure, text) in [
+            (
+                LocalFailure::RaftStopped(cause()),
+                "Raft has stopped on this node: why",
+            ),
+            (
+                LocalFailure::Task(cause()),
+                "a task of this node failed: why",
+            ),
+            (
+                LocalFailure::Storage(cause()),
+                "the storage of this node is unavailable: why",
+            ),
+            (
+                LocalFailure::Proposal(cause()),
+                "the proposed change failed: why",
+            ),
+            (
+                LocalFailure::RequestId(cause()),
+                "failed to generate a request ID: why",
+            ),
+        ] {
+            assert_eq!(failure.text_for_peer(), "why");
+            assert_eq!(ClusterError::Local(failure).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn a_failure_without_a_cause_has_one_text() {
+        for (failure, text) in [
+            (LocalFailure::ShuttingDown, "the node is shutting down"),
+            (
+                LocalFailure::CannotLead,
+                "this node cannot lead: it does not serve",
+            ),
+        ] {
+            assert_eq!(failure.text_for_peer(), text);
+            assert_eq!(ClusterError::Local(failure).to_string(), text);
+        }
+    }
 }

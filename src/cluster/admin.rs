@@ -457,8 +457,8 @@ impl ClusterAdmin {
         match rotation.await {
             Ok(rotated) => rotated,
             Err(aborted) => {
-                let stopped = ClusterError::Stopped(aborted.to_string());
-                Err(RotationError::Propose(stopped.into()))
+                let failed = ClusterError::task_failed(aborted);
+                Err(RotationError::Propose(failed.into()))
             }
         }
     }

@@ -164,9 +164,7 @@ impl EnforcedRevisionTracker {
         let reached = revision.wait_for(|in_force| *in_force >= applied);
         match tokio::time::timeout(POLICIES_IN_FORCE_TIMEOUT, reached).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ClusterError::Stopped(
-                "the node is shutting down".to_owned(),
-            )),
+            Ok(Err(_)) => Err(ClusterError::SHUTTING_DOWN),
             Err(_elapsed) => Err(ClusterError::TimedOut),
         }
     }

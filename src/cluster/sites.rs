@@ -44,7 +44,7 @@ impl ClusterAdmin {
         match raft.writes().propose(Op::ChangeSites { change }).await {
             Ok(_) => Ok(()),
             Err(ProposeError::Cluster(error)) => Err(error.into()),
-            Err(error) => Err(ClusterError::Stopped(error.to_string()).into()),
+            Err(error) => Err(ClusterError::proposal_failed(error).into()),
         }
     }
 

@@ -334,7 +334,7 @@ impl FeatureLevels {
             }
             Ok(_) => tracing::info!(level = next, "feature level of the cluster raised"),
             Err(ProposeError::Cluster(error)) => return Err(error.into()),
-            Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),
+            Err(error) => return Err(ClusterError::proposal_failed(error).into()),
         }
 
         Ok(next)

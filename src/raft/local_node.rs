@@ -147,7 +147,7 @@ impl LocalNode {
     pub(crate) fn no_leader_error(&self) -> ClusterError {
         let view = self.view.borrow();
         match (&view.failure, view.is_member()) {
-            (Some(reason), _) => ClusterError::Stopped(reason.clone()),
+            (Some(reason), _) => ClusterError::raft_stopped(reason.clone()),
             (None, false) => ClusterError::NotMember,
             (None, true) => ClusterError::NoLeader,
         }

@@ -368,7 +368,7 @@ impl RestoreCoordinator {
     ) -> Result<T, RestoreError> {
         match task::spawn_blocking_on(&self.runtime, work).await {
             Ok(result) => result,
-            Err(aborted) => Err(ClusterError::Stopped(aborted.to_string()).into()),
+            Err(aborted) => Err(ClusterError::task_failed(aborted).into()),
         }
     }
 }
@@ -376,7 +376,7 @@ impl RestoreCoordinator {
 fn is_transient(error: &ClusterError) -> bool {
     !matches!(
         error,
-        ClusterError::Stopped(_) | ClusterError::NotMember | ClusterError::Restoring
+        ClusterError::Local(_) | ClusterError::NotMember | ClusterError::Restoring
     )
 }
 

@@ -259,7 +259,10 @@ impl Bootstrapper {
         match self.local.raft.initialize(members).await {
             Ok(()) => {}
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Err(exists()),
-            Err(error) => return Err(ClusterError::Stopped(error.to_string()).into()),
+            Err(RaftError::APIError(error)) => {
+                return Err(ClusterError::proposal_failed(error).into());
+            }
+            Err(error) => return Err(ClusterError::raft_stopped(error).into()),
         }
 
         let bootstrapped = async {
@@ -282,7 +285,7 @@ impl Bootstrapper {
 ///
 /// # Errors
 ///
-/// [`ClusterError::Stopped`] if Raft has stopped.
+/// [`ClusterError::Local`] if Raft has stopped.
 pub(crate) async fn until_member(
     raft: &Raft,
     own: (NodeId, &Member),
@@ -297,7 +300,10 @@ pub(crate) async fn until_member(
         match decide(settings, own.0, &answers, BootstrapTrigger::Start) {
             Step::Bootstrap(members) => match raft.initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Ok(()),
-                Err(error) => return Err(ClusterError::Stopped(error.to_string())),
+                Err(RaftError::APIError(error)) => {
+                    return Err(ClusterError::proposal_failed(error));
+                }
+                Err(error) => return Err(ClusterError::raft_stopped(error)),
             },
             Step::Wait(waiting) => {
                 if rounds.count(&waiting, Instant::now()) {
@@ -315,7 +321,7 @@ pub(crate) async fn until_member(
 async fn is_initialized(raft: &Raft) -> Result<bool, ClusterError> {
     raft.is_initialized()
         .await
-        .map_err(|error| ClusterError::Stopped(error.to_string()))
+        .map_err(ClusterError::raft_stopped)
 }
 
 /// Sleeps for `at_most`, but wakes up when the Raft state changes, because another node may have added this one.

@@ -539,7 +539,7 @@ impl Membership {
 
         match tokio::time::timeout(MEMBERSHIP_TIMEOUT, changed).await {
             Ok(Ok(answer)) => answer.map(|response| response.log_id),
-            Ok(Err(aborted)) => Err(ClusterError::Stopped(aborted.to_string()).into()),
+            Ok(Err(aborted)) => Err(ClusterError::task_failed(aborted).into()),
             Err(_elapsed) => Err(self.change_timeout_error("this membership change").await),
         }
     }
@@ -565,7 +565,7 @@ fn membership_error(error: RaftError<NodeId, ClientWriteError<NodeId, Member>>) 
             ChangeMembershipError::EmptyMembership(_) => last_voter_error(),
             other => MembershipError::Conflict(other.to_string()),
         },
-        RaftError::Fatal(error) => ClusterError::Stopped(error.to_string()).into(),
+        RaftError::Fatal(error) => ClusterError::raft_stopped(error).into(),
     }
 }
 

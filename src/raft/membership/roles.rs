@@ -198,7 +198,7 @@ impl Membership {
         match self.records.change_sites(change).await {
             Ok(()) => Ok(()),
             Err(ProposeError::Cluster(error)) => Err(error.into()),
-            Err(error) => Err(ClusterError::Stopped(error.to_string()).into()),
+            Err(error) => Err(ClusterError::proposal_failed(error).into()),
         }
     }
 

@@ -88,9 +88,7 @@ impl Proposer {
         match self.actor.try_send(propose) {
             Ok(()) => Ok(replied),
             Err(actix::prelude::SendError::Full(_)) => Err(ClusterError::Overloaded),
-            Err(actix::prelude::SendError::Closed(_)) => Err(ClusterError::Stopped(
-                "the node is shutting down".to_owned(),
-            )),
+            Err(actix::prelude::SendError::Closed(_)) => Err(ClusterError::SHUTTING_DOWN),
         }
     }
 
@@ -349,9 +347,9 @@ async fn write(raft: &Raft, command: Command) -> Result<CommittedBatch, ClusterE
         }
         Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
             // Only membership changes can cause this error.
-            Err(ClusterError::Stopped(error.to_string()))
+            Err(ClusterError::proposal_failed(error))
         }
-        Err(RaftError::Fatal(error)) => Err(ClusterError::Stopped(error.to_string())),
+        Err(RaftError::Fatal(error)) => Err(ClusterError::raft_stopped(error)),
     }
 }
 
@@ -401,9 +399,7 @@ impl Handler<Propose> for RaftStoreActor {
     fn handle(&mut self, message: Propose, context: &mut Self::Context) {
         let count = message.proposals.len();
         let refusal = if self.stopping.is_some() {
-            Some(ClusterError::Stopped(
-                "the node is shutting down".to_owned(),
-            ))
+            Some(ClusterError::SHUTTING_DOWN)
         } else if self.proposals_waiting + count > PROPOSALS_WAITING_MAX {
             Some(ClusterError::Overloaded)
         } else {

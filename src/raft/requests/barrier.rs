@@ -4,6 +4,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use keswick_base::cluster_error::LocalFailure;
 use keswick_base::limits::BARRIER_TIMEOUT;
 use keswick_base::tasks::task;
 use keswick_storage::{DbError, LogId, StorageHandle, WriteDelay};
@@ -39,7 +40,7 @@ pub(crate) fn leadership_rounds(
                 Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) | Err(_) => {
                     Err(ClusterError::NoQuorum)
                 }
-                Ok(Err(RaftError::Fatal(error))) => Err(ClusterError::Stopped(error.to_string())),
+                Ok(Err(RaftError::Fatal(error))) => Err(ClusterError::raft_stopped(error)),
             }
         }
     })
@@ -211,7 +212,7 @@ pub(crate) async fn until_applied(
     match tokio::time::timeout_at(deadline, applied).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(DbError::Outdated(required))) => Err(ClusterError::Outdated(required.to_string())),
-        Ok(Err(error)) => Err(ClusterError::Stopped(error.to_string())),
+        Ok(Err(error)) => Err(ClusterError::Local(LocalFailure::Storage(Arc::new(error)))),
         Err(_elapsed) => Err(ClusterError::TimedOut),
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keswick_base::cluster_error::LocalFailure;
 use keswick_base::limits::BATCH_PROPOSALS_MAX;
 use keswick_crypto::random;
 use keswick_state_machine::{Op, Outcome, Proposal, RequestId};
@@ -218,9 +219,7 @@ impl Writes {
         let replied = self.proposer.propose(proposals, leader, timeout)?;
         match tokio::time::timeout(timeout, replied).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_dropped)) => {
-                Err(ClusterError::Stopped("the node is shutting down".to_owned()).into())
-            }
+            Ok(Err(_dropped)) => Err(ClusterError::SHUTTING_DOWN.into()),
             Err(_elapsed) => Err(self.local.timeout_error().into()),
         }
     }
@@ -243,7 +242,8 @@ pub fn new_proposals(ops: impl IntoIterator<Item = Op>) -> Result<Vec<Proposal>,
 ///
 /// If the random number generator fails.
 pub fn request_id() -> Result<RequestId, ProposeError> {
-    let bytes = random::array::<16>().map_err(|error| ClusterError::Stopped(error.to_string()))?;
+    let bytes = random::array::<16>()
+        .map_err(|error| ClusterError::Local(LocalFailure::RequestId(Arc::new(error))))?;
     Ok(RequestId::from_be_bytes(
         *bytes.first_chunk().unwrap_or(&[0; 16]),
     ))

@@ -51,7 +51,7 @@ impl<T: Clone + Send + 'static> QueryBatcher<T> {
 }
 
 fn stopped() -> ClusterError {
-    ClusterError::Stopped("the node is shutting down".to_owned())
+    ClusterError::SHUTTING_DOWN
 }
 
 async fn run<T, F>(

@@ -180,7 +180,7 @@ fn is_leader_unavailable(error: &ClusterError) -> bool {
         | ClusterError::Outdated(_)
         | ClusterError::Excluded
         | ClusterError::Duplicated(_)
-        | ClusterError::Stopped(_) => false,
+        | ClusterError::Local(_) => false,
     }
 }
 

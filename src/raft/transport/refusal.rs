@@ -43,6 +43,12 @@ pub(super) fn no_common_root_key() -> Status {
     refusal_status(Code::PermissionDenied, Kind::WrongSender, text.to_owned())
 }
 
+/// Returns the status for a call that this node can't complete. The caller treats this node as
+/// unreachable.
+pub(super) fn unavailable_status(reason: impl std::fmt::Display) -> Status {
+    refusal_status(Code::Unavailable, Kind::Stopped, reason.to_string())
+}
+
 /// Returns the status with which this node reports `error` to another node.
 pub(crate) fn error_status(error: ClusterError) -> Status {
     let (code, kind) = match &error {
@@ -61,14 +67,14 @@ pub(crate) fn error_status(error: ClusterError) -> Status {
         ClusterError::Contradicted(_) => (Code::FailedPrecondition, Kind::Contradicted),
         ClusterError::Excluded => (Code::PermissionDenied, Kind::Excluded),
         ClusterError::Duplicated(_) => (Code::FailedPrecondition, Kind::Duplicated),
-        ClusterError::Outdated(_) | ClusterError::Stopped(_) => (Code::Unavailable, Kind::Stopped),
+        ClusterError::Outdated(_) | ClusterError::Local(_) => (Code::Unavailable, Kind::Stopped),
     };
 
     let text = match error {
         ClusterError::DiskFull(names)
         | ClusterError::DirectoryLost(names)
         | ClusterError::Duplicated(names) => names,
-        ClusterError::Stopped(reason) => reason,
+        ClusterError::Local(failure) => failure.text_for_peer(),
         error => error.to_string(),
     };
 

@@ -27,7 +27,7 @@ use super::proto::control_service_server::ControlServiceServer;
 use super::proto::key_share_service_server::KeyShareServiceServer;
 use super::proto::raft_service_server::RaftServiceServer;
 use super::recovery_header;
-use super::refusal::{error_status, no_common_root_key, wrong_sender};
+use super::refusal::{error_status, no_common_root_key, unavailable_status, wrong_sender};
 use super::route::ServiceRouter;
 use super::tls::{ClusterTls, Peer};
 use crate::election::campaign::CampaignController;
@@ -207,7 +207,11 @@ impl NodeServer {
         mut request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendEntriesResponse<NodeId>, Status> {
         let Some(first_dropped) = self.first_entry_without_space(&request.entries) else {
-            return self.raft.append_entries(request).await.map_err(stopped);
+            return self
+                .raft
+                .append_entries(request)
+                .await
+                .map_err(unavailable_status);
         };
 
         request.entries.truncate(first_dropped);
@@ -215,7 +219,7 @@ impl NodeServer {
         let before = last_kept.or(request.prev_log_id);
 
         let response = self.raft.append_entries(request).await;
-        match response.map_err(stopped)? {
+        match response.map_err(unavailable_status)? {
             // A partial success needs a previous log ID, and there is none at the start of the log. Return an error
             // instead.
             AppendEntriesResponse::Success if before.is_none() => {
@@ -280,7 +284,7 @@ impl NodeServer {
         self.refused.refuse(*vote, name, found);
         match self.refused.check_leader(vote) {
             Err(error) => error_status(error),
-            Ok(()) => stopped("the leader has changed"),
+            Ok(()) => unavailable_status("the leader has changed"),
         }
     }
 
@@ -329,8 +333,4 @@ async fn with_time_limit<T>(
         Ok(answer) => answer.map(Response::new),
         Err(_elapsed) => Err(error_status(ClusterError::TimedOut)),
     }
-}
-
-fn stopped(error: impl std::fmt::Display) -> Status {
-    error_status(ClusterError::Stopped(error.to_string()))
 }

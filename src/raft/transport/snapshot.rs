@@ -18,7 +18,7 @@ use tonic::{Status, Streaming};
 use super::convert::{self, ConvertError, DecodedSnapshotHeader};
 use super::proto::install_snapshot_request::Part;
 use super::proto::{InstallSnapshotRequest, SnapshotTrailer};
-use super::refusal::{damaged_snapshot_status, error_status};
+use super::refusal::{damaged_snapshot_status, error_status, unavailable_status};
 use crate::error::ClusterError;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 
@@ -201,10 +201,9 @@ async fn blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
     storage: &StorageHandle,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Status> {
-    let stopped = |reason: String| error_status(ClusterError::Stopped(reason));
     let jobs = storage.blocking();
     match jobs.run("receive a snapshot", move || Ok(work())).await {
-        Ok(result) => result.map_err(|error| stopped(error.to_string())),
-        Err(aborted) => Err(stopped(aborted.to_string())),
+        Ok(result) => result.map_err(unavailable_status),
+        Err(aborted) => Err(unavailable_status(aborted)),
     }
 }

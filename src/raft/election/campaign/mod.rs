@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keswick_base::clock::{SystemClock, Timestamp};
+use keswick_base::cluster_error::LocalFailure;
 use keswick_base::limits::PAUSE_MIN;
 use keswick_base::recent_events::RecentEvents;
 use keswick_base::tasks::backoff::{exponential_backoff, random_up_to};
@@ -405,16 +406,15 @@ impl CampaignController {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::Stopped`] if this node must not lead, or if Raft has ended.
+    /// [`ClusterError::Local`] if this node must not lead, or if Raft has ended.
     pub(crate) async fn campaign_for_transfer(&self) -> Result<(), ClusterError> {
         if self.is_retired() || self.0.is_barred.load(Ordering::SeqCst) {
-            let reason = "this node cannot lead: it does not serve";
-            return Err(ClusterError::Stopped(reason.to_owned()));
+            return Err(ClusterError::Local(LocalFailure::CannotLead));
         }
 
         self.pause_for_election();
         let elected = self.0.raft.trigger().elect().await;
-        elected.map_err(|error| ClusterError::Stopped(error.to_string()))
+        elected.map_err(ClusterError::raft_stopped)
     }
 
     /// Starts an election.
@@ -506,9 +506,7 @@ impl CampaignController {
             leader_commit: None,
         });
         let answer = asked.await;
-        answer
-            .map(drop)
-            .map_err(|error| ClusterError::Stopped(error.to_string()))
+        answer.map(drop).map_err(ClusterError::raft_stopped)
     }
 
     /// Calls [`Self::forget_leader`] so that this node can vote again. Fails if this node follows a leader other than

@@ -28,7 +28,7 @@ impl CampaignController {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::Stopped`] if Raft has ended.
+    /// [`ClusterError::Local`] if Raft has ended.
     pub(crate) async fn vote(
         &self,
         request: VoteRequest<NodeId>,
@@ -37,7 +37,7 @@ impl CampaignController {
         self.forget_exited_leader().await?;
 
         let response = self.0.raft.vote(request).await;
-        let response = response.map_err(|error| ClusterError::Stopped(error.to_string()))?;
+        let response = response.map_err(ClusterError::raft_stopped)?;
         if response.vote_granted {
             // A node only campaigns after it has reached a majority, so a quorum is available.
             self.record_quorum();

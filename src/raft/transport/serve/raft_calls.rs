@@ -13,11 +13,11 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{NodeServer, stopped, with_time_limit};
+use super::{NodeServer, with_time_limit};
 use crate::error::ClusterError;
 use crate::limits::{CLUSTER_CALL_TIMEOUT_MAX, DISK_FULL_PAUSE, SNAPSHOTS_RECEIVED_MAX};
 use crate::transport::proto::raft_service_server::RaftService;
-use crate::transport::refusal::error_status;
+use crate::transport::refusal::{error_status, unavailable_status};
 use crate::transport::traced::received_proposal_spans;
 use crate::transport::{convert, proto, snapshot};
 
@@ -55,7 +55,7 @@ impl RaftApi {
         let last = last.or(request.prev_log_id);
 
         match self.node.append(request).await? {
-            AppendEntriesResponse::Success if last.is_none() => Err(stopped(unknown)),
+            AppendEntriesResponse::Success if last.is_none() => Err(unavailable_status(unknown)),
             AppendEntriesResponse::Success => {
                 // Delay the response, because the leader resends the remaining entries immediately.
                 tokio::time::sleep(DISK_FULL_PAUSE).await;
@@ -234,7 +234,7 @@ impl RaftService for RaftApi {
         }
 
         let installed = self.node.raft.install_full_snapshot(vote, snapshot).await;
-        let response = installed.map_err(stopped)?;
+        let response = installed.map_err(unavailable_status)?;
         Ok(Response::new(proto::InstallSnapshotResponse {
             vote: Some(convert::vote_to(&response.vote)),
         }))

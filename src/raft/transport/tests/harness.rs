@@ -186,11 +186,7 @@ impl ControlRpc for StubControlService {
     }
 
     fn trigger_election(&self) -> RpcFuture<'_, Result<(), ClusterError>> {
-        Box::pin(async {
-            Err(ClusterError::Stopped(
-                "the node is shutting down".to_owned(),
-            ))
-        })
+        Box::pin(async { Err(ClusterError::SHUTTING_DOWN) })
     }
 }
 
