@@ -48,6 +48,15 @@ pub const OTHER_DATA_DIRECTORY: &str = "has another data directory than this mem
 
 const INVALID_NAME_END: &str = "' is empty, too long or contains invalid characters";
 
+/// Lowercase parts of the messages (400) about a missing or invalid client certificate. Each has a
+/// space, so that no valid key name matches.
+const CERTIFICATE_PHRASES: [&str; 2] = [
+    // All such messages of KES servers, such as "tls: client certificate is required".
+    "client certificate",
+    // nginx: "No required SSL certificate was sent" and "The SSL certificate error".
+    "ssl certificate",
+];
+
 /// Plain-text 404 body for an unknown route.
 pub const ROUTE_NOT_FOUND: &str = "404 page not found\n";
 
@@ -64,7 +73,10 @@ pub fn parse_invalid_name(message: &str) -> Option<(&str, &str)> {
 
 /// Returns whether a response with the status 400 and `message` is about the client's certificate.
 pub fn is_about_certificate(message: &str) -> bool {
-    message.contains("certificate")
+    let message = message.to_ascii_lowercase();
+    CERTIFICATE_PHRASES
+        .iter()
+        .any(|phrase| message.contains(phrase))
 }
 
 /// Why a member doesn't respond to another member.
@@ -154,6 +166,26 @@ pub fn error_message(status: u16, content_type: &str, body: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_name_does_not_make_a_message_about_the_certificate() {
+        for message in [
+            "tls: client certificate is required",
+            "tls: received more than one client certificate",
+            "no client certificate is present",
+            "too many client certificates are present",
+            "invalid client certificate",
+            "<title>400 No required SSL certificate was sent</title>",
+            "<title>400 The SSL certificate error</title>",
+        ] {
+            assert!(is_about_certificate(message), "{message}");
+        }
+
+        for name in ["certificate", "client-certificate", "ssl_certificate"] {
+            assert!(!is_about_certificate(&invalid_name("key name", name)));
+            assert!(!is_about_certificate(&invalid_pattern(name)));
+        }
+    }
 
     #[test]
     fn the_line_break_is_before_the_brace() {
