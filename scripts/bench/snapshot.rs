@@ -12,8 +12,8 @@ use keswick_crypto::cipher::Cipher;
 use keswick_crypto::key_version::KeyVersion;
 use keswick_state_machine::level::supported;
 use keswick_state_machine::{
-    Command, KeyRecord, Op, Outcome, Proposal, Sealed, SealedVersion, State, VersionRecord,
-    VersionStage, version_id,
+    Command, KeyKind, KeyRecord, Op, Outcome, Proposal, Sealed, SealedVersion, State,
+    VersionRecord, VersionStage, version_id,
 };
 
 use crate::Failure;
@@ -68,7 +68,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
                 sealed: Sealed::from(sealed),
             }],
             created_at: Timestamp::now(),
-            created_by: String::new(),
+            kind: KeyKind::Encryption,
         };
         let create = Op::CreateKey {
             name: name.clone(),

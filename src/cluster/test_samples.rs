@@ -8,7 +8,7 @@ use keswick_crypto::at_rest::{Keyring, RootKey, Sealer};
 use keswick_raft::request_id;
 use keswick_state_machine::level::{KEY_VERSIONS_LEVEL, supported};
 use keswick_state_machine::{
-    AssignmentRecord, Command, KeyRecord, Op, Outcome, PolicyRecord, Proposal, Sealed,
+    AssignmentRecord, Command, KeyKind, KeyRecord, Op, Outcome, PolicyRecord, Proposal, Sealed,
     SealedVersion, State, VersionRecord, VersionStage, image,
 };
 
@@ -62,7 +62,7 @@ pub(crate) fn cluster(seals: &RecordSealer, keys: u32, bytes: usize) -> State {
             request_id: 0,
             versions: vec![version],
             created_at: Timestamp::ZERO,
-            created_by: "somebody".to_owned(),
+            kind: KeyKind::Other("somebody".to_owned()),
         };
         apply(
             &mut state,

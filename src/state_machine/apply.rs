@@ -381,24 +381,24 @@ impl Batch<'_> {
     }
 
     pub(crate) fn delete_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
-        let created_by = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
+        let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
         self.check_deletion_allowed(name)?;
-        self.drop_added_keys(name, created_by)?;
+        self.drop_added_keys(name, creation_request)?;
         self.drop_key(name)
     }
 
     /// Deletes the key `name` with its versions, settings and usage times. Removed (restorable) keys with the same name
     /// are not affected.
     pub(crate) fn drop_key(&mut self, name: &str) -> Result<Outcome, Rejection> {
-        let created_by = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
+        let creation_request = self.state.key(name).ok_or(Rejection::NotFound)?.request_id;
 
         self.remove_uses(name)?;
         self.put_settings(name, KeySettings::default())?;
         self.remove::<KeyRecord>(name)?;
         self.remove_versions(name)?;
-        self.drop_orphaned_attributes(name, created_by);
+        self.drop_orphaned_attributes(name, creation_request);
 
-        self.remember_outcome(created_by, Outcome::Created);
+        self.remember_outcome(creation_request, Outcome::Created);
         self.count_deletion();
         Ok(Outcome::Deleted)
     }

@@ -45,9 +45,9 @@ pub use members::MemberRecord;
 pub use outcome::{Outcome, Rejection, Reply};
 pub use recent_changes::{PolicyChanges, VersionChanges};
 pub use record::{
-    AssignmentRecord, ClaimRecord, Digest32, KeyLocation, KeyRecord, Migration, MigrationStep,
-    PendingKeyChange, PolicyRecord, RecordId, RecordKind, RootKeyInfo, Sealed, SealedVersion,
-    VersionRecord, VersionStage,
+    AssignmentRecord, ClaimRecord, Digest32, KeyKind, KeyLocation, KeyRecord, Migration,
+    MigrationStep, PendingKeyChange, PolicyRecord, RecordId, RecordKind, RootKeyInfo, Sealed,
+    SealedVersion, VersionRecord, VersionStage,
 };
 pub use sites::{SiteChange, Sites};
 pub use state::{Change, RecordCounts, State};

@@ -300,7 +300,7 @@ impl Op {
                 | Self::CreateCopy { name, record, .. }
                 | Self::LoadKey { name, record, .. } => {
                     let sealed = record.versions.iter().map(|version| version.sealed.len());
-                    name.len() + record.created_by.len() + sealed.sum::<usize>()
+                    name.len() + record.kind.to_string().len() + sealed.sum::<usize>()
                 }
                 Self::PutPolicy { name, policy } | Self::LoadPolicy { name, policy, .. } => {
                     let patterns = policy.allow.iter().chain(&policy.deny);

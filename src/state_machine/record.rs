@@ -3,6 +3,8 @@
 //! All records are persisted with [`crate::codec`]. Never move, remove or retype a field. A new field needs a new codec
 //! version.
 
+mod key_kind;
+
 use std::fmt;
 use std::ops::Deref;
 
@@ -14,6 +16,7 @@ use keswick_crypto::signing::SigningKeyType;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
+pub use self::key_kind::KeyKind;
 use crate::codec::{self, CodecError};
 use crate::command::{RequestId, RestoreId};
 use crate::keys::id_stem::split_id;
@@ -112,21 +115,15 @@ pub struct KeyRecord {
     /// Creation time, by the proposer's clock.
     #[serde(with = "StoredTimestamp")]
     pub created_at: Timestamp,
-    /// Marks a signing key or an encryption key from Vault, and is otherwise unused. The identity of the creator is in the encrypted versions.
-    pub created_by: String,
+    /// Kind of the key.
+    pub kind: KeyKind,
 }
-
-/// Value of [`KeyRecord::created_by`] for a key from Vault. It shows the key's feature level without a root key.
-const IMPORTED_FROM_VAULT: &str = "vault:";
-
-/// Start of [`KeyRecord::created_by`] for a signing key. The name of its type follows.
-const SIGNING_KEY_MARK: &str = "pair:";
 
 impl KeyRecord {
     /// Returns this record as that of a signing key.
     pub fn marked_as_signing(self, key_type: SigningKeyType) -> Self {
         Self {
-            created_by: [SIGNING_KEY_MARK, key_type.as_str()].concat(),
+            kind: KeyKind::Signing(key_type),
             ..self
         }
     }
@@ -134,7 +131,10 @@ impl KeyRecord {
     /// Returns the type of a signing key, or `None` for an encryption key. The mark is not encrypted, so signing and
     /// encrypting rely on the encrypted versions instead.
     pub fn signing_type(&self) -> Option<SigningKeyType> {
-        SigningKeyType::parse(self.created_by.strip_prefix(SIGNING_KEY_MARK)?)
+        match self.kind {
+            KeyKind::Signing(key_type) => Some(key_type),
+            _ => None,
+        }
     }
 
     /// Returns the highest version number that a rotation may give the key.
@@ -146,14 +146,14 @@ impl KeyRecord {
     /// Returns this record as that of a key from Vault.
     pub fn marked_as_imported(self) -> Self {
         Self {
-            created_by: IMPORTED_FROM_VAULT.to_owned(),
+            kind: KeyKind::ImportedFromVault,
             ..self
         }
     }
 
     /// Returns whether this is an encryption key from Vault. Its first version then can't encrypt.
     pub fn is_imported(&self) -> bool {
-        self.created_by == IMPORTED_FROM_VAULT
+        self.kind == KeyKind::ImportedFromVault
     }
 
     /// Returns the feature level that a node needs to use the first version.

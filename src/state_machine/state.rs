@@ -184,9 +184,9 @@ impl State {
 
     /// Returns whether a key was deleted, given the ID of the request that created it. Only recent deletions are
     /// remembered.
-    pub fn has_deleted(&self, created_by: RequestId) -> bool {
-        let name = StoredRequestOutcome::name(created_by);
-        self.answers.contains_key(&name) && !self.has_rejected(created_by)
+    pub fn has_deleted(&self, creation_request: RequestId) -> bool {
+        let name = StoredRequestOutcome::name(creation_request);
+        self.answers.contains_key(&name) && !self.has_rejected(creation_request)
     }
 
     /// Returns whether the request `id` was rejected, so that a repetition of it is rejected too. Only recent

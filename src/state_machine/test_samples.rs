@@ -14,8 +14,8 @@ use crate::level::{KEY_VERSIONS_LEVEL, SITES_LEVEL};
 use crate::members::MemberRecord;
 use crate::outcome::Outcome;
 use crate::record::{
-    AssignmentRecord, ClaimRecord, KeyRecord, PendingKeyChange, PolicyRecord, RecordId, RecordKind,
-    RootKeyInfo, Sealed, SealedVersion, VersionRecord, VersionStage,
+    AssignmentRecord, ClaimRecord, KeyKind, KeyRecord, PendingKeyChange, PolicyRecord, RecordId,
+    RecordKind, RootKeyInfo, Sealed, SealedVersion, VersionRecord, VersionStage,
 };
 use crate::state::State;
 
@@ -47,7 +47,7 @@ pub(crate) fn key(epoch: Epoch, filling: u8) -> KeyRecord {
             sealed: sealed(epoch, filling),
         }],
         created_at: TIME,
-        created_by: "amy".to_owned(),
+        kind: KeyKind::Other("amy".to_owned()),
     }
 }
 

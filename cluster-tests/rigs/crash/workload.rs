@@ -10,7 +10,7 @@ use std::time::Duration;
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_state_machine::{
-    Command, KeyRecord, LoggedCommand, Op, Proposal, RootKeyInfo, SealedVersion,
+    Command, KeyKind, KeyRecord, LoggedCommand, Op, Proposal, RootKeyInfo, SealedVersion,
 };
 use keswick_storage::{Entry, LogId, NoopDiskHooks, Storage, TypeConfig, Vote};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt as _, RaftStateMachine};
@@ -86,7 +86,7 @@ fn record(term: u64, index: u64) -> KeyRecord {
             sealed: sealed.into(),
         }],
         created_at: Timestamp::ZERO,
-        created_by: "admin".to_owned(),
+        kind: KeyKind::Other("admin".to_owned()),
     }
 }
 

@@ -29,8 +29,8 @@ use keswick_keystore::{
 use keswick_raft::{ClusterError, ProposeError, RaftHandle, new_proposals, request_id};
 use keswick_state_machine::level::{KEPT_AFTER_MIGRATION_LEVEL, KEY_VERSIONS_LEVEL};
 use keswick_state_machine::{
-    AliasTarget, KeyEdit, KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection, RequestId,
-    Sealed, SealedVersion, SettingChange, State, VersionChange,
+    AliasTarget, KeyEdit, KeyKind, KeyLocation, KeyRecord, Op, Outcome, Proposal, Rejection,
+    RequestId, Sealed, SealedVersion, SettingChange, State, VersionChange,
 };
 use tokio::time::Instant;
 
@@ -304,7 +304,7 @@ impl<R: Replica> RaftKeyStore<R> {
                     sealed: Sealed::from(sealed.map_err(failed)?),
                 }],
                 created_at: Timestamp::now(),
-                created_by: String::new(),
+                kind: KeyKind::Encryption,
             };
 
             let op = create(name.to_owned(), record)?;

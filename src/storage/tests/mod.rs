@@ -21,7 +21,9 @@ use keswick_base::clock::Timestamp;
 use keswick_base::limits::APPEND_BYTES_MAX;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::ClusterId;
-use keswick_state_machine::{Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion};
+use keswick_state_machine::{
+    Command, KeyKind, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion,
+};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{CommittedLeaderId, EntryPayload, Membership, RaftLogReader};
 
@@ -67,7 +69,7 @@ fn key(sealed_bytes: usize) -> KeyRecord {
             sealed: sealed.into(),
         }],
         created_at: Timestamp::ZERO,
-        created_by: "admin".to_owned(),
+        kind: KeyKind::Other("admin".to_owned()),
     }
 }
 

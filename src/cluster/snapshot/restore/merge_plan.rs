@@ -309,7 +309,7 @@ impl Planner<'_> {
                     sealed,
                 }],
                 created_at: lowest.created_at,
-                created_by: entry.key.record.created_by.clone(),
+                kind: entry.key.record.kind.clone(),
             },
             versions,
             settings: KeySettings::default(),

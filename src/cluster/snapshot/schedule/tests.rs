@@ -11,7 +11,7 @@ use keswick_crypto::key_version::KeyVersion;
 use keswick_keystore::bucket::ObjectEncryption;
 use keswick_keystore::testing::memory_bucket::MemoryBucket;
 use keswick_state_machine::level::supported;
-use keswick_state_machine::{KeyEdit, KeyRecord, Op, SealedVersion};
+use keswick_state_machine::{KeyEdit, KeyKind, KeyRecord, Op, SealedVersion};
 use tempfile::TempDir;
 
 use super::*;
@@ -152,7 +152,7 @@ impl Site {
             request_id: 0,
             versions,
             created_at: Timestamp::ZERO,
-            created_by: String::new(),
+            kind: KeyKind::Encryption,
         };
         self.apply(Op::CreateKey {
             name: name.to_owned(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_state_machine::{
-    Command, KeyRecord, Op, Outcome, Proposal, RootKeyInfo, SealedVersion,
+    Command, KeyKind, KeyRecord, Op, Outcome, Proposal, RootKeyInfo, SealedVersion,
 };
 use keswick_storage::{
     DiskFile, DiskHooks, Member, NodeId, NoopDiskHooks, Snapshot, TypeConfig, Vote,
@@ -234,7 +234,7 @@ fn create(number: u32) -> (u128, Op) {
             seconds: 1_700_000_000,
             nanos: 0,
         },
-        created_by: String::new(),
+        kind: KeyKind::Encryption,
     };
     let name = format!("key-{number}");
     (1000 + u128::from(number), Op::CreateKey { name, record })

@@ -4,7 +4,8 @@ use keswick_base::clock::Timestamp;
 use keswick_crypto::at_rest::ClusterId;
 use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
 use keswick_state_machine::{
-    Command, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion, VersionRecord, VersionStage,
+    Command, KeyKind, KeyRecord, Op, Proposal, RootKeyInfo, SealedVersion, VersionRecord,
+    VersionStage,
 };
 use openraft::CommittedLeaderId;
 
@@ -231,7 +232,7 @@ fn a_successor_state_cannot_lack_more_keys_than_were_deleted() {
                 sealed: sealed.into(),
             }],
             created_at: Timestamp::ZERO,
-            created_by: String::new(),
+            kind: KeyKind::Encryption,
         };
         Op::CreateKey {
             name: name.to_owned(),
@@ -320,7 +321,7 @@ fn a_state_during_a_repeated_restore_may_have_fewer_keys() {
                 sealed: sealed.into(),
             }],
             created_at: Timestamp::ZERO,
-            created_by: String::new(),
+            kind: KeyKind::Encryption,
         };
         Op::LoadKey {
             restore_id,

@@ -4,7 +4,7 @@ use keswick_crypto::aws_secret_record::{Salts, name_of};
 use keswick_crypto::key_version::KeyVersion;
 use keswick_state_machine::level::KEY_VERSIONS_LEVEL;
 use keswick_state_machine::{
-    Command, KeyRecord, Level, Outcome, Proposal, Rejection, SealedVersion, SettingChange,
+    Command, KeyKind, KeyRecord, Level, Outcome, Proposal, Rejection, SealedVersion, SettingChange,
     VersionChange,
 };
 use proptest::prelude::*;
@@ -69,7 +69,7 @@ impl TestCluster {
             request_id: 0,
             versions: vec![SealedVersion { version, sealed }],
             created_at: Timestamp::ZERO,
-            created_by: String::new(),
+            kind: KeyKind::Encryption,
         };
         let name = name.to_owned();
         self.apply(Op::CreateKey { name, record });
