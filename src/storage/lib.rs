@@ -43,7 +43,7 @@ use db::SledEngine;
 use db::disk::Disk;
 pub use db::engine::{Database, Engine, EngineOpenFailure, Tree, TreeChange, TreeRange};
 pub use dir::departure::Departure;
-pub use dir::prepared_takeover::PreparedTakeover;
+pub use dir::prepared_takeover::{ObjectionId, PreparedTakeover};
 pub use dir::{DataDir, DirError, replace_file};
 pub use error::{DbError, OpenError};
 pub use executor::{BlockingJobs, DiskExecutor, DiskOperation, JobKind};

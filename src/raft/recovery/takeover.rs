@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use keswick_storage::{NodeId, PreparedTakeover, Storage};
+use keswick_storage::{NodeId, ObjectionId, PreparedTakeover, Storage};
 use tokio::time::Instant;
 
 use crate::members::survey::MemberObjection;
@@ -68,9 +68,8 @@ impl TakeoverObjection {
     }
 }
 
-/// An objection, and its identifier in a [`PreparedTakeover`]. For a member that responds, the identifier includes the term of its
-/// log, so that an override ends when the member follows a new leader.
-type Found = (TakeoverObjection, String);
+/// An objection, and its identifier in a [`PreparedTakeover`].
+type Found = (TakeoverObjection, ObjectionId);
 
 impl StoredClusterInfo {
     /// Asks the other members whether the node may take over together with the members `site`. Returns the most important
@@ -116,11 +115,11 @@ impl StoredClusterInfo {
 
         let (survey, rejecting) = self.survey(access, TAKEOVER_ATTEMPTS).await?;
         let mut found = Vec::from_iter(survey.objection().map(|objection| match objection {
-            MemberObjection::Excludes(name) => (Excluded(name), "excluded".to_owned()),
-            other => (Member(other), "member".to_owned()),
+            MemberObjection::Excludes(name) => (Excluded(name), ObjectionId::Excluded),
+            other => (Member(other), ObjectionId::Member),
         }));
         for member in rejecting {
-            let identifier = format!("silent {}", member.name);
+            let identifier = ObjectionId::Silent(member.name.clone());
             found.push((Rejecting(member), identifier));
         }
 
@@ -129,7 +128,7 @@ impl StoredClusterInfo {
             .iter()
             .filter(|(id, _, is_voter)| *is_voter && !site.contains(id));
         if 2 * lost_voters.count() < self.voters {
-            found.push((HasMajority, "majority".to_owned()));
+            found.push((HasMajority, ObjectionId::Majority));
         }
 
         let mut present = Vec::from_iter(survey.present());
@@ -148,14 +147,18 @@ impl StoredClusterInfo {
                 true if status.has_quorum => HasLeader,
                 true => continue,
             };
-            found.push((objection(name.clone()), format!("responds {name} {term}")));
+            let identifier = ObjectionId::Responds {
+                name: name.clone(),
+                term,
+            };
+            found.push((objection(name.clone()), identifier));
         }
 
         for (id, member, _) in &self.others {
             if site.contains(id) && present.iter().all(|(other, _)| other.id != *id) {
                 found.push((
                     Silent(member.name.clone()),
-                    format!("silent {}", member.name),
+                    ObjectionId::Silent(member.name.clone()),
                 ));
             }
         }

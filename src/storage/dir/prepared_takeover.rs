@@ -21,7 +21,69 @@ pub struct PreparedTakeover {
     /// The other members of its site.
     pub site: BTreeSet<NodeId>,
     /// Identifiers of the objections that `--force` has overridden, or `None` without that flag.
-    pub overridden: Option<BTreeSet<String>>,
+    pub overridden: Option<BTreeSet<ObjectionId>>,
+}
+
+/// Identifies an objection to a takeover across a restart. It is stored as text, and the variants
+/// are in the order of their texts.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum ObjectionId {
+    /// The cluster has excluded the node.
+    Excluded,
+    /// The node's site has a majority of the voters.
+    Majority,
+    /// A member objects to any step that can't be undone.
+    Member,
+    /// The response of a member speaks against the takeover.
+    Responds {
+        /// Name of the member.
+        name: String,
+        /// Term of the member's log, so that an override ends when it follows a new leader.
+        term: u64,
+    },
+    /// The named member can't be queried.
+    Silent(String),
+    /// A text that this release doesn't know. It overrides no objection.
+    Unknown(String),
+}
+
+impl ObjectionId {
+    fn parse(text: &str) -> Option<Self> {
+        match text.split_once(' ').unwrap_or((text, "")) {
+            ("excluded", "") => Some(Self::Excluded),
+            ("majority", "") => Some(Self::Majority),
+            ("member", "") => Some(Self::Member),
+            ("responds", rest) => {
+                let (name, term) = rest.rsplit_once(' ')?;
+                Some(Self::Responds {
+                    name: name.to_owned(),
+                    term: term.parse().ok()?,
+                })
+            }
+            ("silent", name) => Some(Self::Silent(name.to_owned())),
+            _ => None,
+        }
+    }
+}
+
+impl From<String> for ObjectionId {
+    fn from(text: String) -> Self {
+        Self::parse(&text).unwrap_or(Self::Unknown(text))
+    }
+}
+
+impl From<ObjectionId> for String {
+    fn from(id: ObjectionId) -> Self {
+        match id {
+            ObjectionId::Excluded => "excluded".to_owned(),
+            ObjectionId::Majority => "majority".to_owned(),
+            ObjectionId::Member => "member".to_owned(),
+            ObjectionId::Responds { name, term } => format!("responds {name} {term}"),
+            ObjectionId::Silent(name) => format!("silent {name}"),
+            ObjectionId::Unknown(text) => text,
+        }
+    }
 }
 
 impl PreparedTakeover {
@@ -52,5 +114,19 @@ impl PreparedTakeover {
         let path = directory.join(PREPARED_TAKEOVER);
         remove_if_exists(&path).map_err(to_dir_error("remove", &path))?;
         sync_directory(directory)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objections_keep_their_stored_texts_and_order() {
+        let json = r#"["excluded","majority","member","responds a 7","silent b"]"#;
+        let ids: BTreeSet<ObjectionId> = serde_json::from_str(json).expect("identifiers");
+
+        assert!(!ids.iter().any(|id| matches!(id, ObjectionId::Unknown(_))));
+        assert_eq!(serde_json::to_string(&ids).expect("JSON"), json);
     }
 }
