@@ -42,8 +42,8 @@ const TOKEN_LIFETIME_UNKNOWN: Duration = Duration::from_secs(5 * 60);
 const RELOGIN_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Future returned by a login or token renewal.
-pub type LogInFuture<'a> =
-    Pin<Box<dyn Future<Output = Result<IssuedToken, RemoteError>> + Send + 'a>>;
+pub type LogInFuture<'a, S = SecretString> =
+    Pin<Box<dyn Future<Output = Result<IssuedToken<S>, RemoteError>> + Send + 'a>>;
 
 /// Future returned by a logout.
 pub type LogOutFuture<'a> = Pin<Box<dyn Future<Output = Result<(), RemoteError>> + Send + 'a>>;
@@ -53,12 +53,15 @@ pub type TokenCheckFuture<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
 
 /// Service-specific login, token renewal and logout.
 pub trait Authenticator: Send + Sync + 'static {
+    /// The secret that a login returns, such as a bearer token.
+    type Secret: Send + Sync + 'static;
+
     /// Logs in. Must reread credentials that other processes rotate, such as files, on each call.
     ///
     /// # Errors
     ///
     /// [`RemoteError::Refused`] with a 4xx status if the credentials are invalid.
-    fn log_in(&self) -> LogInFuture<'_>;
+    fn log_in(&self) -> LogInFuture<'_, Self::Secret>;
 
     /// Returns how long to suspend logins after one failed with `error`, or `None` for the normal backoff. For services
     /// that lock an account after too many rejected logins.
@@ -72,7 +75,7 @@ pub trait Authenticator: Send + Sync + 'static {
     /// # Errors
     ///
     /// [`RemoteError`] if the renewal fails. If the service refused it, the session calls [`Self::log_in`] next.
-    fn renew<'a>(&'a self, token: &'a SecretString) -> LogInFuture<'a> {
+    fn renew<'a>(&'a self, token: &'a Self::Secret) -> LogInFuture<'a, Self::Secret> {
         let _ = token;
         self.log_in()
     }
@@ -82,14 +85,14 @@ pub trait Authenticator: Send + Sync + 'static {
     /// # Errors
     ///
     /// [`RemoteError`] if the revocation fails. The token may then still be valid.
-    fn log_out<'a>(&'a self, token: &'a SecretString) -> LogOutFuture<'a> {
+    fn log_out<'a>(&'a self, token: &'a Self::Secret) -> LogOutFuture<'a> {
         let _ = token;
         Box::pin(async { Ok(()) })
     }
 
     /// Returns whether a token is known to be valid even though the service rejected a request made with it. If so, a
     /// permission is missing, and logging in again wouldn't help.
-    fn is_token_valid<'a>(&'a self, token: &'a SecretString) -> TokenCheckFuture<'a> {
+    fn is_token_valid<'a>(&'a self, token: &'a Self::Secret) -> TokenCheckFuture<'a> {
         let _ = token;
         Box::pin(async { false })
     }
@@ -101,9 +104,9 @@ pub trait Authenticator: Send + Sync + 'static {
 }
 
 /// Result of a login or token renewal.
-pub struct IssuedToken {
+pub struct IssuedToken<S = SecretString> {
     /// The token.
-    pub secret: SecretString,
+    pub secret: S,
     /// Token lifetime, measured from the time of the request. `None` if the token never expires, and zero if the
     /// lifetime is unknown.
     pub lifetime: Option<Duration>,
@@ -112,8 +115,8 @@ pub struct IssuedToken {
 }
 
 /// An access token of a session.
-pub struct Token {
-    secret: SecretString,
+pub struct Token<S = SecretString> {
+    secret: S,
     renewable: bool,
     /// Refresh and expiry times. `None` if the token never expires.
     times: Option<TokenTimes>,
@@ -135,7 +138,14 @@ const REFRESH_AFTER: f64 = 0.75;
 const MARGIN_MAX: Duration = Duration::from_secs(5);
 
 impl Token {
-    fn new(issued: IssuedToken, asked_at: Instant, full_lifetime: Option<Duration>) -> Self {
+    /// Returns the secret token string.
+    pub fn expose(&self) -> &str {
+        self.secret.expose()
+    }
+}
+
+impl<S> Token<S> {
+    fn new(issued: IssuedToken<S>, asked_at: Instant, full_lifetime: Option<Duration>) -> Self {
         let lifetime = match issued.lifetime {
             Some(Duration::ZERO) => Some(TOKEN_LIFETIME_UNKNOWN),
             lifetime => lifetime,
@@ -154,9 +164,9 @@ impl Token {
         }
     }
 
-    /// Returns the secret token string.
-    pub fn expose(&self) -> &str {
-        self.secret.expose()
+    /// Returns the secret that the login has returned.
+    pub fn secret(&self) -> &S {
+        &self.secret
     }
 
     fn is_usable(&self) -> bool {
@@ -182,10 +192,10 @@ pub struct Session<L: Authenticator> {
     keeper: AbortHandle,
 }
 
-struct SessionInner<L> {
+struct SessionInner<L: Authenticator> {
     store: &'static str,
     login: L,
-    current: ArcSwapOption<Token>,
+    current: ArcSwapOption<Token<L::Secret>>,
     /// Notified when `current` is replaced.
     replaced: Notify,
     /// Locked during a login, so that only one runs at a time.
@@ -237,7 +247,7 @@ impl<L: Authenticator> Session<L> {
     ///
     /// The error of the login. During the backoff after a failed login, that login's error is returned without a new
     /// attempt.
-    pub async fn token(&self) -> Result<Arc<Token>, RemoteError> {
+    pub async fn token(&self) -> Result<Arc<Token<L::Secret>>, RemoteError> {
         if let Some(token) = self.shared.usable_token() {
             return Ok(token);
         }
@@ -255,7 +265,10 @@ impl<L: Authenticator> Session<L> {
     /// # Errors
     ///
     /// The error of the last login.
-    pub async fn first_token(&self, startup_timeout: Duration) -> Result<Arc<Token>, RemoteError> {
+    pub async fn first_token(
+        &self,
+        startup_timeout: Duration,
+    ) -> Result<Arc<Token<L::Secret>>, RemoteError> {
         let deadline = Instant::now() + startup_timeout;
         let mut is_logged = false;
         loop {
@@ -286,7 +299,7 @@ impl<L: Authenticator> Session<L> {
     /// response.
     pub async fn call<F>(
         &self,
-        send: impl Fn(Arc<Token>) -> F,
+        send: impl Fn(Arc<Token<L::Secret>>) -> F,
     ) -> Result<RemoteResponse, RemoteError>
     where
         F: Future<Output = Result<RemoteResponse, RemoteError>>,
@@ -335,7 +348,7 @@ impl<L: Authenticator> Drop for Session<L> {
 }
 
 impl<L: Authenticator> SessionInner<L> {
-    fn usable_token(&self) -> Option<Arc<Token>> {
+    fn usable_token(&self) -> Option<Arc<Token<L::Secret>>> {
         self.current.load_full().filter(|token| token.is_usable())
     }
 
@@ -343,8 +356,8 @@ impl<L: Authenticator> SessionInner<L> {
     /// recent login didn't stop the rejections.
     async fn replace(
         self: Arc<Self>,
-        refused: &Arc<Token>,
-    ) -> Result<Option<Arc<Token>>, RemoteError> {
+        refused: &Arc<Token<L::Secret>>,
+    ) -> Result<Option<Arc<Token<L::Secret>>>, RemoteError> {
         let mut gate = self.gate.lock().await;
         match self.usable_token() {
             // Another request has logged in again in the meantime.
@@ -373,11 +386,11 @@ impl<L: Authenticator> SessionInner<L> {
     }
 
     /// Revokes a token that is no longer used, within [`LOGOUT_TIMEOUT`].
-    async fn revoke(self: Arc<Self>, token: Arc<Token>) {
+    async fn revoke(self: Arc<Self>, token: Arc<Token<L::Secret>>) {
         drop(timeout(LOGOUT_TIMEOUT, self.login.log_out(&token.secret)).await);
     }
 
-    async fn log_in(&self, gate: &mut LoginBackoff) -> Result<Arc<Token>, RemoteError> {
+    async fn log_in(&self, gate: &mut LoginBackoff) -> Result<Arc<Token<L::Secret>>, RemoteError> {
         if let Some(error) = gate.backoff_error() {
             return Err(error);
         }
@@ -441,8 +454,8 @@ impl<L: Authenticator> SessionInner<L> {
         gate: &mut LoginBackoff,
         asked_at: Instant,
         full_lifetime: Option<Duration>,
-        result: Result<IssuedToken, RemoteError>,
-    ) -> Result<Arc<Token>, RemoteError> {
+        result: Result<IssuedToken<L::Secret>, RemoteError>,
+    ) -> Result<Arc<Token<L::Secret>>, RemoteError> {
         match result {
             Ok(issued) => {
                 gate.failures = 0;

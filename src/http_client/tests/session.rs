@@ -64,6 +64,8 @@ impl Service {
 struct FakeServiceAuthenticator(Arc<Service>);
 
 impl Authenticator for FakeServiceAuthenticator {
+    type Secret = SecretString;
+
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(async {
             let number = self.0.log_ins.fetch_add(1, Ordering::SeqCst) + 1;

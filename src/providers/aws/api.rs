@@ -79,16 +79,16 @@ impl Api {
             .header(TARGET, &target)?
             .header(CONTENT_TYPE, JSON)?;
 
-        let send = |token: Arc<Token>| {
+        let send = |token: Arc<Token<Credentials>>| {
             let request = request.clone();
             let target = &target;
             async move {
-                let credentials = Credentials::unpack(token.expose())?;
+                let credentials = token.secret().checked()?;
                 let signed = [("content-type", JSON), ("x-amz-target", target)];
                 let signature = sign(
                     (&Method::POST, self.url.as_str()),
                     (self.service.name, &self.region),
-                    &credentials,
+                    credentials,
                     &signed,
                     request.body_bytes(),
                 )?;

@@ -13,41 +13,32 @@ use super::wire::{AwsErrorCode, code};
 use super::xml;
 
 /// Credentials for signing a request.
+#[derive(Clone)]
 pub(super) struct Credentials(StaticCredentials);
 
-/// Separates the access key, secret key and session token when they are packed into one string. Credentials that contain
-/// this character are rejected.
-const SEPARATOR: char = '\n';
-
 impl Credentials {
-    /// Packs the credentials into one string, because a `Session` stores a single token. Trims each part, because a value
-    /// from a file often ends with a line break.
-    fn pack(parts: &StaticCredentials) -> SecretString {
-        let parts = [&parts.access_key, &parts.secret_key, &parts.session_token];
-        let length: usize = parts.iter().map(|part| part.expose().len() + 1).sum();
-        let mut packed = String::with_capacity(length);
-        for part in parts {
-            packed.push_str(part.expose().trim());
-            packed.push(SEPARATOR);
-        }
-        SecretString::new(packed)
+    /// Trims each part, because a value from a file often ends with a line break.
+    fn new(parts: &StaticCredentials) -> Self {
+        let trim = |part: &SecretString| SecretString::new(part.expose().trim().to_owned());
+        Self(StaticCredentials {
+            access_key: trim(&parts.access_key),
+            secret_key: trim(&parts.secret_key),
+            session_token: trim(&parts.session_token),
+        })
     }
 
-    /// Unpacks a string that [`Self::pack`] produced.
-    pub(super) fn unpack(packed: &str) -> Result<Self, RemoteError> {
-        let mut parts = packed.split_terminator(SEPARATOR).map(str::to_owned);
-        let mut next = || parts.next().map(SecretString::new);
-        match (next(), next(), next(), next()) {
-            (Some(access_key), Some(secret_key), Some(session_token), None) => {
-                Ok(Self(StaticCredentials {
-                    access_key,
-                    secret_key,
-                    session_token,
-                }))
-            }
-            _ => Err(RemoteError::Unusable(
+    /// Returns the credentials, or an error if a part has several lines.
+    pub(super) fn checked(&self) -> Result<&Self, RemoteError> {
+        let parts = [
+            &self.0.access_key,
+            &self.0.secret_key,
+            &self.0.session_token,
+        ];
+        match parts.iter().any(|part| part.expose().contains('\n')) {
+            true => Err(RemoteError::Unusable(
                 "the credentials contain a line break".to_owned(),
             )),
+            false => Ok(self),
         }
     }
 
@@ -63,7 +54,7 @@ impl Credentials {
 
 /// Looks up AWS credentials whenever the `Session` needs to log in.
 pub(super) struct AwsAuthenticator {
-    configured: Option<SecretString>,
+    configured: Option<Credentials>,
     region: String,
     /// The lookup in progress. It outlives a cancelled login, so that a slow `credential_process` is started only once.
     lookup: Mutex<Option<Lookup>>,
@@ -72,13 +63,13 @@ pub(super) struct AwsAuthenticator {
 impl AwsAuthenticator {
     pub(super) fn new(configured: Option<&StaticCredentials>, region: &str) -> Self {
         Self {
-            configured: configured.map(Credentials::pack),
+            configured: configured.map(Credentials::new),
             region: region.to_owned(),
             lookup: Mutex::new(None),
         }
     }
 
-    async fn look_up(&self) -> Result<IssuedToken, RemoteError> {
+    async fn look_up(&self) -> Result<IssuedToken<Credentials>, RemoteError> {
         if let Some(secret) = self.configured.clone() {
             return Ok(IssuedToken {
                 secret,
@@ -100,7 +91,7 @@ impl AwsAuthenticator {
     }
 }
 
-fn to_session_token(found: &SdkCredentials) -> IssuedToken {
+fn to_session_token(found: &SdkCredentials) -> IssuedToken<Credentials> {
     let secret = |text: &str| SecretString::new(text.to_owned());
     let parts = StaticCredentials {
         access_key: secret(found.access_key_id()),
@@ -110,14 +101,16 @@ fn to_session_token(found: &SdkCredentials) -> IssuedToken {
 
     let left = |expiry: SystemTime| expiry.duration_since(SystemTime::now()).unwrap_or_default();
     IssuedToken {
-        secret: Credentials::pack(&parts),
+        secret: Credentials::new(&parts),
         lifetime: found.expiry().map(left),
         renewable: false,
     }
 }
 
 impl Authenticator for AwsAuthenticator {
-    fn log_in(&self) -> LogInFuture<'_> {
+    type Secret = Credentials;
+
+    fn log_in(&self) -> LogInFuture<'_, Credentials> {
         Box::pin(self.look_up())
     }
 
@@ -139,14 +132,14 @@ mod tests {
 
     #[test]
     fn a_line_break_never_turns_the_secret_key_into_the_session_token() {
-        let unpack = |id: &str| {
+        let check = |id: &str| {
             let found = SdkCredentials::new(id, "secret\r\n", None, None, "test");
-            Credentials::unpack(to_session_token(&found).secret.expose())
+            to_session_token(&found).secret.checked().cloned()
         };
-        let trimmed = unpack("id\n").map(|found| found.for_sdk()).expect("valid");
+        let trimmed = check("id\n").map(|found| found.for_sdk()).expect("valid");
         assert_eq!(trimmed.access_key_id(), "id");
         assert_eq!(trimmed.secret_access_key(), "secret");
         assert_eq!(trimmed.session_token(), None);
-        assert!(unpack("i\nd").is_err());
+        assert!(check("i\nd").is_err());
     }
 }

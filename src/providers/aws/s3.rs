@@ -137,12 +137,12 @@ impl S3Bucket {
         let request = complete(request)?;
 
         let (client, session) = self.client().await?;
-        let send = |token: Arc<Token>| {
+        let send = |token: Arc<Token<Credentials>>| {
             let mut request = request.clone();
             let method = &method;
             let url = &url;
             async move {
-                let credentials = Credentials::unpack(token.expose())?;
+                let credentials = token.secret().checked()?;
                 let scope = (S3, self.settings.region.as_str());
                 let body = request.body_bytes();
                 // AWS rejects an unsigned `Content-MD5`. The length is left out, because a proxy may change the framing.
@@ -151,7 +151,7 @@ impl S3Bucket {
                         .text_headers()
                         .filter(|(name, _)| *name != CONTENT_LENGTH),
                 );
-                for (name, value) in sign((method, url), scope, &credentials, &headers, body)? {
+                for (name, value) in sign((method, url), scope, credentials, &headers, body)? {
                     request = request.secret_header(name, &value)?;
                 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::Method;
 use http::header::WWW_AUTHENTICATE;
 use keswick_base::clock::Timestamp;
+use keswick_base::secret::SecretString;
 use keswick_http_client::{
     Authenticator, ClientSettings, HttpClient, IssuedToken, LogInFuture, RemoteError,
     RemoteResponse, Request, TlsOptions,
@@ -163,6 +164,8 @@ fn parse(text: &str, what: &str) -> Result<Url, RemoteError> {
 }
 
 impl Authenticator for AzureAuthenticator {
+    type Secret = SecretString;
+
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(self.request_token())
     }

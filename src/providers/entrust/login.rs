@@ -75,6 +75,8 @@ fn lifetime(expires_at: Option<&str>, now: Timestamp) -> Duration {
 }
 
 impl Authenticator for EntrustAuthenticator {
+    type Secret = SecretString;
+
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(async {
             let path = operation_path(&["Login", &self.vault_id]);

@@ -62,6 +62,8 @@ impl KeySecureAuthenticator {
 }
 
 impl Authenticator for KeySecureAuthenticator {
+    type Secret = SecretString;
+
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(self.request_token())
     }

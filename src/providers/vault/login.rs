@@ -215,6 +215,8 @@ impl VaultAuthenticator {
 }
 
 impl Authenticator for VaultAuthenticator {
+    type Secret = SecretString;
+
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(async {
             let record = self.lockable_credentials();

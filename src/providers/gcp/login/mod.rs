@@ -7,6 +7,7 @@ mod metadata;
 mod oauth;
 mod service_account;
 
+use keswick_base::secret::SecretString;
 use keswick_http_client::{Authenticator, IssuedToken, LogInFuture, RemoteError, RemoteResponse};
 
 use super::{AmbientCredentials, GcpSettings};
@@ -98,6 +99,8 @@ fn find_default_credentials(
 }
 
 impl Authenticator for GcpAuthenticator {
+    type Secret = SecretString;
+
     fn log_in(&self) -> LogInFuture<'_> {
         Box::pin(self.issue())
     }
