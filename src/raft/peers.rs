@@ -25,6 +25,19 @@ pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>
 /// Random number that tells a node's process from a process that runs on a copy of its data directory.
 pub(crate) type ProcessId = u64;
 
+/// A node's ID together with its name and addresses.
+#[derive(Clone, Copy)]
+pub(crate) struct NodeRef<'a> {
+    pub id: NodeId,
+    pub member: &'a Member,
+}
+
+impl<'a> NodeRef<'a> {
+    pub(crate) fn new(id: NodeId, member: &'a Member) -> Self {
+        Self { id, member }
+    }
+}
+
 /// Status that a node reports about itself.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeDescription {

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 
 use super::Elections;
 use super::leadership_transfer::give_up_leadership;
+use crate::peers::NodeRef;
 use crate::view::MemberView;
 
 /// Pause between two checks, and the timeout of each.
@@ -47,7 +48,7 @@ async fn blocked_voters(elections: &Elections) -> Vec<MemberView> {
     let checks = others.map(|voter| async move {
         let check = elections
             .dialer
-            .request_call_back((voter.id, &voter.member), CHECK_INTERVAL);
+            .request_call_back(NodeRef::new(voter.id, &voter.member), CHECK_INTERVAL);
         Some((voter, check.await.ok()?))
     });
 

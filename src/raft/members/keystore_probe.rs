@@ -7,6 +7,7 @@ use std::pin::Pin;
 
 use crate::limits::KEYSTORE_PROBE_TIMEOUT;
 use crate::members::Members;
+use crate::peers::NodeRef;
 
 /// A challenge that a node can only pass if it uses the same external keystore as the sender.
 #[derive(Clone, Default)]
@@ -68,7 +69,7 @@ impl Members {
         let asked = members
             .filter(|member| member.id != view.node_id)
             .map(|known| async {
-                let node = (known.id, &known.member);
+                let node = NodeRef::new(known.id, &known.member);
                 let dialer = &self.dialer;
                 let answer = dialer.probe_keystore(node, probe, KEYSTORE_PROBE_TIMEOUT);
                 (known.member.name.clone(), answer.await)

@@ -10,7 +10,7 @@ use keswick_wire::diagnosis::{MemberFacts, NodeReport, ReportScope, SurveyedMemb
 
 use crate::members::Members;
 use crate::members::survey::MemberResponse;
-use crate::peers::{NodeDescription, PeerClient};
+use crate::peers::{NodeDescription, NodeRef, PeerClient};
 use crate::view::MemberView;
 
 impl Members {
@@ -24,7 +24,7 @@ impl Members {
         let queries = view.other_members().map(|member| async move {
             let call_back = self
                 .dialer
-                .request_call_back((member.id, &member.member), timeout);
+                .request_call_back(NodeRef::new(member.id, &member.member), timeout);
             let (surveyed, error) =
                 tokio::join!(self.collect_report(member, scope, timeout), call_back);
             SurveyedMember {

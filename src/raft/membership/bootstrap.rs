@@ -29,7 +29,7 @@ use crate::local_node::Raft;
 use crate::membership::bootstrapper::Bootstrapper;
 use crate::membership::changes::MembershipError;
 use crate::membership::wildcard_addresses::{WildcardAddress, check_address};
-use crate::peers::{NodeDescription, PeerClient};
+use crate::peers::{NodeDescription, NodeRef, PeerClient};
 use crate::requests::retry::until_view_changes;
 use crate::settings::Settings;
 
@@ -246,9 +246,10 @@ impl Bootstrapper {
             return Err(exists());
         }
 
-        let own = (self.local.storage.node_id(), &settings.member());
+        let member = settings.member();
+        let own = NodeRef::new(self.local.storage.node_id(), &member);
         let answers = query_founders(settings, own, &self.root_keys.loaded, &self.peers).await;
-        let members = match decide(settings, own.0, &answers, BootstrapTrigger::Command) {
+        let members = match decide(settings, own.id, &answers, BootstrapTrigger::Command) {
             Step::Bootstrap(members) => members,
             Step::Wait(reason @ BootstrapWaitReason::ForFounders(_)) => {
                 return Err(MembershipError::Unreachable(reason.to_string()));
@@ -288,7 +289,7 @@ impl Bootstrapper {
 /// [`ClusterError::Local`] if Raft has stopped.
 pub(crate) async fn until_member(
     raft: &Raft,
-    own: (NodeId, &Member),
+    own: NodeRef<'_>,
     root_keys: &Published<Vec<RootKeyId>>,
     settings: &Settings,
     peers: &Arc<dyn PeerClient>,
@@ -297,7 +298,7 @@ pub(crate) async fn until_member(
     let mut rounds = WaitRounds::default();
     while !is_initialized(raft).await? {
         let answers = query_founders(settings, own, root_keys, peers).await;
-        match decide(settings, own.0, &answers, BootstrapTrigger::Start) {
+        match decide(settings, own.id, &answers, BootstrapTrigger::Start) {
             Step::Bootstrap(members) => match raft.initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Ok(()),
                 Err(RaftError::APIError(error)) => {
@@ -334,7 +335,10 @@ async fn until_changed(raft: &Raft, at_most: Duration) {
 /// Queries all initial members concurrently. This node's own response is built locally.
 async fn query_founders(
     settings: &Settings,
-    (own_id, own): (NodeId, &Member),
+    NodeRef {
+        id: own_id,
+        member: own,
+    }: NodeRef<'_>,
     root_keys: &Published<Vec<RootKeyId>>,
     peers: &Arc<dyn PeerClient>,
 ) -> Vec<FounderResponse> {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use keswick_base::tasks::published::Published;
 use keswick_crypto::random::RandomError;
 use keswick_state_machine::{Op, Rejection};
-use keswick_storage::{Member, NodeId};
 
 use crate::election::Elections;
 use crate::error::ProposeError;
@@ -13,7 +12,7 @@ use crate::levels::FeatureLevels;
 use crate::limits::VIEW_INTERVAL;
 use crate::local_node::LocalNode;
 use crate::membership::bootstrap::{BootstrapWaitReason, until_member};
-use crate::peers::PeerClient;
+use crate::peers::{NodeRef, PeerClient};
 use crate::requests::propose::Writes;
 use crate::requests::retry::until_view_changes;
 use crate::root_keys::RootKeys;
@@ -26,7 +25,7 @@ pub(crate) async fn join_or_bootstrap_cluster(
     was_empty: bool,
 ) {
     let own = bootstrapper.local.settings.member();
-    let own: (NodeId, &Member) = (bootstrapper.local.storage.node_id(), &own);
+    let own = NodeRef::new(bootstrapper.local.storage.node_id(), &own);
     let tell = |waiting: &BootstrapWaitReason| {
         tracing::warn!("{waiting}");
         bootstrapper

@@ -23,7 +23,7 @@ use crate::members::survey::MemberObjection;
 use crate::membership::Membership;
 use crate::membership::majority::VoterChange;
 use crate::membership::wildcard_addresses::check_address;
-use crate::peers::{NodeDescription, PeerClient};
+use crate::peers::{NodeDescription, NodeRef, PeerClient};
 use crate::requests::barrier::until_applied;
 use crate::requests::retry;
 use crate::view::MemberView;
@@ -91,7 +91,7 @@ impl Membership {
                 }
 
                 let dialer = &self.dialer;
-                let leader = (id, &member);
+                let leader = NodeRef::new(id, &member);
                 let limit = MEMBERSHIP_TIMEOUT;
                 dialer.admit(leader, name, address, as_voter, limit).await?
             }
@@ -112,7 +112,7 @@ impl Membership {
             Some((id, member)) => {
                 let dialer = &self.dialer;
                 dialer
-                    .promote((id, &member), name, force, MEMBERSHIP_TIMEOUT)
+                    .promote(NodeRef::new(id, &member), name, force, MEMBERSHIP_TIMEOUT)
                     .await?
             }
         };
@@ -157,7 +157,7 @@ impl Membership {
             Some((id, member)) => {
                 let dialer = &self.dialer;
                 dialer
-                    .remove((id, &member), removal, MEMBERSHIP_TIMEOUT)
+                    .remove(NodeRef::new(id, &member), removal, MEMBERSHIP_TIMEOUT)
                     .await?
             }
         };
@@ -451,7 +451,7 @@ impl Membership {
                     };
                     return self
                         .dialer
-                        .remove((id, &leader), &removal, MEMBERSHIP_TIMEOUT)
+                        .remove(NodeRef::new(id, &leader), &removal, MEMBERSHIP_TIMEOUT)
                         .await;
                 }
                 None if removal.force => {}

@@ -18,6 +18,7 @@ use crate::error::{ClusterError, ProposeError};
 use crate::membership::Membership;
 use crate::membership::changes::MembershipError;
 use crate::membership::majority::VoterChange;
+use crate::peers::NodeRef;
 
 impl Membership {
     /// Makes the voter `name` a learner. Does nothing if it is one.
@@ -32,7 +33,7 @@ impl Membership {
             Some((id, member)) => {
                 self.check_sites_level().await?;
                 self.dialer
-                    .demote((id, &member), name, MEMBERSHIP_TIMEOUT)
+                    .demote(NodeRef::new(id, &member), name, MEMBERSHIP_TIMEOUT)
                     .await?
             }
         };
@@ -52,7 +53,7 @@ impl Membership {
             Some((id, member)) => {
                 self.check_sites_level().await?;
                 self.dialer
-                    .transfer_leadership((id, &member), name, MEMBERSHIP_TIMEOUT)
+                    .transfer_leadership(NodeRef::new(id, &member), name, MEMBERSHIP_TIMEOUT)
                     .await
             }
         }

@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 
 use crate::error::ClusterError;
 use crate::limits::DESCRIBE_TIMEOUT;
+use crate::peers::NodeRef;
 use crate::root_keys::RootKeys;
 use crate::settings::Settings;
 use crate::start::{authorities, moved_members};
@@ -150,7 +151,7 @@ impl SealedNodePeerClient {
         request: &'a RootKeyRequest,
     ) -> impl Stream<Item = (&'a str, Vec<u8>)> {
         let asked = self.members.iter().map(|(id, member)| async move {
-            let node = (*id, member);
+            let node = NodeRef::new(*id, member);
             let answer = self.dialer.request_root_key(node, request, TIMEOUT).await;
             Some((member.name.as_str(), answer?))
         });
@@ -162,7 +163,7 @@ impl SealedNodePeerClient {
     /// has shares, in order of arrival.
     pub fn fetch_key_shares(&self, root_key: RootKeyId) -> impl Stream<Item = (&str, Vec<u8>)> {
         let asked = self.members.iter().map(move |(id, member)| async move {
-            let node = (*id, member);
+            let node = NodeRef::new(*id, member);
             let answer = self
                 .dialer
                 .request_key_shares(node, root_key, TIMEOUT)

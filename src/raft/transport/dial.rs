@@ -41,7 +41,7 @@ use super::{convert, proto};
 use crate::error::ClusterError;
 use crate::limits::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_NODES_MAX};
 use crate::membership::changes::{MembershipError, RemovalRequest};
-use crate::peers::ProcessId;
+use crate::peers::{NodeRef, ProcessId};
 use destination::Route;
 use link::{CallError, Link, request_with_timeout};
 pub(crate) use routes::DialAddressOverrides;
@@ -173,14 +173,14 @@ impl Dialer {
     /// Calls the control service of `node`.
     pub(super) async fn control<T, F>(
         &self,
-        node: (NodeId, &Member),
+        node: NodeRef<'_>,
         timeout: Duration,
         rpc: impl FnOnce(ControlServiceClient<Channel>) -> F,
     ) -> Result<T, CallError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let links = self.links(node.0, node.1);
+        let links = self.links(node.id, node.member);
         let rpc = |channel| rpc(client(channel));
         links.calls.call(timeout, timeout, rpc).await
     }
@@ -192,7 +192,7 @@ impl Dialer {
     /// [`ClusterError`] if `node` doesn't respond within `timeout`.
     pub(crate) async fn request_call_back(
         &self,
-        node: (NodeId, &Member),
+        node: NodeRef<'_>,
         timeout: Duration,
     ) -> Result<Option<String>, ClusterError> {
         let request = proto::CallBackRequest {
@@ -217,7 +217,7 @@ impl Dialer {
     /// Asks the leader to add a node to the cluster.
     pub(crate) async fn admit(
         &self,
-        leader: (NodeId, &Member),
+        leader: NodeRef<'_>,
         name: &str,
         address: &str,
         as_voter: bool,
@@ -238,7 +238,7 @@ impl Dialer {
     /// Asks the leader to make a learner a voter.
     pub(crate) async fn promote(
         &self,
-        leader: (NodeId, &Member),
+        leader: NodeRef<'_>,
         name: &str,
         force: bool,
         timeout: Duration,
@@ -254,7 +254,7 @@ impl Dialer {
     /// Asks the leader to make a voter a learner.
     pub(crate) async fn demote(
         &self,
-        leader: (NodeId, &Member),
+        leader: NodeRef<'_>,
         name: &str,
         timeout: Duration,
     ) -> Result<LogId, MembershipError> {
@@ -269,7 +269,7 @@ impl Dialer {
     /// Asks the leader to make the voter `name` the leader.
     pub(crate) async fn transfer_leadership(
         &self,
-        leader: (NodeId, &Member),
+        leader: NodeRef<'_>,
         name: &str,
         timeout: Duration,
     ) -> Result<(), MembershipError> {
@@ -285,7 +285,7 @@ impl Dialer {
     /// Asks the leader to remove a member.
     pub(crate) async fn remove(
         &self,
-        leader: (NodeId, &Member),
+        leader: NodeRef<'_>,
         removal: &RemovalRequest,
         timeout: Duration,
     ) -> Result<LogId, MembershipError> {

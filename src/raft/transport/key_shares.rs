@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_storage::{Member, NodeId, StorageHandle};
+use keswick_storage::{Member, StorageHandle};
 use keswick_wire::error::NODE_IS_SEALED;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -24,6 +24,7 @@ use super::serve::tcp::builder;
 use super::serve::{NodeServer, caller};
 use super::tls::ClusterTls;
 use crate::error::ClusterError;
+use crate::peers::NodeRef;
 use crate::root_keys::request::KeyShareRequestHandler;
 use crate::transport::refusal::error_status;
 
@@ -31,7 +32,7 @@ impl Dialer {
     /// Requests the shares of `root_key` that were entered on `node`. Returns `None` if it has none or the call fails.
     pub(crate) async fn request_key_shares(
         &self,
-        node: (NodeId, &Member),
+        node: NodeRef<'_>,
         root_key: RootKeyId,
         timeout: Duration,
     ) -> Option<Vec<u8>> {
@@ -39,7 +40,7 @@ impl Dialer {
             root_key_id: root_key.0.to_vec().into(),
         };
 
-        let links = self.links(node.0, node.1);
+        let links = self.links(node.id, node.member);
         let call = links.calls.call(timeout, timeout, |channel| async move {
             let mut client = KeyShareServiceClient::new(channel);
             client

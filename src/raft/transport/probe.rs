@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use keswick_base::limits::KEYS_COMPARED_MAX;
-use keswick_storage::{Member, NodeId};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -13,12 +12,13 @@ use super::dial::link::{CallError, request_with_timeout};
 use super::proto;
 use super::proto::probe_keystore_response::Answer;
 use crate::members::keystore_probe::{KeystoreProbeResult, SharedKeystoreChallenge};
+use crate::peers::NodeRef;
 
 impl Dialer {
     /// Asks `node` whether it uses the same external keystore.
     pub(crate) async fn probe_keystore(
         &self,
-        node: (NodeId, &Member),
+        node: NodeRef<'_>,
         probe: &SharedKeystoreChallenge,
         timeout: Duration,
     ) -> KeystoreProbeResult {

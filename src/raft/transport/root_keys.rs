@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keswick_crypto::at_rest::RootKeyId;
-use keswick_storage::{Member, NodeId};
 
 use super::dial::Dialer;
 use super::dial::link::request_with_timeout;
 use super::proto;
+use crate::peers::NodeRef;
 use crate::root_keys::request::RootKeyRequest;
 
 impl Dialer {
@@ -16,7 +16,7 @@ impl Dialer {
     /// retries.
     pub(crate) async fn request_root_key(
         &self,
-        node: (NodeId, &Member),
+        node: NodeRef<'_>,
         request: &RootKeyRequest,
         timeout: Duration,
     ) -> Option<Vec<u8>> {

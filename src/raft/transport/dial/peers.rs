@@ -17,7 +17,7 @@ use crate::election::pre_vote::PreVoteReply;
 use crate::error::{ClusterError, ProposeError};
 use crate::levels::LevelSupport;
 use crate::members::settings::MemberSettings;
-use crate::peers::{NodeDescription, PeerClient, PeerFuture};
+use crate::peers::{NodeDescription, NodeRef, PeerClient, PeerFuture};
 use crate::requests::messages::CommittedBatch;
 use crate::transport::channel::{Connection, DialError};
 use crate::transport::proto::describe_response::State;
@@ -51,9 +51,11 @@ impl PeerClient for Dialer {
     ) -> PeerFuture<'a, Result<NodeDescription, ClusterError>> {
         Box::pin(async move {
             let request = request_with_timeout(proto::DescribeRequest::default(), timeout);
-            let call = self.control((node, member), timeout, |mut client| async move {
-                client.describe(request).await
-            });
+            let call = self.control(
+                NodeRef::new(node, member),
+                timeout,
+                |mut client| async move { client.describe(request).await },
+            );
             let answer = call.await.map_err(|error| cluster_error(&error))?;
             description(answer, node)
         })
@@ -78,9 +80,11 @@ impl PeerClient for Dialer {
             timeout,
         );
 
-        let call = self.control((node, member), timeout, |mut client| async move {
-            client.report(request).await
-        });
+        let call = self.control(
+            NodeRef::new(node, member),
+            timeout,
+            |mut client| async move { client.report(request).await },
+        );
         Box::pin(async move { serde_json::from_slice(&call.await.ok()?.json).ok() })
     }
 
@@ -100,9 +104,11 @@ impl PeerClient for Dialer {
             let mut request = request_with_timeout(request, timeout);
             inject_trace_context(&span, request.metadata_mut());
 
-            let call = self.control((leader, member), timeout, |mut client| async move {
-                client.propose(request).await
-            });
+            let call = self.control(
+                NodeRef::new(leader, member),
+                timeout,
+                |mut client| async move { client.propose(request).await },
+            );
             let called = call.instrument(span.clone()).await;
             let answer = called.map_err(|error| {
                 span.record("otel.status_code", "ERROR");
@@ -128,9 +134,11 @@ impl PeerClient for Dialer {
     ) -> PeerFuture<'a, Result<Option<LogId>, ClusterError>> {
         Box::pin(async move {
             let request = request_with_timeout(proto::ReadBarrierRequest {}, timeout);
-            let call = self.control((leader, member), timeout, |mut client| async move {
-                client.read_barrier(request).await
-            });
+            let call = self.control(
+                NodeRef::new(leader, member),
+                timeout,
+                |mut client| async move { client.read_barrier(request).await },
+            );
             let answer = call.await.map_err(|error| cluster_error(&error))?;
             Ok(answer.log_id.map(convert::log_id_from))
         })
@@ -153,9 +161,11 @@ impl PeerClient for Dialer {
                 timeout,
             );
 
-            let call = self.control((node, member), timeout, |mut client| async move {
-                client.pre_vote(request).await
-            });
+            let call = self.control(
+                NodeRef::new(node, member),
+                timeout,
+                |mut client| async move { client.pre_vote(request).await },
+            );
 
             match call.await {
                 Ok(answer) => Ok(PreVoteReply {
@@ -187,11 +197,11 @@ impl PeerClient for Dialer {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>> {
         let request = request_with_timeout(proto::ForgetLeaderRequest {}, timeout);
-        without_result(
-            self.control((node, member), timeout, |mut client| async move {
-                client.forget_leader(request).await
-            }),
-        )
+        without_result(self.control(
+            NodeRef::new(node, member),
+            timeout,
+            |mut client| async move { client.forget_leader(request).await },
+        ))
     }
 
     fn notify_removal<'a>(
@@ -201,11 +211,11 @@ impl PeerClient for Dialer {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>> {
         let request = request_with_timeout(proto::NotifyRemovalRequest {}, timeout);
-        without_result(
-            self.control((node, member), timeout, |mut client| async move {
-                client.notify_removal(request).await
-            }),
-        )
+        without_result(self.control(
+            NodeRef::new(node, member),
+            timeout,
+            |mut client| async move { client.notify_removal(request).await },
+        ))
     }
 
     fn trigger_election<'a>(
@@ -215,11 +225,11 @@ impl PeerClient for Dialer {
         timeout: Duration,
     ) -> PeerFuture<'a, Result<(), ClusterError>> {
         let request = request_with_timeout(proto::TriggerElectionRequest {}, timeout);
-        without_result(
-            self.control((node, member), timeout, |mut client| async move {
-                client.trigger_election(request).await
-            }),
-        )
+        without_result(self.control(
+            NodeRef::new(node, member),
+            timeout,
+            |mut client| async move { client.trigger_election(request).await },
+        ))
     }
 }
 

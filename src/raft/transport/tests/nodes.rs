@@ -15,6 +15,7 @@ use tokio::runtime::{Builder, Handle};
 use super::harness::{Node, authorities, option, within_test_timeout};
 use crate::error::{ClusterError, ProposeError};
 use crate::membership::changes::{MembershipError, RemovalRequest};
+use crate::peers::NodeRef;
 use crate::peers::PeerClient as _;
 use crate::transport::dial::{DialAddressOverrides, Dialer};
 use crate::transport::tls::{ClusterTls, placeholder_server_name};
@@ -147,7 +148,7 @@ async fn a_node_with_a_different_root_key_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_keep_their_error_kind() {
     let (one, two) = (Node::start("one").await, Node::start("two").await);
-    let leader = (two.id, &two.member);
+    let leader = NodeRef::new(two.id, &two.member);
     let asked = one.dialer.read_index(two.id, &two.member, SHORT).await;
     assert!(matches!(asked, Err(ClusterError::NotLeader)));
     let asked = one
@@ -207,7 +208,7 @@ async fn a_non_member_cannot_make_changes() {
         matches!(asked, Err(ProposeError::Cluster(ClusterError::NotMember))),
         "{asked:?}"
     );
-    let leader = (two.id, &two.member);
+    let leader = NodeRef::new(two.id, &two.member);
     let asked = one.dialer.admit(leader, "one", "one:1", true, SHORT).await;
     assert!(
         matches!(
