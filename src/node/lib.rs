@@ -34,7 +34,7 @@ pub use offline::check::check;
 pub use offline::recover::{RecoveryMode, RecoveryPreview, recover};
 pub use offline::root_keys::{OpenedRootKey, RootKeySettings};
 pub use offline::snapshot_file::{open_snapshot, open_snapshot_file};
-pub use run::{AppliedReload, FatalFailure, Node};
+pub use run::{AppliedReload, FatalFailure, Node, ReloadOutcome};
 pub use runtime::run_system;
 pub use secrets::hardening::{EnabledProtections, harden};
 pub use secrets::protection::{KeyProtection, service_list};

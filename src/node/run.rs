@@ -62,6 +62,15 @@ pub struct AppliedReload {
     pub warnings: Vec<String>,
 }
 
+/// Whether a reload has succeeded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReloadOutcome {
+    /// The configuration was applied.
+    Succeeded,
+    /// The configuration, or a part of it, was not applied.
+    Failed,
+}
+
 /// A running node.
 pub struct Node {
     address: SocketAddr,
@@ -164,9 +173,9 @@ impl Node {
     }
 
     /// Records for the diagnosis and the metrics whether the last reload has failed.
-    pub fn record_reload(&self, has_failed: bool) {
+    pub fn record_reload(&self, outcome: ReloadOutcome) {
         if let Some(health) = &self.config_health {
-            health.update(|facts| facts.reload_failed = has_failed);
+            health.update(|facts| facts.reload_failed = outcome == ReloadOutcome::Failed);
         }
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use keswick_api::{ReloadRequests, Reloader};
 use keswick_base::tasks::task;
 use keswick_base::text::redaction::redact_keys;
-use keswick_node::{AppliedReload, Node, NodeError, PreparedConfig};
+use keswick_node::{AppliedReload, Node, NodeError, PreparedConfig, ReloadOutcome};
 use keswick_providers::rejected_credentials;
 use keswick_wire::reload::{ReloadReport, ReloadResult};
 use tokio::runtime::Handle;
@@ -103,7 +103,7 @@ async fn reload(
 ) -> ReloadReport {
     const NOT_UPDATED: &str = "Failed to update server configuration";
     let fail = |summary: &str, error: &NodeError| {
-        node.record_reload(true);
+        node.record_reload(ReloadOutcome::Failed);
         // The error log doesn't get `error`, which may quote the configuration.
         tracing::error!("the reload has failed; the server's standard error has the reason");
         consoles.print_stderr(&format!("{summary}: {error}\n"));
@@ -137,7 +137,7 @@ async fn reload(
         return report;
     }
 
-    node.record_reload(false);
+    node.record_reload(ReloadOutcome::Succeeded);
     *banner = reloaded;
     banner.print(consoles);
     consoles.print(&format!(

@@ -65,6 +65,13 @@ pub(crate) struct RemovalRequest {
     pub(crate) force: bool,
 }
 
+/// What happens to the members that lose their vote in a membership change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FormerVoters {
+    BecomeLearners,
+    Leave,
+}
+
 impl Membership {
     /// Asks the leader to add the node at `address` to the cluster. Its data directory must be empty, or have only
     /// what an uncommitted attempt to join has left. It joins as a learner. If `as_voter` is set, it becomes a voter
@@ -349,7 +356,7 @@ impl Membership {
 
         let turn = self.lock_membership().await?;
         let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
-        self.change(turn, moved, true).await
+        self.change(turn, moved, FormerVoters::BecomeLearners).await
     }
 
     async fn add_learner(&self, id: NodeId, member: Member) -> Result<LogId, MembershipError> {
@@ -381,7 +388,9 @@ impl Membership {
         }
 
         let added = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
-        let log_id = self.change(turn, added, true).await?;
+        let log_id = self
+            .change(turn, added, FormerVoters::BecomeLearners)
+            .await?;
         if is_news {
             warn_if_two_voters(&voters);
         }
@@ -429,7 +438,7 @@ impl Membership {
         let mut voters = self.voters();
         if !voters.remove(&member.id) {
             let removed = ChangeMembers::RemoveNodes(ids);
-            let log_id = self.change(turn, removed, false).await?;
+            let log_id = self.change(turn, removed, FormerVoters::Leave).await?;
             self.dismiss(&member).await;
             return Ok(log_id);
         }
@@ -460,7 +469,7 @@ impl Membership {
         }
 
         let removed = ChangeMembers::RemoveVoters(ids);
-        let log_id = self.change(turn, removed, false).await?;
+        let log_id = self.change(turn, removed, FormerVoters::Leave).await?;
         self.dismiss(&member).await;
         warn_if_two_voters(&voters);
         Ok(log_id)
@@ -516,10 +525,11 @@ impl Membership {
         &self,
         turn: MembershipGuard,
         change: ChangeMembers<NodeId, Member>,
-        keeps_removed: bool,
+        former_voters: FormerVoters,
     ) -> Result<LogId, MembershipError> {
         self.check_own_membership()?;
 
+        let keeps_removed = former_voters == FormerVoters::BecomeLearners;
         let raft = self.local.raft.clone();
         // Spawn a task, so that the change completes even if the caller is cancelled. A half-finished change would
         // leave the cluster needing majorities of both the old and the new voters.

@@ -12,6 +12,7 @@ use openraft::ChangeMembers;
 
 use crate::local_node::Raft;
 use crate::membership::Membership;
+use crate::membership::changes::FormerVoters;
 
 /// How often a leader checks for a membership change that a former leader left unfinished.
 const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -27,14 +28,16 @@ pub(crate) async fn finish_membership_changes(membership: Arc<Membership>) {
         {
             tracing::info!("completing an unfinished membership change");
             let finished = match goal.contains(&membership.local.storage.node_id()) {
-                true => membership
-                    .change(
-                        turn,
-                        ChangeMembers::ReplaceAllVoters(goal),
-                        membership.is_demoting(),
-                    )
-                    .await
-                    .map(drop),
+                true => {
+                    let former_voters = match membership.is_demoting() {
+                        true => FormerVoters::BecomeLearners,
+                        false => FormerVoters::Leave,
+                    };
+                    membership
+                        .change(turn, ChangeMembers::ReplaceAllVoters(goal), former_voters)
+                        .await
+                        .map(drop)
+                }
                 false => membership
                     .transfer_to_one_of(&goal)
                     .await

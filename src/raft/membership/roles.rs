@@ -16,7 +16,7 @@ use openraft::ChangeMembers;
 use crate::election::leadership_transfer::choose_transferee;
 use crate::error::{ClusterError, ProposeError};
 use crate::membership::Membership;
-use crate::membership::changes::MembershipError;
+use crate::membership::changes::{FormerVoters, MembershipError};
 use crate::membership::majority::VoterChange;
 use crate::peers::NodeRef;
 
@@ -78,8 +78,12 @@ impl Membership {
 
         self.announce(SiteChange::AnnounceDemotion(member.id))
             .await?;
-        self.change(turn, ChangeMembers::ReplaceAllVoters(voters), true)
-            .await
+        self.change(
+            turn,
+            ChangeMembers::ReplaceAllVoters(voters),
+            FormerVoters::BecomeLearners,
+        )
+        .await
     }
 
     /// Makes the voter `name` the leader. This node must be the leader.
@@ -188,7 +192,11 @@ impl Membership {
 
         tracing::info!("promoting the learners of this site after its takeover");
         if let Err(error) = self
-            .change(turn, ChangeMembers::AddVoterIds(promoted), true)
+            .change(
+                turn,
+                ChangeMembers::AddVoterIds(promoted),
+                FormerVoters::BecomeLearners,
+            )
             .await
         {
             tracing::warn!(%error, "failed to promote the learners of this site; will retry");
