@@ -10,6 +10,7 @@ mod reload;
 mod snapshots;
 mod takeover;
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +45,7 @@ use super::policies;
 use super::secrets::join_secrets::{self, JoinSecrets};
 use super::secrets::node_key;
 use super::secrets::root_key_monitor::{RootKeyMonitor, RootKeySource};
+use super::secrets::root_keys::ConfiguredRootKeys;
 use super::secrets::unseal::UnwrapRetry;
 use super::startup::level_age;
 use super::startup::waiting::retry_while_unavailable;
@@ -80,6 +82,39 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
         true => NodeError::DiskFull(error.to_string()),
         false => NodeError::Cluster(error.to_string()),
     })
+}
+
+/// Opens the data directory like [`open_storage`], but waits while its disk is full.
+async fn wait_for_storage(
+    path: &Path,
+    key_holders: &KeyShareCollector,
+) -> Result<(Storage, Duration), NodeError> {
+    let on_wait = |_: &NodeError| key_holders.record_wait_for("disk space");
+    retry_while_unavailable(async || open_storage(path.to_owned()).await, on_wait).await
+}
+
+/// Waits for the root keys that `state` uses, and checks them. In the meantime, `handed_back`
+/// requests them from other members.
+async fn unseal(
+    given: &ConfiguredRootKeys,
+    state: &State,
+    key_holders: &KeyShareCollector,
+    handed_back: impl Future<Output = Infallible>,
+) -> Result<Arc<RecordSealer>, NodeError> {
+    let used = state.roots().iter().map(|root| RootKeyId(root.key_id));
+    let used: Vec<_> = used.collect();
+
+    let keyring = given.keyring(None, &used, key_holders, UnwrapRetry::UntilSuccess);
+    let keyring = tokio::select! {
+        // Poll `keyring` first: it registers the root keys that `fetch_root_keys_from_members` requests from other members.
+        biased;
+        keyring = keyring => keyring?,
+        never = handed_back => match never {},
+    };
+
+    let seals = Arc::new(RecordSealer::new(keyring));
+    seals.check(state).map_err(root_key_error)?;
+    Ok(seals)
 }
 
 /// The running cluster components of this node.
@@ -143,28 +178,15 @@ impl RunningCluster {
             .founders
             .iter()
             .all(|(name, _)| *name == settings.name);
-        let on_wait = |_: &NodeError| key_holders.record_wait_for("disk space");
-        let (storage, level_age) =
-            retry_while_unavailable(async || open_storage(path.clone()).await, on_wait).await?;
+        let (storage, level_age) = wait_for_storage(&path, &key_holders).await?;
         settings.level_age = level_age;
 
         let state = storage.handle.applied().load().state.clone();
-        let used = state.roots().iter().map(|root| RootKeyId(root.key_id));
-        let used: Vec<_> = used.collect();
-        let keyring = given.keyring(None, &used, &key_holders, UnwrapRetry::UntilSuccess);
         let members = (&storage.handle, &settings);
         let port = (&listener, listen);
         let handed_back =
             fetch_root_keys_from_members(&path, members, &join_secrets, &key_holders, port);
-        let keyring = tokio::select! {
-            // Poll `keyring` first: it registers the root keys that `fetch_root_keys_from_members` requests from other members.
-            biased;
-            keyring = keyring => keyring?,
-            never = handed_back => match never {},
-        };
-
-        let seals = Arc::new(RecordSealer::new(keyring));
-        seals.check(&state).map_err(root_key_error)?;
+        let seals = unseal(&given, &state, &key_holders, Box::pin(handed_back)).await?;
 
         settings.former_directory = super::startup::former_directory::find_any(&path);
         let awaits_volume = settings.expects_cluster() && state.cluster_id().is_none();
@@ -230,39 +252,55 @@ impl RunningCluster {
             rules,
         };
 
-        let known = Arc::clone(&running.seals);
+        running.serve_root_keys();
+        running.monitor_members();
+        running.monitor_secrets(&join_secrets);
+        let external = running.serve_keystore_probes(external);
+
+        // Write `node.key` only after installing the request handlers, because other nodes may be waiting for a
+        // response.
         running
-            .node
+            .update_node_key_file(&given, &join_secrets, running.seals.keyring())
+            .await;
+
+        let store = running.store(external, can_migrate);
+        Ok((running, store))
+    }
+
+    /// Responds from now on to sealed members that request root keys or key shares.
+    fn serve_root_keys(&self) {
+        let known = Arc::clone(&self.seals);
+        self.node
             .handle()
             .root_keys()
             .set_root_key_request_handler(move |node, request| {
                 node_key::handle_root_key_request(&known.keyring(), node, request)
             });
-        running.offer_key_shares();
+        self.offer_key_shares();
+    }
 
-        drop(task::spawn(
-            running
-                .node
-                .handle()
-                .membership()
-                .clone()
-                .correct_wildcard_addresses(),
-        ));
-        drop(task::spawn(
-            running
-                .node
-                .handle()
-                .members()
-                .clone()
-                .watch_clocks_and_round_trips(Timestamp::now),
-        ));
-        running.monitor_secrets(&join_secrets);
+    /// Spawns the tasks that correct the members' wildcard addresses and compare their clocks.
+    fn monitor_members(&self) {
+        let membership = self.node.handle().membership().clone();
+        drop(task::spawn(membership.correct_wildcard_addresses()));
 
-        let external = external.map(|external| running.shared_keystore(external));
-        running.external.publish(external.clone());
-        let known = running.external.clone();
-        running
-            .node
+        let members = self.node.handle().members().clone();
+        drop(task::spawn(
+            members.watch_clocks_and_round_trips(Timestamp::now),
+        ));
+    }
+
+    /// Responds from now on to members that check whether this node uses the same external
+    /// keystore. Returns that keystore, or `None` if the cluster stores the keys itself.
+    fn serve_keystore_probes(
+        &self,
+        external: Option<ExternalKeystore>,
+    ) -> Option<Arc<SharedKeyStore>> {
+        let external = external.map(|external| self.shared_keystore(external));
+        self.external.publish(external.clone());
+
+        let known = self.external.clone();
+        self.node
             .handle()
             .members()
             .set_probe_handler(move |probe| {
@@ -275,14 +313,7 @@ impl RunningCluster {
                 }
             });
 
-        // Write `node.key` only after installing the request handlers, because other nodes may be waiting for a
-        // response.
-        running
-            .update_node_key_file(&given, &join_secrets, running.seals.keyring())
-            .await;
-
-        let store = running.store(external, can_migrate);
-        Ok((running, store))
+        external
     }
 
     /// Starts the periodic checks that a restart would find the root keys and the `join_secrets`.

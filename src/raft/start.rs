@@ -1,5 +1,7 @@
 //! Starts and stops a node's Raft instance and its background tasks.
 
+mod phases;
+
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,54 +12,24 @@ use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::task;
 use keswick_crypto::at_rest::{Keyring, RootKeyId};
-use keswick_storage::{Departure, OpenError, Storage, StorageHandle};
+use keswick_storage::{OpenError, Storage, StorageHandle};
 use openraft::storage::RaftLogStorage as _;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::election::Elections;
-use crate::election::campaign::CampaignController;
-use crate::election::disk_space::monitor_disk_space;
+use self::phases::{Core, Transport, create_dialer, spawn_maintenance};
 use crate::election::leadership_transfer::transfer_leadership;
-use crate::election::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
-use crate::election::unreachable_leader::transfer_leadership_if_unreachable;
-use crate::handle::{Components, RaftHandle};
-use crate::levels::{FeatureLevels, manage_feature_level};
+use crate::handle::RaftHandle;
 use crate::limits::{PROPOSE_TIMEOUT, VIEW_INTERVAL};
-use crate::local_node::{LocalNode, Raft};
-use crate::members::Members;
-use crate::members::records::MemberRecorder;
-use crate::members::settings::watch_members;
-use crate::membership::Membership;
-use crate::membership::bootstrapper::{BootstrapOpFn, Bootstrapper, join_or_bootstrap_cluster};
-use crate::membership::joint_consensus::finish_membership_changes;
-use crate::peers::PeerClient;
-use crate::recovery::Recovery;
-use crate::recovery::departure::{watch_exclusion, watch_leader_rejection, watch_removal};
-use crate::recovery::duplicate::watch_for_duplicates;
-use crate::recovery::log_divergence::LeaderRejectionTracker;
-use crate::requests::actor::{ForwardFn, RaftStoreActor};
-use crate::requests::barrier::{
-    BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds,
-};
-use crate::requests::propose::Writes;
-use crate::requests::reads::Reads;
-use crate::requests::retry::{LeaderRetryPolicy, until_view_changes};
-use crate::requests::without_quorum::{ReadsWithoutQuorum, inspect_log_without_quorum};
-use crate::root_keys::RootKeys;
-use crate::root_keys::old_records::{OldRecords, remove_old_records};
-use crate::root_keys::used::run_root_key_recorder;
+use crate::local_node::LocalNode;
+use crate::membership::bootstrapper::{BootstrapOpFn, join_or_bootstrap_cluster};
+use crate::requests::retry::until_view_changes;
 use crate::settings::{Settings, TimingError};
-use crate::stats::RaftStats;
-use crate::status::StatusSources;
 use crate::transport::channel::{Connector, Listener};
-use crate::transport::dial::{DialAddressOverrides, Dialer, TcpConnector};
-use crate::transport::network::Network;
-use crate::transport::serve::NodeServer;
+use crate::transport::dial::TcpConnector;
 use crate::transport::tls::{Authority, ClusterTls, TlsError};
 use crate::view::{ClusterView, QuorumContactTracker};
-use crate::view_updates::follow_metrics;
 
 /// Timeout for each step of shutting down a node's Raft instance.
 const RAFT_STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -189,197 +161,38 @@ impl ClusterNode {
         } = storage;
         let log_reader = log.get_log_reader().await;
 
-        let node_id = handle.node_id();
         check_member(&handle, &settings)?;
 
-        let tls = ClusterTls::new(node_id, authorities(&authority_seeds)?)?;
+        let tls = ClusterTls::new(handle.node_id(), authorities(&authority_seeds)?)?;
         tls.prove_root_keys(&keyring)?;
 
-        let moved = moved_members(&handle, &settings);
-        let routes = Arc::new(
-            DialAddressOverrides::new(&settings.routes, &moved)
-                .with_members(settings.usable_addresses()),
-        );
-        let dialer = Dialer::new(tls.clone(), runtime.clone(), routes);
-        let dialer = dialer.with_connector(environment.connector);
-
-        let contact = Arc::new(QuorumContactTracker::with_clock(environment.boot_clock));
-        let log_loss = Arc::new(LogLossTracker::default());
-        let network = Network::new(
-            dialer.clone(),
-            &handle,
-            Arc::clone(&contact),
-            Arc::clone(&log_loss),
-        );
+        let dialer = create_dialer(&tls, &handle, &settings, runtime);
+        let transport = Transport {
+            tls: tls.clone(),
+            dialer: dialer.with_connector(environment.connector),
+            contact: Arc::new(QuorumContactTracker::with_clock(environment.boot_clock)),
+            log_loss: Arc::default(),
+        };
 
         let was_empty = handle.applied().load().last_applied.is_none();
-        let raft = task::spawn_on(runtime, async move {
-            Raft::new(node_id, config, network, log, state).await
-        })
-        .await
-        .map_err(|error| StartError::Raft(error.to_string()))?
-        .map_err(|error| StartError::Raft(error.to_string()))?;
-
-        let peers: Arc<dyn PeerClient> = Arc::new(dialer.clone());
-        let timing = settings.election_timing();
-        let write_delay = handle.write_delay().clone();
-        let campaigns =
-            CampaignController::new(raft.clone(), Arc::clone(&peers), timing, write_delay);
-
-        let figures = Arc::new(RaftStats::new());
-        let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
-        let refused = Arc::new(LeaderRejectionTracker::new(campaigns.clone()));
-        if Departure::Excluded.is_stored_in(handle.directory()) {
-            refused.exclude().await;
-        }
-        if first_view.is_only_voter() {
-            campaigns.campaign().await;
-        }
-
-        let (views, view) = watch::channel(first_view);
-        let leadership = leadership_rounds(runtime, raft.clone(), handle.write_delay().clone());
-        let retry_policy = LeaderRetryPolicy::new(
-            view.clone(),
-            campaigns.clone(),
-            settings.election_duration_max(),
-        );
-
-        let copies = Arc::<CacheCatchUpTracker>::default();
-        let barriers = BarrierParts {
-            retry_policy: retry_policy.clone(),
-            leadership: leadership.clone(),
-            peers: Arc::clone(&peers),
-            view: view.clone(),
-            storage: handle.clone(),
-            contact: Arc::clone(&contact),
-            copies: Arc::clone(&copies),
-            refused: Arc::clone(&refused),
-        };
-
-        let forwarder = Arc::clone(&peers);
-        let forward: ForwardFn = Arc::new(move |(id, member), command, timeout| {
-            let peers = Arc::clone(&forwarder);
-            Box::pin(async move { peers.propose(id, &member, &command, timeout).await })
-        });
-        let barriers = barrier_rounds(runtime, barriers);
-        let proposer = RaftStoreActor::start_with(
-            raft.clone(),
-            forward,
-            Arc::clone(&figures),
-            watch("cluster store"),
-        );
-
-        let local = Arc::new(LocalNode {
-            raft: raft.clone(),
-            storage: handle.clone(),
-            settings,
-            view: view.clone(),
-            contact: Arc::clone(&contact),
-        });
-
-        let members = Members::new(&local, dialer.clone(), can_migrate);
-        let elections = Elections::new(
-            &local,
-            dialer.clone(),
-            campaigns.clone(),
-            log_loss,
-            proposer.clone(),
-        );
-        let recovery = Recovery::new(&local, &members, dialer.clone(), Arc::clone(&refused));
-
-        let reads = Reads::new(&local, &recovery, leadership, barriers.clone(), copies);
-        let writes = Writes::new(
-            &local,
-            &recovery,
-            proposer,
-            retry_policy,
-            Arc::clone(&figures),
-        );
-
-        let records = MemberRecorder::new(&local, &writes, &members);
-        let levels = FeatureLevels::new(&local, &members, &elections, &recovery, &reads, &writes);
-        let root_keys = RootKeys::new(&local, &members, &reads, tls.clone(), root_keys);
-
-        let node = RaftHandle::new(Components {
-            old_records: OldRecords::new(&local, &members, &elections, &recovery),
-            bootstrapper: Bootstrapper::new(
-                &local, &elections, &writes, &levels, &root_keys, peers,
-            ),
-            membership: Membership::new(
-                &local, &members, &elections, &recovery, &reads, &records, dialer,
-            ),
-            without_quorum: ReadsWithoutQuorum::new(&local, &recovery, &reads, campaigns.clone()),
-            status_sources: StatusSources::default(),
-            local,
-            members,
-            elections,
-            recovery,
-            reads,
-            writes,
-            levels,
-            root_keys,
-        });
+        let raft = transport
+            .start_raft(&handle, config, log, state, runtime)
+            .await?;
+        let core = Core::start(raft, handle, transport, settings).await;
+        let queues = core.start_request_queues(runtime, &watch);
+        let (node, records) = core.create_components(&queues, root_keys, can_migrate);
 
         let (stop_serving, stopped) = oneshot::channel::<()>();
-
-        let server = NodeServer {
-            raft: raft.clone(),
-            storage: handle.clone(),
-            contact: Arc::clone(&contact),
-            refused,
-            elections: campaigns.clone(),
-            control: Arc::new(node.clone()),
-            tls: tls.clone(),
-        };
-        let serving = server.serve(environment.listener, async {
+        let serving = core.server(&node).serve(environment.listener, async {
             // Stop both on a signal and when the sender is dropped.
             let _ = stopped.await;
         });
 
-        let tasks = vec![
-            task::spawn_on(
-                runtime,
-                follow_metrics(raft, campaigns.clone(), views, contact, figures, barriers),
-            ),
-            task::spawn_on(runtime, campaigns.run()),
-            task::spawn_on(runtime, serving),
-            task::spawn_on(runtime, tls.clone().keep_renewed()),
-            task::spawn_on(
-                runtime,
-                join_or_bootstrap_cluster(node.bootstrapper().clone(), found, was_empty),
-            ),
-            task::spawn_on(runtime, monitor_disk_space(node.elections().clone())),
-            task::spawn_on(runtime, manage_feature_level(node.levels().clone())),
-            task::spawn_on(
-                runtime,
-                transfer_leadership_on_log_loss(node.elections().clone()),
-            ),
-            task::spawn_on(
-                runtime,
-                finish_membership_changes(node.membership().clone()),
-            ),
-            task::spawn_on(runtime, remove_old_records(node.old_records().clone())),
-            task::spawn_on(runtime, watch_removal(node.recovery().clone())),
-            task::spawn_on(runtime, run_root_key_recorder(node.root_keys().clone())),
-            task::spawn_on(runtime, watch_for_duplicates(node.recovery().clone())),
-            task::spawn_on(runtime, watch_exclusion(node.recovery().clone())),
-            task::spawn_on(runtime, watch_members(node.members().clone(), records)),
-            task::spawn_on(runtime, watch_leader_rejection(node.recovery().clone())),
-            task::spawn_on(
-                runtime,
-                inspect_log_without_quorum(node.without_quorum().clone(), log_reader),
-            ),
-            task::spawn_on(
-                runtime,
-                transfer_leadership_if_unreachable(node.elections().clone()),
-            ),
-        ];
-
-        let failure = task::spawn_on(runtime, async move {
-            let reason = until_failed(&handle, view).await;
-            tracing::error!("Raft stopped unexpectedly, shutting down this node: {reason}");
-            drop(watch("cluster"));
-        });
+        let mut tasks = core.spawn_tasks(queues, serving, runtime);
+        let joining = join_or_bootstrap_cluster(node.bootstrapper().clone(), found, was_empty);
+        tasks.push(task::spawn_on(runtime, joining));
+        tasks.extend(spawn_maintenance(&node, records, log_reader, runtime));
+        let failure = spawn_failure_monitor(node.local(), runtime, watch);
 
         Ok(Self {
             handle: node,
@@ -453,6 +266,22 @@ impl ClusterNode {
             }
         }
     }
+}
+
+/// Spawns the task that stops the node if Raft or the storage fails.
+fn spawn_failure_monitor(
+    local: &LocalNode,
+    runtime: &Handle,
+    watch: impl Fn(&'static str) -> ActorExitGuard + Send + 'static,
+) -> JoinHandle<()> {
+    let handle = local.storage.clone();
+    let view = local.view.clone();
+
+    task::spawn_on(runtime, async move {
+        let reason = until_failed(&handle, view).await;
+        tracing::error!("Raft stopped unexpectedly, shutting down this node: {reason}");
+        drop(watch("cluster"));
+    })
 }
 
 /// Checks that the data directory doesn't belong to a member with another name. A copy of another member's directory

@@ -1,6 +1,7 @@
 //! Starts the actors of a node, layer by layer.
 
 use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use actix::{Actor, Addr};
@@ -8,20 +9,26 @@ use keswick_access::audit::AuditSink;
 use keswick_access::audit::actor::AuditConsoleSettings;
 use keswick_access::authz::Authorizer;
 use keswick_access::authz::actor::AuthzActor;
+use keswick_access::authz::policy_set::PolicySet;
 use keswick_api::ingress::actor::IngressActor;
 use keswick_api::ingress::listener::Listeners;
 use keswick_api::ingress::tls::TlsState;
-use keswick_api::{Api, ConfigSummary, Draining, PortApis, Reloader, RouteSettingsTable};
+use keswick_api::resources::ResourceFacts;
+use keswick_api::{
+    Api, ConfigHealth, ConfigSummary, Draining, PeriodicCheck, PortApis, Reloader,
+    RouteSettingsTable,
+};
 use keswick_base::tasks::exit::ActorExitGuard;
 use keswick_base::tasks::published::Published;
 use keswick_base::tasks::pulse::ThreadHeartbeat;
 use keswick_base::tasks::task;
 use keswick_base::tasks::thread_counts::ThreadCounts;
-use keswick_cluster::{InMemoryKeyStore, KeyShareCollector};
+use keswick_cluster::{InMemoryKeyStore, KeyShareCollector, PolicyAdmin};
 use keswick_keys::cache::KeyCache;
 use keswick_keys::cache::actor::KeyCacheActor;
-use keswick_keys::gateway::KeystoreHandle;
 use keswick_keys::gateway::actor::GatewayActor;
+use keswick_keys::gateway::{KeyCreationSettings, KeystoreHandle};
+use keswick_keystore::KeyStore;
 use keswick_keystore::connecting::ConnectingKeyStore;
 use keswick_telemetry::metrics::{MetricExport, MetricExportSettings, Metrics};
 use keswick_wire::diagnosis::RestartHistory;
@@ -31,8 +38,8 @@ use tokio::sync::{Notify, watch};
 use super::{Node, StartupSettings};
 use crate::cluster::RunningCluster;
 use crate::error::NodeError;
-use crate::keystore::StartedKeystore;
 use crate::keystore::migration::CurrentMigration;
+use crate::keystore::{PreparedKeystore, StartedKeystore};
 use crate::listen::{self, listen_address};
 use crate::logins::monitor_issuers;
 use crate::logs::Telemetry;
@@ -57,6 +64,26 @@ struct CommonParts {
 }
 
 impl CommonParts {
+    /// Starts the server that responds while the start of the keystore is blocked.
+    fn serve_without_keys(
+        &self,
+        listener: &TcpListener,
+        tls: &Published<TlsState>,
+        policies: &PolicySet,
+        blocked: BlockedStartup,
+        watch: impl Fn(&'static str) -> ActorExitGuard,
+    ) -> Result<StartupServer, NodeError> {
+        let context = |authorizer, cache, draining| self.context(authorizer, cache, draining);
+        StartupServer::start(
+            listener,
+            tls.clone(),
+            policies,
+            blocked,
+            watch("ingress"),
+            context,
+        )
+    }
+
     /// Returns the context of an API without a cluster.
     fn context(
         &self,
@@ -85,6 +112,49 @@ impl CommonParts {
             client_certificates: Arc::default(),
             reloader: Reloader::Starting,
             restarts: RestartHistory::default(),
+        }
+    }
+}
+
+/// Tracks what the start of the keystore is waiting for.
+struct StartupWait {
+    key_holders: KeyShareCollector,
+    /// Last error of an unavailable keystore.
+    problem: Published<Option<String>>,
+    is_waiting: Notify,
+}
+
+impl StartupWait {
+    fn new() -> Self {
+        Self {
+            key_holders: KeyShareCollector::default(),
+            problem: Published::new(None),
+            is_waiting: Notify::new(),
+        }
+    }
+
+    /// Returns the source from which the startup server learns why `keystore` is not ready.
+    fn cause(&self, keystore: &PreparedKeystore) -> BlockedStartup {
+        match keystore.store.standalone_keystore() {
+            Some(store) => BlockedStartup::Keystore(Arc::new(ConnectingKeyStore::new(
+                Arc::clone(store),
+                self.problem.clone(),
+            ))),
+            None => BlockedStartup::Cluster(self.key_holders.clone()),
+        }
+    }
+
+    fn record(&self, error: &NodeError) {
+        self.problem.publish(Some(error.to_string()));
+        self.is_waiting.notify_one();
+    }
+
+    /// Runs `starting` to its end. Returns `None` as soon as the start is blocked.
+    async fn unless_blocked<T>(&self, starting: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            started = starting => Some(started),
+            () = self.key_holders.until_startup_is_blocked() => None,
+            () = self.is_waiting.notified() => None,
         }
     }
 }
@@ -118,12 +188,7 @@ impl Node {
         reloader: Reloader,
     ) -> Result<Self, NodeError> {
         let at_start = StartupSettings::new(&prepared, address);
-        let applied = Published::new(AppliedSettings {
-            started_at: telemetry.started_at,
-            keystore: prepared.keystore.prints,
-            tls: prepared.tls_settings.clone(),
-            other_addresses: prepared.other_addresses.clone(),
-        });
+        let applied = Published::new(applied_settings(&prepared, &telemetry));
 
         if let Some(settings) = prepared.exports.traces {
             telemetry.traces.start(settings, &Handle::current())?;
@@ -138,31 +203,15 @@ impl Node {
         let migration = CurrentMigration::none();
         let names = &prepared.predefined_keys;
         let creator = &prepared.creator;
-        let key_holders = KeyShareCollector::default();
-
-        let problem = Published::new(None);
-        let is_waiting = Notify::new();
-        let blocked = match prepared.keystore.store.standalone_keystore() {
-            Some(store) => BlockedStartup::Keystore(Arc::new(ConnectingKeyStore::new(
-                Arc::clone(store),
-                problem.clone(),
-            ))),
-            None => BlockedStartup::Cluster(key_holders.clone()),
-        };
-        let on_wait = |error: &NodeError| {
-            problem.publish(Some(error.to_string()));
-            is_waiting.notify_one();
-        };
+        let wait = StartupWait::new();
+        let blocked = wait.cause(&prepared.keystore);
+        let on_wait = |error: &NodeError| wait.record(error);
 
         let keystore = prepared.keystore;
-        let holders = key_holders.clone();
+        let holders = wait.key_holders.clone();
         let starting = keystore.start(&migration, names, creator, holders, watch.clone(), on_wait);
         let mut starting = Box::pin(starting);
-        let started = tokio::select! {
-            started = &mut starting => Some(started?),
-            () = key_holders.until_startup_is_blocked() => None,
-            () = is_waiting.notified() => None,
-        };
+        let started = wait.unless_blocked(&mut starting).await.transpose()?;
 
         let audit_settings = AuditConsoleSettings::default();
         audit_settings.configure(prepared.audit_severity, prepared.format);
@@ -186,14 +235,9 @@ impl Node {
         } = match started {
             Some(started) => started,
             None => {
-                let server = StartupServer::start(
-                    &listener,
-                    tls.clone(),
-                    &prepared.policies,
-                    blocked,
-                    watch("ingress"),
-                    |authorizer, cache, draining| common.context(authorizer, cache, draining),
-                )?;
+                let policies = &prepared.policies;
+                let server =
+                    common.serve_without_keys(&listener, &tls, policies, blocked, &watch)?;
                 let started = starting.as_mut().await?;
                 server.stop().await;
                 started
@@ -202,28 +246,12 @@ impl Node {
         drop(starting);
 
         let (authz, authorizer) = AuthzActor::start_with(prepared.policies, watch("authorization"));
-        let mut restarts = None;
-        let mut policies = None;
-        if let Some(cluster) = &cluster {
-            restarts = Some(RestartRecord::record_start(cluster.data_directory()).await);
-            let watch = watch("cluster policy");
-            policies = Some(cluster.follow_policies(&authz, &authorizer, watch).await?);
-        }
+        let (restarts, policies) =
+            attach_cluster(cluster.as_ref(), &authz, &authorizer, &watch).await?;
 
-        if let Some(directory) = store.files().map(|files| files.path().to_owned()) {
-            drop(task::spawn(async move {
-                let search = task::spawn_blocking(move || unreadable_keys_warning(&directory));
-                if let Ok(Some(warning)) = search.await {
-                    tracing::warn!("keystore: {warning}");
-                }
-            }));
-        }
-
-        let gateway = KeystoreHandle::new(store, Handle::current());
-        if !has_predefined_keys {
-            gateway.create_keys_when_possible(&gateway.store(), names.clone(), creator.clone());
-        }
-        let gateway_actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
+        warn_of_unreadable_keys(&*store);
+        let pending_keys = (!has_predefined_keys).then(|| names.clone());
+        let (gateway, gateway_actor) = start_gateway(store, pending_keys, creator, &watch);
 
         let cache = create_cache(
             gateway.clone(),
@@ -235,22 +263,10 @@ impl Node {
             KeyCacheActor::new(cache.clone(), prepared.expiry, watch("cache")).start();
 
         let (draining, draining_seen) = keswick_api::drain_signal();
-        let config_health = prepared.path.map(|path| {
-            let raft = cluster.as_ref().map(RunningCluster::raft);
-            let health = Arc::default();
-            drop(task::spawn(restart_check::monitor(
-                path,
-                raft,
-                Arc::clone(&health),
-            )));
-            health
-        });
-
-        let resources = Arc::default();
-        drop(task::spawn(crate::resources::monitor(
-            common.summary.clone(),
-            Arc::clone(&resources),
-        )));
+        let config_health = prepared
+            .path
+            .map(|path| monitor_config(path, cluster.as_ref()));
+        let resources = monitor_resources(&common.summary);
         drop(task::spawn(monitor_issuers(common.routes.clone())));
 
         let api = Api::new(keswick_api::Context {
@@ -258,7 +274,7 @@ impl Node {
             resources,
             reloader,
             cluster: cluster.as_ref().map(RunningCluster::admin),
-            key_holders: cluster.is_some().then_some(key_holders),
+            key_holders: cluster.is_some().then_some(wait.key_holders),
             policies,
             restarts: restarts
                 .as_ref()
@@ -304,6 +320,82 @@ impl Node {
             restarts,
         })
     }
+}
+
+fn applied_settings(prepared: &PreparedConfig, telemetry: &Telemetry) -> AppliedSettings {
+    AppliedSettings {
+        started_at: telemetry.started_at,
+        keystore: prepared.keystore.prints,
+        tls: prepared.tls_settings.clone(),
+        other_addresses: prepared.other_addresses.clone(),
+    }
+}
+
+/// Records this start in the data directory, and applies the cluster's policies. Both results are
+/// `None` without a cluster.
+async fn attach_cluster(
+    cluster: Option<&RunningCluster>,
+    authz: &Addr<AuthzActor>,
+    authorizer: &Authorizer,
+    watch: impl Fn(&'static str) -> ActorExitGuard,
+) -> Result<(Option<RestartRecord>, Option<PolicyAdmin>), NodeError> {
+    let Some(cluster) = cluster else {
+        return Ok((None, None));
+    };
+
+    let restarts = RestartRecord::record_start(cluster.data_directory()).await;
+
+    let watch = watch("cluster policy");
+    let policies = cluster.follow_policies(authz, authorizer, watch).await?;
+    Ok((Some(restarts), Some(policies)))
+}
+
+/// Searches a keystore directory in the background for key files that this user can't read.
+fn warn_of_unreadable_keys(store: &dyn KeyStore) {
+    if let Some(directory) = store.files().map(|files| files.path().to_owned()) {
+        drop(task::spawn(async move {
+            let search = task::spawn_blocking(move || unreadable_keys_warning(&directory));
+            if let Ok(Some(warning)) = search.await {
+                tracing::warn!("keystore: {warning}");
+            }
+        }));
+    }
+}
+
+/// Spawns the periodic check that the node could restart with the configuration file at `path`.
+fn monitor_config(path: PathBuf, cluster: Option<&RunningCluster>) -> Arc<ConfigHealth> {
+    let raft = cluster.map(RunningCluster::raft);
+    let health = Arc::default();
+    drop(task::spawn(restart_check::monitor(
+        path,
+        raft,
+        Arc::clone(&health),
+    )));
+    health
+}
+
+/// Spawns the periodic check of the node's resources, and returns a handle to its results.
+fn monitor_resources(summary: &Published<ConfigSummary>) -> Arc<PeriodicCheck<ResourceFacts>> {
+    let results = Arc::default();
+    let monitor = crate::resources::monitor(summary.clone(), Arc::clone(&results));
+    drop(task::spawn(monitor));
+    results
+}
+
+/// Starts the gateway to `store`. It creates the predefined `pending_keys` as soon as it can.
+fn start_gateway(
+    store: Arc<dyn KeyStore>,
+    pending_keys: Option<Vec<String>>,
+    creator: &KeyCreationSettings,
+    watch: impl Fn(&'static str) -> ActorExitGuard,
+) -> (KeystoreHandle, Addr<GatewayActor>) {
+    let gateway = KeystoreHandle::new(store, Handle::current());
+    if let Some(names) = pending_keys {
+        gateway.create_keys_when_possible(&gateway.store(), names, creator.clone());
+    }
+
+    let actor = GatewayActor::new(gateway.clone(), watch("gateway")).start();
+    (gateway, actor)
 }
 
 /// Creates the key cache. If the keystore is in memory, also spawns the task that rotates and purges its keys.

@@ -1,0 +1,371 @@
+//! The phases of [`super::ClusterNode::start`], in the order in which they run.
+//!
+//! The recorded seeds of the simulation depend on the order in which tasks are spawned.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use keswick_base::tasks::exit::ActorExitGuard;
+use keswick_base::tasks::published::Published;
+use keswick_base::tasks::task;
+use keswick_crypto::at_rest::RootKeyId;
+use keswick_storage::{Departure, LogId, LogReader, LogStore, StateStore, StorageHandle};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::{StartError, moved_members};
+use crate::election::Elections;
+use crate::election::campaign::CampaignController;
+use crate::election::disk_space::monitor_disk_space;
+use crate::election::log_loss::{LogLossTracker, transfer_leadership_on_log_loss};
+use crate::election::unreachable_leader::transfer_leadership_if_unreachable;
+use crate::handle::{Components, RaftHandle};
+use crate::levels::{FeatureLevels, manage_feature_level};
+use crate::local_node::{LocalNode, Raft};
+use crate::members::Members;
+use crate::members::records::MemberRecorder;
+use crate::members::settings::watch_members;
+use crate::membership::Membership;
+use crate::membership::bootstrapper::Bootstrapper;
+use crate::membership::joint_consensus::finish_membership_changes;
+use crate::peers::PeerClient;
+use crate::recovery::Recovery;
+use crate::recovery::departure::{watch_exclusion, watch_leader_rejection, watch_removal};
+use crate::recovery::duplicate::watch_for_duplicates;
+use crate::recovery::log_divergence::LeaderRejectionTracker;
+use crate::requests::actor::{ForwardFn, Proposer, RaftStoreActor};
+use crate::requests::barrier::{
+    BarrierParts, CacheCatchUpTracker, barrier_rounds, leadership_rounds,
+};
+use crate::requests::propose::Writes;
+use crate::requests::query_batcher::QueryBatcher;
+use crate::requests::reads::Reads;
+use crate::requests::retry::LeaderRetryPolicy;
+use crate::requests::without_quorum::{ReadsWithoutQuorum, inspect_log_without_quorum};
+use crate::root_keys::RootKeys;
+use crate::root_keys::old_records::{OldRecords, remove_old_records};
+use crate::root_keys::used::run_root_key_recorder;
+use crate::settings::Settings;
+use crate::stats::RaftStats;
+use crate::status::StatusSources;
+use crate::transport::dial::{DialAddressOverrides, Dialer};
+use crate::transport::network::Network;
+use crate::transport::serve::NodeServer;
+use crate::transport::tls::ClusterTls;
+use crate::view::{ClusterView, QuorumContactTracker};
+use crate::view_updates::follow_metrics;
+
+/// Creates the dialer, which also knows the configured addresses of members that have moved.
+pub(super) fn create_dialer(
+    tls: &ClusterTls,
+    storage: &StorageHandle,
+    settings: &Settings,
+    runtime: &Handle,
+) -> Dialer {
+    let moved = moved_members(storage, settings);
+    let routes = Arc::new(
+        DialAddressOverrides::new(&settings.routes, &moved)
+            .with_members(settings.usable_addresses()),
+    );
+    Dialer::new(tls.clone(), runtime.clone(), routes)
+}
+
+/// The connections to other nodes, and the trackers that their responses update.
+pub(super) struct Transport {
+    pub tls: ClusterTls,
+    pub dialer: Dialer,
+    pub contact: Arc<QuorumContactTracker>,
+    pub log_loss: Arc<LogLossTracker>,
+}
+
+impl Transport {
+    /// Starts openraft on `runtime`, with this transport as its network.
+    pub(super) async fn start_raft(
+        &self,
+        storage: &StorageHandle,
+        config: Arc<openraft::Config>,
+        log: LogStore,
+        state: StateStore,
+        runtime: &Handle,
+    ) -> Result<Raft, StartError> {
+        let node_id = storage.node_id();
+        let network = Network::new(
+            self.dialer.clone(),
+            storage,
+            Arc::clone(&self.contact),
+            Arc::clone(&self.log_loss),
+        );
+
+        task::spawn_on(runtime, async move {
+            Raft::new(node_id, config, network, log, state).await
+        })
+        .await
+        .map_err(|error| StartError::Raft(error.to_string()))?
+        .map_err(|error| StartError::Raft(error.to_string()))
+    }
+}
+
+/// A running Raft instance with the parts that all components of the node share.
+pub(super) struct Core {
+    transport: Transport,
+    local: Arc<LocalNode>,
+    peers: Arc<dyn PeerClient>,
+    campaigns: CampaignController,
+    figures: Arc<RaftStats>,
+    refused: Arc<LeaderRejectionTracker>,
+    views: watch::Sender<Arc<ClusterView>>,
+}
+
+/// The queues in which concurrent reads and proposals are batched.
+pub(super) struct RequestQueues {
+    leadership: QueryBatcher<Option<LogId>>,
+    barriers: QueryBatcher<()>,
+    copies: Arc<CacheCatchUpTracker>,
+    retry_policy: LeaderRetryPolicy,
+    proposer: Proposer,
+}
+
+impl Core {
+    /// Sets up elections and the first view. The only voter of a cluster campaigns immediately.
+    pub(super) async fn start(
+        raft: Raft,
+        storage: StorageHandle,
+        transport: Transport,
+        settings: Settings,
+    ) -> Self {
+        let peers: Arc<dyn PeerClient> = Arc::new(transport.dialer.clone());
+        let timing = settings.election_timing();
+        let write_delay = storage.write_delay().clone();
+        let campaigns =
+            CampaignController::new(raft.clone(), Arc::clone(&peers), timing, write_delay);
+
+        let figures = Arc::new(RaftStats::new());
+        let first_view = Arc::new(ClusterView::new(&raft.metrics().borrow()));
+        let refused = Arc::new(LeaderRejectionTracker::new(campaigns.clone()));
+        if Departure::Excluded.is_stored_in(storage.directory()) {
+            refused.exclude().await;
+        }
+        if first_view.is_only_voter() {
+            campaigns.campaign().await;
+        }
+
+        let (views, view) = watch::channel(first_view);
+        let local = Arc::new(LocalNode {
+            raft,
+            storage,
+            settings,
+            view,
+            contact: Arc::clone(&transport.contact),
+        });
+
+        Self {
+            transport,
+            local,
+            peers,
+            campaigns,
+            figures,
+            refused,
+            views,
+        }
+    }
+
+    /// Starts the tasks that batch read barriers, and the actor that batches proposals.
+    pub(super) fn start_request_queues(
+        &self,
+        runtime: &Handle,
+        watch: impl Fn(&'static str) -> ActorExitGuard,
+    ) -> RequestQueues {
+        let local = &self.local;
+        let leadership = leadership_rounds(
+            runtime,
+            local.raft.clone(),
+            local.storage.write_delay().clone(),
+        );
+        let retry_policy = LeaderRetryPolicy::new(
+            local.view.clone(),
+            self.campaigns.clone(),
+            local.settings.election_duration_max(),
+        );
+
+        let copies = Arc::<CacheCatchUpTracker>::default();
+        let barriers = BarrierParts {
+            retry_policy: retry_policy.clone(),
+            leadership: leadership.clone(),
+            peers: Arc::clone(&self.peers),
+            view: local.view.clone(),
+            storage: local.storage.clone(),
+            contact: Arc::clone(&local.contact),
+            copies: Arc::clone(&copies),
+            refused: Arc::clone(&self.refused),
+        };
+
+        let forwarder = Arc::clone(&self.peers);
+        let forward: ForwardFn = Arc::new(move |(id, member), command, timeout| {
+            let peers = Arc::clone(&forwarder);
+            Box::pin(async move { peers.propose(id, &member, &command, timeout).await })
+        });
+        let barriers = barrier_rounds(runtime, barriers);
+        let proposer = RaftStoreActor::start_with(
+            local.raft.clone(),
+            forward,
+            Arc::clone(&self.figures),
+            watch("cluster store"),
+        );
+
+        RequestQueues {
+            leadership,
+            barriers,
+            copies,
+            retry_policy,
+            proposer,
+        }
+    }
+
+    /// Creates the components of the node, each after those that it uses.
+    pub(super) fn create_components(
+        &self,
+        queues: &RequestQueues,
+        root_keys: Published<Vec<RootKeyId>>,
+        can_migrate: Published<bool>,
+    ) -> (RaftHandle, Arc<MemberRecorder>) {
+        let local = Arc::clone(&self.local);
+        let peers = Arc::clone(&self.peers);
+        let dialer = self.transport.dialer.clone();
+
+        let members = Members::new(&local, dialer.clone(), can_migrate);
+        let elections = Elections::new(
+            &local,
+            dialer.clone(),
+            self.campaigns.clone(),
+            self.transport.log_loss.clone(),
+            queues.proposer.clone(),
+        );
+        let recovery = Recovery::new(&local, &members, dialer.clone(), Arc::clone(&self.refused));
+
+        let reads = Reads::new(
+            &local,
+            &recovery,
+            queues.leadership.clone(),
+            queues.barriers.clone(),
+            queues.copies.clone(),
+        );
+        let writes = Writes::new(
+            &local,
+            &recovery,
+            queues.proposer.clone(),
+            queues.retry_policy.clone(),
+            Arc::clone(&self.figures),
+        );
+
+        let records = MemberRecorder::new(&local, &writes, &members);
+        let levels = FeatureLevels::new(&local, &members, &elections, &recovery, &reads, &writes);
+        let root_keys = RootKeys::new(
+            &local,
+            &members,
+            &reads,
+            self.transport.tls.clone(),
+            root_keys,
+        );
+
+        let node = RaftHandle::new(Components {
+            old_records: OldRecords::new(&local, &members, &elections, &recovery),
+            bootstrapper: Bootstrapper::new(
+                &local, &elections, &writes, &levels, &root_keys, peers,
+            ),
+            membership: Membership::new(
+                &local, &members, &elections, &recovery, &reads, &records, dialer,
+            ),
+            without_quorum: ReadsWithoutQuorum::new(
+                &local,
+                &recovery,
+                &reads,
+                self.campaigns.clone(),
+            ),
+            status_sources: StatusSources::default(),
+            local,
+            members,
+            elections,
+            recovery,
+            reads,
+            writes,
+            levels,
+            root_keys,
+        });
+
+        (node, records)
+    }
+
+    /// Returns the server that handles the calls of other nodes.
+    pub(super) fn server(&self, node: &RaftHandle) -> NodeServer {
+        NodeServer {
+            raft: self.local.raft.clone(),
+            storage: self.local.storage.clone(),
+            contact: Arc::clone(&self.local.contact),
+            refused: Arc::clone(&self.refused),
+            elections: self.campaigns.clone(),
+            control: Arc::new(node.clone()),
+            tls: self.transport.tls.clone(),
+        }
+    }
+
+    /// Spawns the tasks that publish views, campaign, serve other nodes and renew the certificate.
+    pub(super) fn spawn_tasks(
+        self,
+        queues: RequestQueues,
+        serving: impl Future<Output = ()> + Send + 'static,
+        runtime: &Handle,
+    ) -> Vec<JoinHandle<()>> {
+        let view_updates = follow_metrics(
+            self.local.raft.clone(),
+            self.campaigns.clone(),
+            self.views,
+            self.transport.contact,
+            self.figures,
+            queues.barriers,
+        );
+
+        vec![
+            task::spawn_on(runtime, view_updates),
+            task::spawn_on(runtime, self.campaigns.run()),
+            task::spawn_on(runtime, serving),
+            task::spawn_on(runtime, self.transport.tls.keep_renewed()),
+        ]
+    }
+}
+
+/// Spawns the background tasks of the node's components.
+pub(super) fn spawn_maintenance(
+    node: &RaftHandle,
+    records: Arc<MemberRecorder>,
+    log_reader: LogReader,
+    runtime: &Handle,
+) -> Vec<JoinHandle<()>> {
+    vec![
+        task::spawn_on(runtime, monitor_disk_space(node.elections().clone())),
+        task::spawn_on(runtime, manage_feature_level(node.levels().clone())),
+        task::spawn_on(
+            runtime,
+            transfer_leadership_on_log_loss(node.elections().clone()),
+        ),
+        task::spawn_on(
+            runtime,
+            finish_membership_changes(node.membership().clone()),
+        ),
+        task::spawn_on(runtime, remove_old_records(node.old_records().clone())),
+        task::spawn_on(runtime, watch_removal(node.recovery().clone())),
+        task::spawn_on(runtime, run_root_key_recorder(node.root_keys().clone())),
+        task::spawn_on(runtime, watch_for_duplicates(node.recovery().clone())),
+        task::spawn_on(runtime, watch_exclusion(node.recovery().clone())),
+        task::spawn_on(runtime, watch_members(node.members().clone(), records)),
+        task::spawn_on(runtime, watch_leader_rejection(node.recovery().clone())),
+        task::spawn_on(
+            runtime,
+            inspect_log_without_quorum(node.without_quorum().clone(), log_reader),
+        ),
+        task::spawn_on(
+            runtime,
+            transfer_leadership_if_unreachable(node.elections().clone()),
+        ),
+    ]
+}
