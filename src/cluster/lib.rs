@@ -33,9 +33,11 @@ pub use policies::{
     replicated_policies, replicated_update,
 };
 pub use root_key::availability::RootKeyAvailability;
-pub use root_key::key_holders::{KeyShareCollector, NodeSealed, UnusableShare};
 pub use root_key::rotation::RotationError;
 pub use root_key::seals::{RecordSealer, SealError};
+pub use root_key::share_collector::KeyShareCollector;
+pub use root_key::unseal_progress::NodeSealed;
+pub use root_key::unusable_share::UnusableShare;
 pub use snapshot::bucket::{list_snapshots, read_object, snapshot_marker};
 pub use snapshot::coverage::BackupCoverage;
 pub use snapshot::open::{OpenSnapshotError, read_snapshot};

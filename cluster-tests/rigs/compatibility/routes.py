@@ -21,8 +21,8 @@ def all_routes(listing: Outcome) -> list[str]:
     """Returns a regular expression for each route. `listing` is the response of a cluster to `/v1/api`."""
     routes = [f"{route['method']} {route['path']}{'.*' if route['path'].endswith('/') else ''}" for route in listing.json()]
     routes.append("GET /v1/live")
-    if f" ROUTES: [Route; {len(routes)}]" not in (API_SOURCES / "route.rs").read_text():
-        raise ValueError("/v1/api doesn't list all routes of route.rs: add the missing ones here")
+    if f" ROUTES: [Route; {len(routes)}]" not in (API_SOURCES / "route/table.rs").read_text():
+        raise ValueError("/v1/api doesn't list all routes of route/table.rs: add the missing ones here")
     string = r'"([^"]*)",\s*'
     routes += [f"{method} /v1/{path}" for method, path in table("transit/route.rs", "SERVER_ROUTES", string * 2)]
     for method, before, after in table("transit/route.rs", "KEY_ROUTES", string * 3):

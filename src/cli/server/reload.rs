@@ -13,7 +13,9 @@ use keswick_wire::reload::{ReloadReport, ReloadResult};
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind};
 
-use super::{Banner, OutputStreams, listen_for};
+use super::banner::Banner;
+use super::console::OutputStreams;
+use super::signals::listen_for;
 
 /// The events that start a reload.
 pub(super) struct ReloadTriggers {

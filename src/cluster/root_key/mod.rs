@@ -1,6 +1,8 @@
 //! The root key, which encrypts all records: its use, its rotation and its key shares.
 
 pub(crate) mod availability;
-pub(crate) mod key_holders;
 pub(crate) mod rotation;
 pub(crate) mod seals;
+pub(crate) mod share_collector;
+pub(crate) mod unseal_progress;
+pub(crate) mod unusable_share;

@@ -13,9 +13,9 @@ use keswick_crypto::random;
 use keswick_keystore::StoreError;
 use keswick_raft::SharedKeystoreChallenge;
 
-use super::{
-    MemberProber, NotShared, SharedKeyStore, VerificationStatus, evaluate_responses, proof,
-};
+use super::proof::proof;
+use super::verification::evaluate_responses;
+use super::{MemberProber, NotShared, SharedKeyStore, VerificationStatus};
 use crate::error::cluster_unavailable;
 
 /// How long a node without a quorum waits for the other nodes to confirm a key.

@@ -2,13 +2,19 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicU32, Ordering};
 
+use keswick_keystore::StoreError;
 use keswick_keystore::fs::FsStore;
 use keswick_keystore::testing::fault_store::{FaultStore, Operation};
 use keswick_keystore::testing::memory::MemoryStore;
 
+use super::send_probe::SharedKeystoreEvidence;
+use super::verification::{
+    KEYSTORE_REVERIFY_INTERVAL, KEYSTORE_VERIFY_ATTEMPTS, KEYSTORE_VERIFY_INTERVAL, majority,
+};
 use super::*;
+use futures_util::future::join_all;
 
 /// Behavior of another node.
 #[derive(Clone)]

@@ -5,6 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use keswick_crypto::at_rest::{KeyShare, RootKey, RootKeyId, ShareSetMetadata, key_share};
 use tokio::sync::watch;
 
+use super::unseal_progress::{NodeSealed, UnsealProgress};
+use super::unusable_share::{MissingRootKeys, UnusableShare};
+
+/// What a node waits for while it is sealed.
+const KEY_SHARES: &str = "key shares";
+
 /// The key shares that this node has received, and the root keys reconstructed from them. Clones share their state.
 #[derive(Clone)]
 pub struct KeyShareCollector(Arc<CollectorState>);
@@ -27,87 +33,6 @@ struct SplitKey {
     whole: Option<RootKey>,
     /// Whether node startup is blocked waiting for this key.
     is_awaited: bool,
-}
-
-/// Progress in collecting the shares for one root key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct UnsealProgress {
-    /// ID of the root key.
-    pub root_key: RootKeyId,
-    /// Number of distinct shares entered so far.
-    pub shares: usize,
-    /// Number of shares needed to reconstruct the key.
-    pub required: usize,
-    /// Whether the share just entered was a duplicate.
-    pub is_repeated: bool,
-}
-
-impl UnsealProgress {
-    /// Returns whether the node has the root key.
-    pub(crate) fn is_reconstructed(&self) -> bool {
-        self.shares >= self.required
-    }
-}
-
-/// The node can't serve requests yet, because its startup is blocked.
-#[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
-#[error("{}", sealed_message(missing, *waits_for))]
-pub struct NodeSealed {
-    /// The progress for each root key that needs key shares.
-    missing: Vec<UnsealProgress>,
-    /// What else the node has waited for, if anything.
-    waits_for: Option<&'static str>,
-}
-
-/// What a node waits for while it is sealed.
-const KEY_SHARES: &str = "key shares";
-
-fn sealed_message(missing: &[UnsealProgress], waits_for: Option<&str>) -> String {
-    if missing.is_empty() {
-        let reason = waits_for.map(|what| format!(": waiting for {what}"));
-        return format!("server is starting{}", reason.unwrap_or_default());
-    }
-
-    let missing = missing.iter().map(|key| {
-        let id = key.root_key;
-        let shares = key.shares;
-        let required = key.required;
-        format!("root key {id} has {shares} of {required} key shares")
-    });
-    let missing = missing.collect::<Vec<_>>().join(", ");
-    format!("server is sealed: {missing}; enter key shares with 'kes cluster unseal'")
-}
-
-/// Reason why this node can't use a key share.
-#[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
-pub enum UnusableShare {
-    /// The share belongs to a root key for which this node has no shares configured.
-    #[error(
-        "the key share belongs to root key {0}, and this node has no shares of that key configured{1}"
-    )]
-    OtherKey(RootKeyId, MissingRootKeys),
-    /// The share is forged, or dates from before the root key was split again.
-    #[error("key share {number} is not one of the current shares of root key {root_key}")]
-    Unknown {
-        /// Root key that the share claims to belong to.
-        root_key: RootKeyId,
-        /// Number of the share.
-        number: u8,
-    },
-}
-
-/// IDs of the root keys for which a node needs shares. Its `Display` output is appended to an error message.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MissingRootKeys(Vec<RootKeyId>);
-
-impl std::fmt::Display for MissingRootKeys {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let ids: Vec<_> = self.0.iter().map(ToString::to_string).collect();
-        match ids.is_empty() {
-            true => f.write_str("; put the line from 'root-key split' into `cluster.root_key`, and reload the node first"),
-            false => write!(f, "; it needs shares of root key {}", ids.join(" or ")),
-        }
-    }
 }
 
 impl Default for KeyShareCollector {

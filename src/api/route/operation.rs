@@ -1,0 +1,95 @@
+//! The operations of the KES API, and their properties.
+
+/// What a route does. Each operation has one handler.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Operation {
+    Version,
+    Live,
+    Ready,
+    Status,
+    Metrics,
+    Diagnose,
+    SupportBundle,
+    ListRoutes,
+    Key(keswick_keys::Operation),
+    CreateSigningKey,
+    DescribePolicy,
+    ReadPolicy,
+    ListPolicies,
+    WritePolicy,
+    AssignPolicy,
+    DeletePolicy,
+    DescribeIdentity,
+    ListIdentities,
+    DeleteIdentity,
+    DescribeSelf,
+    ChangeAwsSecrets,
+    ErrorLog,
+    AuditLog,
+    SearchAuditLog,
+    LogLevel,
+    Reload,
+    ClusterStatus,
+    BootstrapCluster,
+    JoinCluster,
+    PromoteMember,
+    DemoteMember,
+    TransferLeadership,
+    EndTakeover,
+    AddEssentialKey,
+    RemoveEssentialKey,
+    RemoveMember,
+    LeaveCluster,
+    SaveSnapshot,
+    SaveSnapshotAlone,
+    InspectSnapshot,
+    BeginRestore,
+    RestoreData,
+    CommitRestore,
+    BeginMerge,
+    CompareMerge,
+    CommitMerge,
+    RotateRootKey,
+    RaiseLevel,
+    Migrate,
+    Unseal,
+}
+
+impl Operation {
+    /// Returns the byte offset of the key name in a request path, or `None` if the path has no key name.
+    pub(crate) fn key_at(self, path: &str) -> Option<usize> {
+        match self {
+            Self::Key(operation) => operation.key_name_offset(path),
+            Self::CreateSigningKey => keswick_keys::Operation::Create.key_name_offset(path),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a node in the phase `decrypt only` serves the operation to clients with stored policies.
+    pub(crate) fn works_without_quorum(self) -> bool {
+        match self {
+            Self::Key(operation) => operation.works_without_quorum(),
+            _ => matches!(
+                self,
+                Self::Ready | Self::Status | Self::Metrics | Self::Diagnose | Self::ListRoutes
+            ),
+        }
+    }
+
+    /// Returns whether the operation only reads the node's status. Such operations stay available when the node can't
+    /// serve other requests.
+    pub(crate) fn is_status_only(self) -> bool {
+        matches!(
+            self,
+            Self::Ready
+                | Self::Status
+                | Self::Metrics
+                | Self::Diagnose
+                | Self::SupportBundle
+                | Self::ErrorLog
+                | Self::AuditLog
+                | Self::SearchAuditLog
+                | Self::ClusterStatus
+        )
+    }
+}

@@ -1,0 +1,378 @@
+//! The route table. It maps paths to operations, defines their limits, and is listed by `/v1/api`.
+
+use std::time::Duration;
+
+use keswick_access::Access;
+use keswick_crypto::at_rest::SNAPSHOT_HEAD_BYTES;
+use keswick_telemetry::metrics::MeasuredRoute;
+use keswick_wire::audit_search::AUDIT_SEARCH_PATH;
+use keswick_wire::aws_secrets::AWS_SECRETS_PATH;
+use keswick_wire::cluster::RESTORE_CHUNK_BYTES_MAX;
+use keswick_wire::diagnosis::{BUNDLE_PATH, DIAGNOSE_PATH};
+use keswick_wire::reload::RELOAD_PATH;
+use keswick_wire::signing::CREATE_SIGNING_KEY_PATH;
+
+use super::Operation;
+use crate::limits::BODY_BYTES_MAX;
+
+/// Maximum body size of a request that writes a policy. The cluster's limit for storing a policy is lower:
+/// `RECORD_BYTES_MAX`.
+const POLICY_BODY_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum body size of a policy assignment.
+const ASSIGN_BODY_BYTES_MAX: usize = 1 << 10;
+
+/// Maximum body size of a key lifecycle request, such as disable or restore.
+const CHANGE_BYTES_MAX: usize = 4096;
+
+/// Maximum size of a request body with the description and the tags of a key.
+const EDIT_BYTES_MAX: usize = 64 << 10;
+
+/// Maximum size of a root key share as text, including any surrounding whitespace.
+const KEY_SHARE_BYTES_MAX: usize = 256;
+
+/// One entry of the route table.
+#[derive(Debug)]
+pub struct Route {
+    pub(crate) operation: Operation,
+    /// HTTP method. A route for `PUT` also accepts `POST`.
+    pub method: &'static str,
+    /// Route path. A path that ends in a slash matches as a prefix, and the remainder is the resource name.
+    pub path: &'static str,
+    /// Path that policies and audit records see instead of `path`. The two differ only for the creation of a signing key.
+    pub policy_path: &'static str,
+    /// Which clients may call the route.
+    pub access: Access,
+    /// Whether the route exists only on nodes of a cluster.
+    pub clustered: bool,
+    /// Maximum size of the request body.
+    pub body_bytes_max: usize,
+    /// Timeout of the handler. Zero means no timeout.
+    pub timeout: Duration,
+    /// Whether requests to this route count in the request metrics.
+    pub(crate) counted: bool,
+    /// Whether the configuration may open this route to unauthenticated clients.
+    pub may_skip_auth: bool,
+}
+
+impl Route {
+    /// Returns whether this route is available. Cluster-only routes require `is_clustered`.
+    pub(crate) fn exists(&self, is_clustered: bool) -> bool {
+        is_clustered || !self.clustered
+    }
+}
+
+const fn route(
+    operation: Operation,
+    method: &'static str,
+    path: &'static str,
+    body_bytes_max: usize,
+) -> Route {
+    Route {
+        operation,
+        method,
+        path,
+        policy_path: path,
+        access: Access::Authorized,
+        clustered: false,
+        body_bytes_max,
+        timeout: Duration::from_secs(15),
+        counted: true,
+        may_skip_auth: false,
+    }
+}
+
+/// Defines a route for a key operation. Policies are matched against this path, whichever API the client uses.
+const fn key_route(
+    operation: keswick_keys::Operation,
+    method: &'static str,
+    body_bytes_max: usize,
+) -> Route {
+    let path = operation.path();
+    route(Operation::Key(operation), method, path, body_bytes_max)
+}
+
+/// Defines a route that concerns the server itself. It doesn't count in the request metrics.
+const fn server_route(
+    operation: Operation,
+    path: &'static str,
+    timeout_s: u64,
+    may_skip_auth: bool,
+) -> Route {
+    Route {
+        timeout: Duration::from_secs(timeout_s),
+        counted: false,
+        may_skip_auth,
+        ..route(operation, "GET", path, 0)
+    }
+}
+
+/// Defines an admin-only route that exists only in a cluster.
+const fn cluster_route(
+    operation: Operation,
+    method: &'static str,
+    path: &'static str,
+    timeout_s: u64,
+) -> Route {
+    Route {
+        access: Access::Admin,
+        clustered: true,
+        timeout: Duration::from_secs(timeout_s),
+        counted: false,
+        ..route(operation, method, path, 0)
+    }
+}
+
+/// Defines a route that changes the cluster membership.
+const fn member_route(operation: Operation, path: &'static str) -> Route {
+    Route {
+        body_bytes_max: 4096,
+        ..cluster_route(operation, "POST", path, 120)
+    }
+}
+
+/// Defines a route that changes the cluster's policies. Access to it is itself controlled by policy.
+const fn policy_route(
+    operation: Operation,
+    method: &'static str,
+    path: &'static str,
+    body_bytes_max: usize,
+) -> Route {
+    Route {
+        clustered: true,
+        ..route(operation, method, path, body_bytes_max)
+    }
+}
+
+/// All routes. The most frequently called ones come first.
+pub(crate) static ROUTES: [Route; 70] = [
+    key_route(keswick_keys::Operation::Decrypt, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Generate, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Encrypt, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Hmac, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Describe, "GET", 0),
+    key_route(keswick_keys::Operation::Create, "PUT", 0),
+    key_route(keswick_keys::Operation::Import, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::List, "GET", 0),
+    key_route(keswick_keys::Operation::Delete, "DELETE", 0),
+    key_route(keswick_keys::Operation::Rotate, "PUT", 0),
+    key_route(keswick_keys::Operation::Rewrap, "POST", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Schedule, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Disable, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Enable, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Remove, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Restore, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::Purge, "PUT", CHANGE_BYTES_MAX),
+    key_route(keswick_keys::Operation::ListDeleted, "GET", 0),
+    key_route(keswick_keys::Operation::Edit, "PUT", EDIT_BYTES_MAX),
+    key_route(keswick_keys::Operation::Sign, "PUT", BODY_BYTES_MAX),
+    key_route(keswick_keys::Operation::Verify, "PUT", BODY_BYTES_MAX),
+    Route {
+        policy_path: keswick_keys::Operation::Create.path(),
+        ..route(
+            Operation::CreateSigningKey,
+            "PUT",
+            CREATE_SIGNING_KEY_PATH,
+            CHANGE_BYTES_MAX,
+        )
+    },
+    Route {
+        access: Access::Public,
+        ..server_route(Operation::Version, "/version", 10, false)
+    },
+    Route {
+        access: Access::Public,
+        ..server_route(Operation::Live, "/v1/live", 10, true)
+    },
+    server_route(Operation::Ready, "/v1/ready", 15, true),
+    server_route(Operation::Status, "/v1/status", 15, true),
+    server_route(Operation::Metrics, "/v1/metrics", 15, true),
+    server_route(Operation::ListRoutes, "/v1/api", 10, true),
+    server_route(Operation::Diagnose, DIAGNOSE_PATH, 15, false),
+    Route {
+        access: Access::Admin,
+        ..server_route(Operation::SupportBundle, BUNDLE_PATH, 15, false)
+    },
+    route(Operation::DescribePolicy, "GET", "/v1/policy/describe/", 0),
+    route(Operation::ReadPolicy, "GET", "/v1/policy/read/", 0),
+    route(Operation::ListPolicies, "GET", "/v1/policy/list/", 0),
+    route(
+        Operation::DescribeIdentity,
+        "GET",
+        "/v1/identity/describe/",
+        0,
+    ),
+    route(Operation::ListIdentities, "GET", "/v1/identity/list/", 0),
+    Route {
+        access: Access::Identified,
+        ..route(
+            Operation::DescribeSelf,
+            "GET",
+            "/v1/identity/self/describe",
+            0,
+        )
+    },
+    Route {
+        method: "POST",
+        access: Access::Admin,
+        body_bytes_max: CHANGE_BYTES_MAX,
+        ..server_route(Operation::ChangeAwsSecrets, AWS_SECRETS_PATH, 60, false)
+    },
+    server_route(Operation::ErrorLog, "/v1/log/error", 0, false),
+    server_route(Operation::AuditLog, "/v1/log/audit", 0, false),
+    Route {
+        method: "POST",
+        access: Access::Admin,
+        body_bytes_max: CHANGE_BYTES_MAX,
+        ..server_route(Operation::SearchAuditLog, AUDIT_SEARCH_PATH, 15, false)
+    },
+    Route {
+        method: "PUT",
+        access: Access::Admin,
+        body_bytes_max: 4096,
+        ..server_route(Operation::LogLevel, "/v1/log/level", 15, false)
+    },
+    Route {
+        method: "POST",
+        access: Access::Admin,
+        ..server_route(Operation::Reload, RELOAD_PATH, 60, false)
+    },
+    Route {
+        access: Access::Authorized,
+        ..cluster_route(Operation::ClusterStatus, "GET", "/v1/cluster/status", 15)
+    },
+    cluster_route(
+        Operation::BootstrapCluster,
+        "POST",
+        "/v1/cluster/bootstrap",
+        60,
+    ),
+    member_route(Operation::JoinCluster, "/v1/cluster/join"),
+    member_route(Operation::PromoteMember, "/v1/cluster/promote/"),
+    member_route(Operation::RemoveMember, "/v1/cluster/remove/"),
+    member_route(Operation::LeaveCluster, "/v1/cluster/leave"),
+    cluster_route(Operation::DemoteMember, "POST", "/v1/cluster/demote/", 120),
+    cluster_route(
+        Operation::TransferLeadership,
+        "POST",
+        "/v1/cluster/transfer-leadership/",
+        120,
+    ),
+    cluster_route(
+        Operation::EndTakeover,
+        "POST",
+        "/v1/cluster/end-takeover",
+        120,
+    ),
+    cluster_route(
+        Operation::AddEssentialKey,
+        "POST",
+        "/v1/cluster/essential-key/add/",
+        120,
+    ),
+    member_route(
+        Operation::RemoveEssentialKey,
+        "/v1/cluster/essential-key/remove/",
+    ),
+    cluster_route(Operation::SaveSnapshot, "GET", "/v1/cluster/snapshot", 60),
+    cluster_route(
+        Operation::SaveSnapshotAlone,
+        "GET",
+        "/v1/cluster/snapshot/alone",
+        60,
+    ),
+    Route {
+        body_bytes_max: SNAPSHOT_HEAD_BYTES,
+        ..cluster_route(
+            Operation::InspectSnapshot,
+            "POST",
+            "/v1/cluster/snapshot/inspect",
+            15,
+        )
+    },
+    cluster_route(
+        Operation::BeginRestore,
+        "POST",
+        "/v1/cluster/restore/begin",
+        15,
+    ),
+    Route {
+        body_bytes_max: RESTORE_CHUNK_BYTES_MAX,
+        ..cluster_route(
+            Operation::RestoreData,
+            "PUT",
+            "/v1/cluster/restore/data/",
+            15,
+        )
+    },
+    cluster_route(
+        Operation::CommitRestore,
+        "POST",
+        "/v1/cluster/restore/commit/",
+        30 * 60,
+    ),
+    cluster_route(Operation::BeginMerge, "POST", "/v1/cluster/merge/begin", 15),
+    cluster_route(
+        Operation::CompareMerge,
+        "POST",
+        "/v1/cluster/merge/compare/",
+        30 * 60,
+    ),
+    cluster_route(
+        Operation::CommitMerge,
+        "POST",
+        "/v1/cluster/merge/commit/",
+        30 * 60,
+    ),
+    cluster_route(
+        Operation::RotateRootKey,
+        "POST",
+        "/v1/cluster/root-key/rotate",
+        30 * 60,
+    ),
+    cluster_route(Operation::Migrate, "POST", "/v1/cluster/migrate/", 60),
+    cluster_route(Operation::RaiseLevel, "POST", "/v1/cluster/upgrade", 15),
+    // This route needs no permission, because the key share itself is the credential.
+    Route {
+        access: Access::Identified,
+        body_bytes_max: KEY_SHARE_BYTES_MAX,
+        ..cluster_route(Operation::Unseal, "POST", "/v1/cluster/unseal", 15)
+    },
+    policy_route(
+        Operation::WritePolicy,
+        "POST",
+        "/v1/policy/write/",
+        POLICY_BODY_BYTES_MAX,
+    ),
+    policy_route(
+        Operation::AssignPolicy,
+        "POST",
+        "/v1/policy/assign/",
+        ASSIGN_BODY_BYTES_MAX,
+    ),
+    policy_route(Operation::DeletePolicy, "DELETE", "/v1/policy/delete/", 0),
+    policy_route(
+        Operation::DeleteIdentity,
+        "DELETE",
+        "/v1/identity/delete/",
+        0,
+    ),
+];
+
+/// Returns the route table, from which a test generates the OpenAPI description.
+pub fn kes_routes() -> &'static [Route] {
+    &ROUTES
+}
+
+/// Returns the metrics descriptor for each route, in table order.
+pub fn measured_routes() -> impl Iterator<Item = MeasuredRoute> {
+    ROUTES.iter().map(|route| MeasuredRoute {
+        path: route.path,
+        counted: route.counted,
+    })
+}
+
+/// Returns the index in [`ROUTES`] of the route for `operation`.
+pub(crate) fn index_of(operation: Operation) -> Option<usize> {
+    ROUTES.iter().position(|route| route.operation == operation)
+}

@@ -1,0 +1,158 @@
+//! The banner that a server prints after its start and after a reload.
+
+use std::net::{IpAddr, SocketAddr};
+
+use keswick_base::identity::Identity;
+use keswick_crypto::api_key::ApiKey;
+use keswick_node::{EnabledProtections, NodeError, PreparedConfig, local_addresses};
+use keswick_telemetry::slog::Severity;
+
+use super::console::OutputStreams;
+use crate::terminal::output::{ColorSupport, Output, Style};
+use crate::version;
+
+/// Formats the listen addresses for the banner.
+pub(super) fn banner_addresses(text: &str, address: SocketAddr) -> Result<Vec<String>, NodeError> {
+    let port = text.rsplit_once(':').map_or("", |(_, port)| port);
+    let show = |ip: IpAddr| match ip {
+        IpAddr::V4(ip) => format!("{ip}:{port}"),
+        IpAddr::V6(ip) => format!("[{ip}]:{port}"),
+    };
+    Ok(local_addresses(address)?.into_iter().map(show).collect())
+}
+
+/// Startup banner, which a server prints when it is ready.
+#[derive(Clone, Default)]
+pub(super) struct Banner {
+    store: String,
+    pub(super) addresses: Vec<String>,
+    pub(super) admin: String,
+    pub(super) api_key: Option<ApiKey>,
+    error_severity: Option<Severity>,
+    audit_severity: Option<Severity>,
+    pub(super) has_audit_log: Option<bool>,
+    has_snapshots: Option<bool>,
+    pub(super) hardening: Option<EnabledProtections>,
+    /// Whether this is a development server that listens on all network interfaces.
+    pub(super) is_exposed_development_server: bool,
+}
+
+impl Banner {
+    pub(super) fn new(hardening: EnabledProtections) -> Self {
+        Self {
+            hardening: Some(hardening),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn fill(&mut self, prepared: &PreparedConfig) {
+        self.store = prepared.store_description().to_string();
+        self.admin.clone_from(&prepared.admin);
+        self.error_severity = Some(prepared.error_levels.default);
+        self.audit_severity = Some(prepared.audit_severity);
+        self.has_audit_log = Some(prepared.has_audit_log());
+        self.has_snapshots = prepared.has_snapshots;
+    }
+
+    pub(super) fn print(&self, consoles: &OutputStreams) {
+        consoles.print(&self.to_text(&Output::detect()));
+    }
+
+    fn to_text(&self, output: &Output) -> String {
+        let mut text = String::new();
+        let mut line = |label: &str, rest: String| {
+            text.push_str(&self.label(output, label));
+            text.push_str(rest.trim_end());
+            text.push('\n');
+        };
+        for [label, value, remark] in version::rows() {
+            line(
+                &label,
+                format!("{value:<23} {}", output.paint(Style::FAINT, &remark)),
+            );
+        }
+        text.push('\n');
+
+        let mut line = |label: &str, rest: String| {
+            text.push_str(&self.label(output, label));
+            text.push_str(&rest);
+            text.push('\n');
+        };
+        line("KMS", self.store.clone());
+        for (index, address) in self.addresses.iter().enumerate() {
+            line(
+                if index == 0 { "API" } else { "" },
+                format!("· https://{address}"),
+            );
+        }
+        text.push('\n');
+
+        let mut line = |label: &str, rest: String| {
+            text.push_str(&self.label(output, label));
+            text.push_str(&rest);
+            text.push('\n');
+        };
+        if let Some(api_key) = &self.api_key {
+            line("API Key", api_key.to_text().expose().to_owned());
+        }
+        line("Admin", self.admin_text());
+
+        if let Some(severity) = self.error_severity {
+            line("Logs", format!("error=stderr level={severity}"));
+        }
+        if let Some(severity) = self
+            .audit_severity
+            .filter(|severity| *severity <= Severity::INFO)
+        {
+            line("", format!("audit=stdout level={severity}"));
+        }
+
+        for (label, is_on) in [
+            ("Audit log", self.has_audit_log),
+            ("Snapshots", self.has_snapshots),
+        ] {
+            if let Some(is_on) = is_on {
+                line(label, if is_on { "on" } else { "off" }.to_owned());
+            }
+        }
+        if self
+            .hardening
+            .is_some_and(|hardening| hardening.memory_locked)
+        {
+            line("MLock", "enabled".to_owned());
+        }
+
+        // Scripts read the plain text, so only a terminal gets this line.
+        if self.is_exposed_development_server && output.terminal {
+            line(
+                "Network",
+                "all interfaces; restrict with '--addr 127.0.0.1:7373'".to_owned(),
+            );
+        }
+
+        text.push_str("\n=> Server is up and running...\n\n");
+        text
+    }
+
+    /// Pads a label to 11 columns on a color terminal. Plain text uses 33 columns, because scripts may rely on that
+    /// width.
+    fn label(&self, output: &Output, label: &str) -> String {
+        const BLUE: Style = Style::rgb(0x0026_8bd2);
+        match (label, output.palette) {
+            ("", _) => " ".repeat(12),
+            (label, ColorSupport::None) => format!("{label:<33} "),
+            (label, _) => {
+                let padding = " ".repeat(11_usize.saturating_sub(label.len()));
+                format!("{}{padding} ", output.paint(BLUE, label))
+            }
+        }
+    }
+
+    /// Returns the admin identity, or `<disabled>` if no client key can match the configured value.
+    pub(super) fn admin_text(&self) -> String {
+        match Identity::from(self.admin.as_str()).is_key_hash() {
+            true => self.admin.clone(),
+            false => "<disabled>".to_owned(),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Compares the evidence of another member with this node's keystore.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::join_all;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_base::tasks::task;
+use keswick_keystore::StoreError;
+use keswick_keystore::proof_entry::read_entry;
+use keswick_keystore::replacement::{LookupResult, sample_names};
+use keswick_raft::{KeystoreProbeResult, SharedKeystoreChallenge};
+
+use super::proof::is_proof_of;
+use super::verification::KEYSTORE_REVERIFY_INTERVAL;
+use super::{MemberProber, SharedKeyStore};
+
+/// Result of comparing a key in another node's probe with this node's keystore.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ProbedKey {
+    Same,
+    Differs,
+    Absent,
+}
+
+impl<M: MemberProber> SharedKeyStore<M> {
+    /// Responds to the probe of another node.
+    pub async fn respond_to_probe(
+        self: Arc<Self>,
+        probe: SharedKeystoreChallenge,
+    ) -> KeystoreProbeResult {
+        let answer = self.compare_probe(&probe).await;
+
+        // One of the two nodes has the wrong keystore. It may be this one, so schedule a new verification.
+        if answer == KeystoreProbeResult::Other
+            && !self
+                .is_reverification_scheduled
+                .swap(true, Ordering::AcqRel)
+        {
+            let asked_at = self.state().asked_at;
+            // Hold a weak reference, so that a keystore that is replaced in the meantime can be dropped.
+            let doubted = Arc::downgrade(&self);
+            drop(task::spawn_unsupervised(async move {
+                if let Some(at) = asked_at {
+                    tokio::time::sleep_until(at + KEYSTORE_REVERIFY_INTERVAL).await;
+                }
+                if let Some(doubted) = doubted.upgrade() {
+                    doubted
+                        .is_reverification_scheduled
+                        .store(false, Ordering::Release);
+                    doubted.reverify().await;
+                }
+            }));
+        }
+
+        answer
+    }
+
+    async fn compare_probe(&self, probe: &SharedKeystoreChallenge) -> KeystoreProbeResult {
+        let mut has_mark = false;
+        if !probe.mark.is_empty() {
+            let Some(files) = self.store.files() else {
+                return KeystoreProbeResult::Other;
+            };
+            match files.has_marker(&probe.mark).await {
+                Ok(true) => has_mark = true,
+                Ok(false) => return KeystoreProbeResult::Other,
+                Err(_) => return KeystoreProbeResult::Away,
+            }
+        }
+
+        if let Some((name, proof)) = probe.keys.first()
+            && let Some(name) = KeyName::parse_proof(name)
+        {
+            return match read_entry(&*self.store, name).await {
+                Ok(value) if is_proof_of(&probe.nonce, name, &value, proof) => {
+                    KeystoreProbeResult::Same
+                }
+                Ok(_) | Err(StoreError::NotFound | StoreError::NotAuthentic { .. }) => {
+                    KeystoreProbeResult::Other
+                }
+                Err(_) => KeystoreProbeResult::Away,
+            };
+        }
+
+        let found = probe.keys.iter().map(|(name, proof)| async move {
+            self.compare_key(&probe.nonce, KeyName::parse(name)?, proof)
+                .await
+        });
+        let found = join_all(found).await;
+
+        let has = |answer| found.contains(&Some(answer));
+        match () {
+            () if has(ProbedKey::Same) => KeystoreProbeResult::Same,
+            () if has(ProbedKey::Differs) => KeystoreProbeResult::Other,
+            () if has_mark => KeystoreProbeResult::Same,
+            () if has(ProbedKey::Absent) => KeystoreProbeResult::Other,
+            () if !probe.is_empty => KeystoreProbeResult::Unknown,
+            () => match sample_names(&*self.store).await {
+                // The other node's key listing may not show these keys yet.
+                LookupResult::There(_) if !self.store.properties().listing_lag.is_zero() => {
+                    KeystoreProbeResult::Unknown
+                }
+                LookupResult::There(_) => KeystoreProbeResult::Other,
+                LookupResult::Absent => KeystoreProbeResult::Same,
+                LookupResult::Unknown(_) => KeystoreProbeResult::Unknown,
+            },
+        }
+    }
+
+    async fn compare_key(
+        &self,
+        nonce: &[u8],
+        name: KeyName<'_>,
+        expected: &[u8],
+    ) -> Option<ProbedKey> {
+        let is_same = |value: &SecretBytes| is_proof_of(nonce, name, value, expected);
+        let found = match self.store.get(name).await {
+            // A replica may have an older key with this name, so query the primary.
+            Ok(value) if !is_same(&value) => self.store.get_newest(name).await,
+            Ok(_) => return Some(ProbedKey::Same),
+            absent => absent,
+        };
+
+        match found {
+            Ok(value) if is_same(&value) => Some(ProbedKey::Same),
+            Ok(_) => Some(ProbedKey::Differs),
+            Err(StoreError::NotAuthentic { .. }) => Some(ProbedKey::Differs),
+            Err(StoreError::NotFound) => Some(ProbedKey::Absent),
+            Err(_) => None,
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Collects evidence from this node's keystore, and sends it to the other members.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keswick_base::limits::KEYS_COMPARED_MAX;
+use keswick_base::name::KeyName;
+use keswick_base::secret::SecretBytes;
+use keswick_base::tasks::task;
+use keswick_crypto::random;
+use keswick_keystore::proof_entry::ProofEntry;
+use keswick_keystore::replacement::{LookupResult, sample_names};
+use keswick_raft::{KeystoreProbeResult, SharedKeystoreChallenge};
+
+use super::proof::proof;
+use super::{MemberProber, SharedKeyStore};
+
+/// How long a probe waits for the removal of its temporary entry. A slower removal continues in the background.
+const ENTRY_REMOVAL_WAIT: Duration = Duration::from_secs(1);
+
+/// Evidence that a node sends to the other nodes to find out whether they use the same keystore.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SharedKeystoreEvidence {
+    /// Proof that the node knows some existing keys. A copy of the keystore would also pass this check.
+    Keys,
+    /// Proof that the node knows an entry created just for this probe. A copy of the keystore would fail this check. Older
+    /// releases ignore the entry, and compare the existing keys that are sent with it.
+    Entry,
+}
+
+impl<M: MemberProber> SharedKeyStore<M> {
+    /// Asks the other members whether they see this node's keystore, and returns their responses. Returns `None` if the
+    /// probe can't be built.
+    pub(super) async fn send_probe(
+        &self,
+        evidence: SharedKeystoreEvidence,
+    ) -> Option<Vec<(String, KeystoreProbeResult)>> {
+        // An unreachable keystore can't provide evidence.
+        self.store.status().await.ok()?;
+
+        let entry = match (evidence, self.store.files()) {
+            (SharedKeystoreEvidence::Entry, None) => match ProofEntry::create(&self.store).await {
+                Ok(entry) => Some(entry),
+                Err(problem)
+                    if problem.is_transient() || self.state().entry_missed_at.is_some() =>
+                {
+                    return None;
+                }
+                Err(problem) => {
+                    tracing::warn!(
+                        %problem,
+                        "failed to create a temporary entry in the keystore; only some keys are compared \
+                         to find out whether all nodes use the same keystore"
+                    );
+                    None
+                }
+            },
+            _ => None,
+        };
+
+        let nonce = random::array::<16>().ok()?;
+        let mark = match self.store.files() {
+            Some(files) => files.create_marker().await,
+            None => None,
+        };
+
+        let (keys, is_empty) = self.sample_keys().await;
+        let entry_key = entry.iter().map(|entry| (&entry.name, &entry.value));
+        let keys = entry_key.chain(keys.iter().map(|(name, value)| (name, value)));
+        let keys = keys
+            .take(KEYS_COMPARED_MAX)
+            .map(|(name, value)| (name.clone(), proof(&nonce, name, value)));
+        let probe = SharedKeystoreChallenge {
+            mark: mark.clone().unwrap_or_default(),
+            nonce: nonce.to_vec(),
+            keys: keys.collect(),
+            is_empty,
+        };
+
+        let mut answers = self.members.probe(&probe).await;
+        // Sort by name for messages, because the responses are ordered by random node IDs.
+        if let Some(answers) = &mut answers {
+            answers.sort_by(|(one, _), (other, _)| one.cmp(other));
+        }
+
+        if let (Some(files), Some(mark)) = (self.store.files(), mark) {
+            files.remove_marker(mark).await;
+        }
+        if let Some(entry) = entry {
+            let _ =
+                tokio::time::timeout(ENTRY_REMOVAL_WAIT, task::spawn_unsupervised(entry.remove()))
+                    .await;
+        }
+
+        answers
+    }
+
+    /// Returns a sample of the keys in the keystore, and whether the keystore is known to be empty.
+    async fn sample_keys(&self) -> (Vec<(String, SecretBytes)>, bool) {
+        let expected = self.state().names.clone();
+        let keys = self.values(expected).await;
+        if !keys.is_empty() {
+            return (keys, false);
+        }
+
+        match sample_names(&*self.store).await {
+            LookupResult::There(names) => {
+                self.state().names.clone_from(&names);
+                (self.values(names).await, false)
+            }
+            LookupResult::Absent => (Vec::new(), true),
+            LookupResult::Unknown(_) => (Vec::new(), false),
+        }
+    }
+
+    async fn values(&self, names: Vec<String>) -> Vec<(String, SecretBytes)> {
+        let values = names.into_iter().map(|name| async move {
+            let value = LookupResult::of(self.store.get(KeyName::parse(&name)?)).await;
+            match value {
+                LookupResult::There(value) => Some((name, value)),
+                LookupResult::Absent | LookupResult::Unknown(_) => None,
+            }
+        });
+        join_all(values).await.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,231 @@
+//! Decides when to probe the other members, and whether their responses confirm the keystore.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keswick_base::tasks::task;
+use keswick_raft::KeystoreProbeResult;
+use tokio::time::Instant;
+
+use super::send_probe::SharedKeystoreEvidence;
+use super::{MemberProber, NotShared, SharedKeyStore, VerificationStatus};
+
+/// Minimum time between two attempts to verify that all nodes see the same keystore.
+pub(super) const KEYSTORE_VERIFY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How many times to probe the other nodes before reporting a failed verification to the operator.
+pub(super) const KEYSTORE_VERIFY_ATTEMPTS: u32 = 4;
+
+/// Minimum delay before verifying the keystore again after another node's probe didn't match.
+pub(super) const KEYSTORE_REVERIFY_INTERVAL: Duration = Duration::from_secs(10);
+
+impl<M: MemberProber> SharedKeyStore<M> {
+    /// Verifies that the other nodes see the same keystore. A very recent result is reused.
+    ///
+    /// # Errors
+    ///
+    /// [`NotShared`] if too few nodes respond, or if they see a different keystore.
+    pub async fn verify_shared(&self) -> Result<(), NotShared> {
+        self.reverify().await;
+        self.verification_result()
+    }
+
+    /// Probes the other members and returns the names of those that don't confirm the same keystore.
+    ///
+    /// Returns `None` if this node can't run the probe, for example because its keystore is unreachable.
+    pub async fn unconfirmed_members(&self) -> Option<Vec<String>> {
+        self.probe_with_retries(|_, answer| answer != KeystoreProbeResult::Same)
+            .await
+    }
+
+    /// Probes the other members and returns the names of those that see a different keystore. Without a confirming
+    /// majority, the result also includes members that are unsure or unreachable.
+    ///
+    /// Returns `None` if this node can't run the probe, for example because its keystore is unreachable.
+    pub(crate) async fn members_with_different_keystore(&self) -> Option<Vec<String>> {
+        self.probe_with_retries(|answers, answer| {
+            let same = answers
+                .iter()
+                .filter(|(_, answer)| *answer == KeystoreProbeResult::Same);
+            let is_proven = same.count() + 1 >= majority(answers.len());
+            match answer {
+                KeystoreProbeResult::Same => false,
+                KeystoreProbeResult::Other => true,
+                KeystoreProbeResult::Unknown | KeystoreProbeResult::Away => !is_proven,
+            }
+        })
+        .await
+    }
+
+    /// Probes the other members and returns the names of those whose response matches the predicate `counts`.
+    ///
+    /// Retries as long as any member matches. A member may just be busy, and concurrent key changes can make a keystore
+    /// look different.
+    async fn probe_with_retries(
+        &self,
+        counts: impl Fn(&[(String, KeystoreProbeResult)], KeystoreProbeResult) -> bool,
+    ) -> Option<Vec<String>> {
+        let mut names = None;
+        for _ in 0..KEYSTORE_VERIFY_ATTEMPTS {
+            names = self
+                .send_probe(SharedKeystoreEvidence::Entry)
+                .await
+                .map(|answers| {
+                    let counted = answers
+                        .iter()
+                        .filter(|(_, answer)| counts(&answers, *answer));
+                    counted.map(|(name, _)| name.clone()).collect::<Vec<_>>()
+                });
+            if names.as_ref().is_some_and(Vec::is_empty) {
+                break;
+            }
+        }
+
+        names
+    }
+
+    pub(super) fn verification_result(&self) -> Result<(), NotShared> {
+        match &self.state().standing {
+            VerificationStatus::Proven => Ok(()),
+            VerificationStatus::Unproven => Err(NotShared::Unproven),
+            VerificationStatus::Apart(others) => Err(NotShared::Apart {
+                keystore: self.store.describe().to_string(),
+                others: others.clone(),
+            }),
+        }
+    }
+
+    /// Checks that the other nodes see the same keystore. Probes them only if that is not verified yet.
+    pub(super) async fn ensure_shared(&self) -> Result<(), NotShared> {
+        match self.verification_result() {
+            Ok(()) => Ok(()),
+            Err(_) => self.verify_shared().await,
+        }
+    }
+
+    /// Probes the other nodes again, unless the last result is very recent. If too few nodes responded last time, waits
+    /// and retries, because they may have been starting up.
+    pub(super) async fn reverify(&self) {
+        let called_at = Instant::now();
+        let turn = Arc::clone(&self.turn).lock_owned().await;
+
+        let (asked_at, is_unproven) = {
+            let state = self.state();
+            (
+                state.asked_at,
+                matches!(state.standing, VerificationStatus::Unproven),
+            )
+        };
+        if let Some(asked_at) = asked_at {
+            let next = asked_at + KEYSTORE_VERIFY_INTERVAL;
+            if asked_at >= called_at || (Instant::now() < next && !is_unproven) {
+                return;
+            }
+            tokio::time::sleep_until(next).await;
+        }
+
+        let Some(this) = self.this.upgrade() else {
+            return;
+        };
+
+        // Verify in a task, because a slow keystore needs more time than any caller waits.
+        let verification = task::spawn_unsupervised(async move {
+            this.record_verification(this.probe_keys_and_entry().await);
+            drop(turn);
+        });
+        // Ignore the error: the runtime is shutting down, and the last result still applies.
+        let _ = verification.await;
+    }
+
+    /// Records the result of a verification. `None` keeps the last result.
+    fn record_verification(&self, standing: Option<VerificationStatus>) {
+        let mut state = self.state();
+        state.asked_at = Some(Instant::now());
+
+        let Some(standing) = standing else { return };
+        if state.standing == standing {
+            return;
+        }
+        state.standing = standing;
+        drop(state);
+
+        if let Err(problem @ NotShared::Apart { .. }) = self.verification_result() {
+            tracing::error!("{problem}");
+        }
+    }
+
+    /// Compares some keys with the other nodes and, if they match, a temporary entry. Returns `None` if the last result
+    /// still applies.
+    async fn probe_keys_and_entry(&self) -> Option<VerificationStatus> {
+        let (standing, others) = self.probe_twice(SharedKeystoreEvidence::Keys).await;
+        // A directory has been tested with a marker file. Two services can both be empty, or have copies of the keys.
+        if standing != VerificationStatus::Proven || others == 0 || self.store.files().is_some() {
+            return Some(standing);
+        }
+
+        // Create entries less often, because they cost money or leave records in some keystores.
+        let missed_at = self.state().entry_missed_at;
+        if missed_at.is_some_and(|at| at.elapsed() < KEYSTORE_REVERIFY_INTERVAL) {
+            return None;
+        }
+
+        let (standing, _) = self.probe_twice(SharedKeystoreEvidence::Entry).await;
+        let is_unproven = standing == VerificationStatus::Unproven;
+        let is_missed = matches!(standing, VerificationStatus::Apart(_))
+            || (is_unproven && missed_at.is_some());
+        self.state().entry_missed_at = is_missed.then(Instant::now);
+
+        // A keystore that has been found to be a copy stays rejected until the other nodes see an entry.
+        (!is_unproven || !is_missed).then_some(standing)
+    }
+
+    /// Probes the other nodes, and repeats that if they seem to have another keystore, because keys that are created or
+    /// deleted during a probe have the same effect. Also returns the number of the other nodes.
+    async fn probe_twice(&self, evidence: SharedKeystoreEvidence) -> (VerificationStatus, usize) {
+        let was_proven = self.state().standing == VerificationStatus::Proven;
+        let probe = async || match self.send_probe(evidence).await {
+            Some(answers) => (evaluate_responses(&answers, was_proven), answers.len()),
+            None if was_proven => (VerificationStatus::Proven, 0),
+            None => (VerificationStatus::Unproven, 0),
+        };
+
+        match probe().await {
+            (VerificationStatus::Apart(_), _) => probe().await,
+            result => result,
+        }
+    }
+}
+
+pub(super) fn majority(others: usize) -> usize {
+    others.div_ceil(2) + 1
+}
+
+pub(super) fn evaluate_responses(
+    answers: &[(String, KeystoreProbeResult)],
+    was_proven: bool,
+) -> VerificationStatus {
+    let count = |wanted| {
+        answers
+            .iter()
+            .filter(|(_, answer)| *answer == wanted)
+            .count()
+    };
+
+    let others = answers
+        .iter()
+        .filter(|(_, answer)| *answer == KeystoreProbeResult::Other);
+    let others: Vec<String> = others.map(|(name, _)| name.clone()).collect();
+
+    let majority = majority(answers.len());
+    let same = count(KeystoreProbeResult::Same) + 1;
+    // Nodes of older releases can't evaluate a probe. Count them as agreeing, so that upgrades work.
+    let not_against = same + count(KeystoreProbeResult::Unknown);
+
+    match others.len() {
+        _ if same >= majority => VerificationStatus::Proven,
+        0 if not_against >= majority => VerificationStatus::Proven,
+        against if was_proven && against < majority => VerificationStatus::Proven,
+        0 => VerificationStatus::Unproven,
+        _ => VerificationStatus::Apart(others),
+    }
+}
