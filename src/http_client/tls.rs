@@ -44,7 +44,7 @@ pub enum TlsError {
     File(String),
     /// rustls rejects the settings.
     #[error("kes: failed to set up the client: {0}")]
-    Setup(String),
+    Setup(Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// TLS configurations for loopback servers and for all other servers.
@@ -184,7 +184,7 @@ fn server_verifier(
         let verifier = TrustedServerVerifier::new(trusted, pinned.clone(), &own_provider);
         verifier
             .map(Arc::new)
-            .map_err(|error| TlsError::Setup(error.to_string()))
+            .map_err(|error| TlsError::Setup(error.into()))
     };
 
     Ok(Arc::new(ReloadingVerifier(Reloaded::new(paths, read)?)))
@@ -197,7 +197,7 @@ fn config(
 ) -> Result<rustls::ClientConfig, TlsError> {
     let builder = rustls::ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_safe_default_protocol_versions()
-        .map_err(|error| TlsError::Setup(error.to_string()))?
+        .map_err(|error| TlsError::Setup(error.into()))?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match certificate {

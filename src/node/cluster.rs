@@ -77,10 +77,10 @@ async fn open_storage(path: PathBuf) -> Result<(Storage, Duration), NodeError> {
 
     let opened = opened
         .await
-        .map_err(|error| NodeError::Cluster(error.to_string()))?;
+        .map_err(|error| NodeError::ClusterComponent(error.into()))?;
     opened.map_err(|error| match error.is_disk_full() {
-        true => NodeError::DiskFull(error.to_string()),
-        false => NodeError::Cluster(error.to_string()),
+        true => NodeError::DiskFull(Box::new(error)),
+        false => NodeError::ClusterComponent(error.into()),
     })
 }
 
@@ -220,7 +220,7 @@ impl RunningCluster {
         };
         let node = ClusterNode::start(parts, &Handle::current(), watch)
             .await
-            .map_err(|error| NodeError::Cluster(error.to_string()))?;
+            .map_err(|error| NodeError::ClusterComponent(error.into()))?;
 
         if is_alone && !awaits_volume {
             node.until_bootstrapped().await;

@@ -30,8 +30,6 @@ impl DevCredentials {
     ///
     /// [`NodeError`] if the random number generator fails or the certificate can't be created.
     pub fn new(addresses: &[IpAddr]) -> Result<Self, NodeError> {
-        let certificate_error = |error: rcgen::Error| NodeError::Certificate(error.to_string());
-
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params
@@ -47,8 +45,8 @@ impl DevCredentials {
         params.not_before = now.into();
         params.not_after = (now + LIFETIME).into();
 
-        let pair = KeyPair::generate().map_err(certificate_error)?;
-        let certificate = params.self_signed(&pair).map_err(certificate_error)?;
+        let pair = KeyPair::generate().map_err(NodeError::Certificate)?;
+        let certificate = params.self_signed(&pair).map_err(NodeError::Certificate)?;
 
         Ok(Self {
             api_key: ApiKey::generate()?,

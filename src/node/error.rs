@@ -16,6 +16,7 @@ use keswick_keys::gateway::{EnsureKeyCause, EnsureKeysError};
 use keswick_keystore::StoreError;
 use keswick_keystore::migration::{CutOverError, KeystoreUnusable, MigrationStartError};
 use keswick_keystore::replacement::KeystoreMismatch;
+use keswick_storage::OpenError;
 use keswick_telemetry::otlp::ExportSettingsError;
 
 /// Reason why a node can't start or can't reload its configuration.
@@ -64,7 +65,7 @@ pub enum NodeError {
     KeystoreUnavailable(String),
     /// The data directory can't be opened, because its disk is full.
     #[error("cluster: {0}")]
-    DiskFull(String),
+    DiskFull(Box<OpenError>),
     /// A migration has marked the keystore as incomplete or moved.
     #[error("keystore: {0}")]
     OutOfUse(#[from] KeystoreUnusable),
@@ -80,6 +81,9 @@ pub enum NodeError {
     /// The cluster components of this node can't start or can't reload their configuration.
     #[error("cluster: {0}")]
     Cluster(String),
+    /// A cluster component of this node, such as its storage or Raft, has returned this error.
+    #[error("cluster: {0}")]
+    ClusterComponent(Box<dyn std::error::Error + Send + Sync>),
     /// A root key can only be unlocked with key shares. The string says which shares are needed.
     #[error("cluster: {0}; 'kes cluster root-key combine' gives the key itself")]
     SharesNeeded(String),
@@ -113,7 +117,7 @@ pub enum NodeError {
     Random(#[from] RandomError),
     /// The certificate of a development server can't be created.
     #[error("failed to create a development certificate: {0}")]
-    Certificate(String),
+    Certificate(rcgen::Error),
     /// A certificate can't be created, see [`CertificateError`].
     #[error(transparent)]
     CertificateRequest(#[from] CertificateError),

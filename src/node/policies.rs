@@ -170,7 +170,7 @@ async fn apply_policy_changes(
     let raft = raft.clone();
     // Use a blocking thread, because there may be many policies.
     let built = task::spawn_blocking(move || replicated_update(&raft, known)).await;
-    let (update, revision) = built.map_err(|error| NodeError::Cluster(error.to_string()))?;
+    let (update, revision) = built.map_err(|error| NodeError::ClusterComponent(error.into()))?;
 
     send_with_reply(authz, "authorization", |reply| UpdateReplicatedPolicies {
         update,

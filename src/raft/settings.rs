@@ -60,7 +60,7 @@ pub(crate) const LEASE_MARGIN: Duration = Duration::from_millis(30);
 /// The settings in `cluster.timing` are invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid `cluster.timing`: {0}")]
-pub struct TimingError(String);
+pub struct TimingError(Box<openraft::ConfigError>);
 
 impl Settings {
     /// Returns the name and the addresses of this node.
@@ -151,6 +151,6 @@ impl Settings {
         config
             .validate()
             .map(Arc::new)
-            .map_err(|error| TimingError(error.to_string()))
+            .map_err(|error| TimingError(Box::new(error)))
     }
 }

@@ -45,7 +45,7 @@ pub enum StartError {
     Timing(#[from] TimingError),
     /// openraft failed to start.
     #[error("failed to start Raft: {0}")]
-    Raft(String),
+    Raft(Box<dyn std::error::Error + Send + Sync>),
     /// The data directory belongs to another member.
     #[error(
         "the data directory belongs to member '{member}', but `cluster.name` is '{name}'; give \

@@ -17,6 +17,7 @@ use super::pair::MigrationPair;
 use crate::error::{cluster_unavailable, propose_error};
 use crate::external::coordinated_keystore::CoordinatedKeyStore;
 use crate::replica::Replica;
+use std::sync::Arc;
 
 /// Maximum number of key names in an error message.
 const KEY_NAMES_REPORTED_MAX: usize = 20;
@@ -69,7 +70,7 @@ pub enum CutOverError {
         "failed to compare all keys: {0}; cut over again when the old keystore responds. If it is \
          lost, use 'kes cluster migrate cut-over --force'"
     )]
-    SourceUnreachable(String),
+    SourceUnreachable(Arc<StoreError>),
 }
 
 /// Joins `names` with commas, truncating the list after `KEY_NAMES_REPORTED_MAX` names.
@@ -253,7 +254,7 @@ async fn check_source<R: Replica>(
 ) -> Result<(), CutOverError> {
     match pair.from.store().status().await {
         Err(error) if migration.into_cluster => {
-            Err(CutOverError::SourceUnreachable(error.to_string()))
+            Err(CutOverError::SourceUnreachable(Arc::new(error)))
         }
         _ => Ok(()),
     }

@@ -60,7 +60,7 @@ impl RunningCluster {
             self.check_former_keys_unused(&next).await?;
             // A start checks the root keys against the stored state, which may still use the key that is removed.
             let stored = raft.local().make_state_durable().await;
-            stored.map_err(|error| NodeError::Cluster(error.to_string()))?;
+            stored.map_err(|error| NodeError::ClusterComponent(error.into()))?;
         }
 
         let external = match prepared.external {
@@ -175,7 +175,7 @@ impl RunningCluster {
     ///
     /// # Errors
     ///
-    /// [`NodeError::Cluster`] if TLS can't use the new secrets. The former ones stay in use in that case.
+    /// [`NodeError::ClusterComponent`] if TLS can't use the new secrets. The former ones stay in use in that case.
     pub(crate) fn use_secrets(&self, next: &ReloadedClusterSecrets) -> Result<(), NodeError> {
         let proven = self
             .node
@@ -185,7 +185,7 @@ impl RunningCluster {
         proven
             .map_err(StartError::from)
             .and_then(|()| self.issuer.apply(&next.authorities))
-            .map_err(|error| NodeError::Cluster(error.to_string()))?;
+            .map_err(|error| NodeError::ClusterComponent(error.into()))?;
 
         self.seals.replace(&next.seals);
         let ids = ids(&next.seals.keyring());

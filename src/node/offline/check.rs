@@ -102,7 +102,7 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
     };
 
     if let Some(data) = &data {
-        check_data_directory(data).map_err(|error| NodeError::Cluster(error.to_string()))?;
+        check_data_directory(data).map_err(|error| NodeError::ClusterComponent(error.into()))?;
         findings.unchecked.push(format!(
             "the database in '{}', which only a running server opens",
             data.display()

@@ -58,12 +58,12 @@ pub enum RecoveryError {
     Tls(#[from] TlsError),
     /// Any other failure, such as a storage error.
     #[error("{0}")]
-    Failed(String),
+    Failed(Box<dyn std::error::Error + Send + Sync>),
 }
 
 impl From<StorageError> for RecoveryError {
     fn from(error: StorageError) -> Self {
-        Self::Failed(error.to_string())
+        Self::Failed(error.into())
     }
 }
 
@@ -344,8 +344,8 @@ pub async fn recover_node(
     Ok((remains, state))
 }
 
-fn recovery_error(error: impl std::fmt::Display) -> RecoveryError {
-    RecoveryError::Failed(error.to_string())
+fn recovery_error(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> RecoveryError {
+    RecoveryError::Failed(error.into())
 }
 
 /// Returns the last membership in the log, if there is one.

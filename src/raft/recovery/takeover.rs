@@ -231,6 +231,6 @@ pub async fn confirm_takeover(
     }
 
     PreparedTakeover::remove(storage.handle.directory())
-        .map_err(|error| RecoveryError::Failed(error.to_string()))?;
+        .map_err(|error| RecoveryError::Failed(error.into()))?;
     Ok(None)
 }

@@ -101,8 +101,8 @@ impl Transport {
             Raft::new(node_id, config, network, log, state).await
         })
         .await
-        .map_err(|error| StartError::Raft(error.to_string()))?
-        .map_err(|error| StartError::Raft(error.to_string()))
+        .map_err(|error| StartError::Raft(error.into()))?
+        .map_err(|error| StartError::Raft(error.into()))
     }
 }
 
