@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use keswick_base::tasks::task;
 use keswick_state_machine::{LoggedCommand, State};
@@ -489,6 +490,12 @@ async fn the_state_is_written_in_the_background() {
     let mut storage = open_with(folder.path(), Arc::new(StepNotifier(Step::Applied, told)));
     for index in 0..3 {
         commit_only(&mut storage, entries(1, index..index + 1)).await;
-        written.recv().await.expect("written");
+
+        let step = tokio::time::timeout(Duration::from_secs(30), written.recv()).await;
+        assert_eq!(
+            step,
+            Ok(Some(())),
+            "the state after entry {index} was not written in the background"
+        );
     }
 }
