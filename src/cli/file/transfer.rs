@@ -220,9 +220,9 @@ fn write_and_sync(
         let (writing, ended) = mpsc::channel::<()>();
         let sync = move || {
             while ended.recv_timeout(SYNC_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                system::sync_file(&file)?;
+                system::sync_file(file)?;
             }
-            system::sync_file(&file)
+            system::sync_file(file)
         };
         let sync = std::thread::Builder::new()
             .spawn_scoped(scope, sync)

@@ -58,7 +58,7 @@ pub(super) async fn run(args: &SwitchArgs) -> Result<(), Failure> {
         }
 
         let next = async || perform_next_step(&client, site).await;
-        while let Some(step) = wait_until("Switching", STEP_TIMEOUT, next).await? {
+        while let Some(step) = Box::pin(wait_until("Switching", STEP_TIMEOUT, next)).await? {
             print_line(&format!("Done: {step}"))?;
         }
     }
