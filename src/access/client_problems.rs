@@ -73,8 +73,8 @@ impl ClientProblems {
         if let LogDecision::LimitExceeded { client, lines } = &decision {
             tracing::warn!(
                 cause = problem.kind.as_str(),
-                "{client} has reached its limit of {lines} log lines an hour for this cause; further ones are left out, \
-                 and 'kes diagnose' counts them"
+                "{client} has reached its limit of {lines} log lines an hour for this cause; \
+                 further ones are left out, and 'kes diagnose' counts them"
             );
         }
 

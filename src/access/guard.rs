@@ -313,21 +313,24 @@ impl Guard {
                     }
                     AuthenticationError::ExpiredToken => "the token of the client has expired",
                     AuthenticationError::InvalidLoginToken => {
-                        "the login token of the client is not signed with a secret in 'transit.token_secrets' of this server"
+                        "the login token of the client is not signed with a secret in \
+                         'transit.token_secrets' of this server"
                     }
                     AuthenticationError::RoleChanged => {
-                        "the role of the client's login token was removed or changed; the client must log in again"
+                        "the role of the client's login token was removed or changed; the client \
+                         must log in again"
                     }
                     AuthenticationError::InvalidSignature => {
-                        "the AWS signature is missing or wrong: check access key, secret and clock of the client, and that no proxy \
-                         changes the Host header"
+                        "the AWS signature is missing or wrong: check access key, secret and clock \
+                         of the client, and that no proxy changes the Host header"
                     }
                     AuthenticationError::OtherHost => {
                         "the request is signed for a host that 'aws_kms.hosts' does not list"
                     }
                     AuthenticationError::UntrustedSecret => {
-                        "the admin cannot sign requests: a client may know the secret, because it was not the admin or a \
-                         server that created the key 'aws_kms.clients_key'; replace the key (see connect/aws-kms.md)"
+                        "the admin cannot sign requests: a client may know the secret, because it \
+                         was not the admin or a server that created the key 'aws_kms.clients_key'; \
+                         replace the key (see connect/aws-kms.md)"
                     }
                     AuthenticationError::NoCertificate
                     | AuthenticationError::SeveralCertificates => "the client has no identity",

@@ -114,7 +114,8 @@ async fn rejected_requests_are_recorded_and_logged() {
         }
     });
     let told = [
-        "\"the client is not the admin\" req.method=PUT req.path=/v1/backup req.ip=192.0.2.7 req.identity=app ",
+        "\"the client is not the admin\" req.method=PUT req.path=/v1/backup req.ip=192.0.2.7 \
+         req.identity=app ",
         " req.ip=192.0.2.7 req.identity=other ",
         "\"the client has no identity\" req.method=PUT req.path=/v1/backup req.ip=\"invalid IP\" \
          req.identity=<unknown> ",

@@ -39,8 +39,8 @@ impl Reloader {
         let sender = match self {
             Self::Starting => {
                 return Ok(ReloadReport::failed(
-                    "the server is still starting, and will use the files as they were when it began; restart it, or \
-                     reload it again when it has started",
+                    "the server is still starting, and will use the files as they were when it \
+                     began; restart it, or reload it again when it has started",
                 ));
             }
             Self::WithoutFile => {

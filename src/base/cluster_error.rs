@@ -62,7 +62,8 @@ pub enum ClusterError {
     DiskFull(String),
     /// The data directory of the named node has been deleted or moved while the node runs.
     #[error(
-        "the data directory of node '{0}' is missing; do not restart the node, and save a snapshot now"
+        "the data directory of node '{0}' is missing; do not restart the node, and save a snapshot \
+         now"
     )]
     DirectoryLost(String),
     /// This node's log conflicts with the leader's, because one of the two runs on an old copy of its data directory.
@@ -79,9 +80,9 @@ pub enum ClusterError {
     Excluded,
     /// A second cluster has the same ID, because disaster recovery was also run on the named nodes.
     #[error(
-        "there are two clusters with the same id: {0} also continued alone after a failure. No keys can be created \
-         until one of the clusters is stopped. To keep the keys of both, see 'Two clusters after a recovery' in \
-         repair/recovery.md"
+        "there are two clusters with the same id: {0} also continued alone after a failure. No \
+         keys can be created until one of the clusters is stopped. To keep the keys of both, see \
+         'Two clusters after a recovery' in repair/recovery.md"
     )]
     Duplicated(String),
     /// The request has failed on this node, and is not retried here.

@@ -149,7 +149,8 @@ fn check_server_arguments(args: &ServerArgs) -> Result<(), Failure> {
     }
 
     if !args.dev && args.config.is_none() {
-        let message = "no configuration specified; use '--config' with a file such as 'kes init' writes, or '--dev'";
+        let message = "no configuration specified; use '--config' with a file such as 'kes init' \
+                       writes, or '--dev'";
         return Err(Failure::usage("kes server", message));
     }
     Ok(())

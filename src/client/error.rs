@@ -22,7 +22,8 @@ pub enum ClientError {
     },
     /// The server doesn't support this cluster API, because it is standalone or too old.
     #[error(
-        "this command requires a server that is part of a cluster; the server is not, or its version is too old"
+        "this command requires a server that is part of a cluster; the server is not, or its \
+         version is too old"
     )]
     NotClustered,
     /// The server cannot be reached, or the connection broke.
@@ -107,7 +108,8 @@ pub enum ClientError {
     },
     /// An existing snapshot file was kept, because it may hold data that the new snapshot lacks.
     #[error(
-        "{} was not replaced: {reason}; the new snapshot was saved as {}; to replace the old one, use '--force'",
+        "{} was not replaced: {reason}; the new snapshot was saved as {}; to replace the old one, \
+         use '--force'",
         path.display(), instead.display()
     )]
     NotReplaced {

@@ -79,7 +79,9 @@ pub(crate) async fn to_client_error(
         }
         // In TLS 1.3 a client learns only after its handshake that it was rejected, and HTTP/2 may drop that alert.
         None if root_cause_text(error) == "connection closed" => {
-            "connection closed; if the server has rejected the client's certificate, its log has the reason".to_owned()
+            "connection closed; if the server has rejected the client's certificate, its log has \
+             the reason"
+                .to_owned()
         }
         None => root_cause_text(error),
     })
@@ -281,8 +283,8 @@ mod tests {
         };
         assert_eq!(
             certificate_text(&expired, "h"),
-            "certificate has expired or is not yet valid: current time 2023-11-14T22:13:21Z is after \
-             2023-11-14T22:13:20Z"
+            "certificate has expired or is not yet valid: current time 2023-11-14T22:13:21Z is \
+             after 2023-11-14T22:13:20Z"
         );
         let issuer = CertificateError::UnknownIssuer;
         assert_eq!(

@@ -591,7 +591,8 @@ fn reject_secret_as_name(name: &str) -> Result<(), ClientError> {
         false => Ok(()),
         true => Err(ClientError::Api {
             status: 400,
-            message: "expected a name, got a secret key; 'kes identity of' prints the identity of an API key"
+            message: "expected a name, got a secret key; 'kes identity of' prints the identity of \
+                      an API key"
                 .to_owned(),
         }),
     }

@@ -152,16 +152,19 @@ impl Client {
 
         match compared {
             Ok(compared) if compared.lost => Verdict::Refuse(
-                "the old snapshot has keys or versions that the cluster has lost; add them with 'kes cluster snapshot \
-                 merge'"
+                "the old snapshot has keys or versions that the cluster has lost; add them with \
+                 'kes cluster snapshot merge'"
                     .to_owned(),
             ),
             Ok(compared) if may_be_needed(&compared) => Verdict::Keep(
-                "it has keys or settings that the cluster lacks; see 'kes cluster snapshot merge --dry-run'".to_owned(),
+                "it has keys or settings that the cluster lacks; see 'kes cluster snapshot merge \
+                 --dry-run'"
+                    .to_owned(),
             ),
             Ok(_) => Verdict::Replace,
             Err(error) => {
-                let reason = format!("failed to compare the old snapshot with the cluster: {error}");
+                let reason =
+                    format!("failed to compare the old snapshot with the cluster: {error}");
                 let is_unavailable = error.status().is_none_or(|status| status == 503);
                 let has_keys = summary.is_some_and(|old| old.keys > 0 && !old.keys_elsewhere);
                 match is_unavailable && has_keys {
@@ -347,8 +350,8 @@ mod tests {
         };
         let found =
             reason_not_to_replace(&backup(1, Some(1)), &backup(1, Some(9)), Some(&old_data));
-        let expected = "the new snapshot may be older: saved by a single server without the others, and changes after \
-            2026-12-20T23:00:00Z may be missing (no leader)";
+        let expected = "the new snapshot may be older: saved by a single server without the \
+                        others, and changes after 2026-12-20T23:00:00Z may be missing (no leader)";
         assert_eq!(found.as_deref(), Some(expected));
     }
 }

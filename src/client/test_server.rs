@@ -97,7 +97,8 @@ pub fn json(status: u16, body: &str) -> Vec<u8> {
 
 pub fn redirect(status: u16, location: &str) -> Vec<u8> {
     format!(
-        "HTTP/1.1 {status} X\r\nLocation: {location}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+        "HTTP/1.1 {status} X\r\nLocation: {location}\r\nContent-Length: 0\r\nConnection: close\r\n\
+         \r\n"
     )
     .into_bytes()
 }

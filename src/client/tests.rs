@@ -524,7 +524,7 @@ async fn responses_have_a_size_limit() {
 #[tokio::test]
 async fn logs_are_read_event_by_event() {
     const HEAD: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\n\
-        Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
+                        Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
     let chunk = |text: &str| format!("{:x}\r\n{text}\r\n", text.len());
     let audit = [
         HEAD.to_owned(),
@@ -618,8 +618,8 @@ async fn an_untrusted_server_is_rejected_unless_verification_is_disabled() {
     assert_eq!(
         refused.to_string(),
         format!(
-            "Post \"https://localhost:{}/v1/key/create/my-key\": tls: failed to verify certificate: \
-             x509: certificate signed by unknown authority",
+            "Post \"https://localhost:{}/v1/key/create/my-key\": tls: failed to verify \
+             certificate: x509: certificate signed by unknown authority",
             server.address.port()
         )
     );
@@ -677,8 +677,8 @@ async fn a_closed_port_is_reported_as_go_reports_it() {
     assert_eq!(
         refused.to_string(),
         format!(
-            "kes: connection error: Get \"https://{address}/v1/status\": dial tcp {address}: connect: \
-             connection refused"
+            "kes: connection error: Get \"https://{address}/v1/status\": dial tcp {address}: \
+             connect: connection refused"
         )
     );
     assert!(refused.is_connection());
@@ -710,7 +710,8 @@ async fn a_server_without_tls_is_distinguished_from_an_unreachable_server() {
     assert_eq!(
         refused.to_string(),
         format!(
-            "Get \"https://{address}/v1/ready\": tls: first record does not look like a TLS handshake"
+            "Get \"https://{address}/v1/ready\": tls: first record does not look like a TLS \
+             handshake"
         )
     );
     drop(clear.await.expect("the server"));

@@ -110,7 +110,8 @@ pub enum ConfigError {
     },
     /// `transit.mount` is not a valid path for the Vault transit API.
     #[error(
-        "kesconf: invalid 'transit.mount' '{0}': must be a path such as 'transit' that no other API uses"
+        "kesconf: invalid 'transit.mount' '{0}': must be a path such as 'transit' that no other \
+         API uses"
     )]
     TransitMount(String),
     /// A mount of the transit API is below another one, so requests would be ambiguous.
@@ -121,7 +122,8 @@ pub enum ConfigError {
     AwsClientsKey(String),
     /// An entry of `aws_kms.hosts` is not a host.
     #[error(
-        "kesconf: invalid 'aws_kms.hosts' '{0}': must be a host name or address, with or without a port"
+        "kesconf: invalid 'aws_kms.hosts' '{0}': must be a host name or address, with or without a \
+         port"
     )]
     AwsHost(String),
     /// `aws_kms.region` or `aws_kms.account` can't be part of an ARN.

@@ -50,7 +50,8 @@ impl IdentityReader {
                     .unwrap_or_else(|| "is not the identity of a key".to_owned()),
             };
             self.warn(format!(
-                "'admin.identity' {mistake}, so the server has no admin; {IDENTITY_FORMAT_HINT}, or 'disabled'"
+                "'admin.identity' {mistake}, so the server has no admin; {IDENTITY_FORMAT_HINT}, \
+                 or 'disabled'"
             ));
         }
 

@@ -265,7 +265,11 @@ fn read_claims(reader: &mut Reader<'_>, role: &mut Section) -> Result<Binding, S
     };
     match claims.iter().any(restricts) {
         true => Ok(Binding::Claims(claims)),
-        false => Err("the role binds nothing; set 'subject' or 'claims' to values that only your clients have".to_owned()),
+        false => Err(
+            "the role binds nothing; set 'subject' or 'claims' to values that only your clients \
+             have"
+                .to_owned(),
+        ),
     }
 }
 
@@ -343,7 +347,8 @@ mod tests {
         };
         let kubernetes = |role: &str| {
             format!(
-                "kubernetes: {{address: 'https://k', token_file: t, roles: {{r: {{policy: p, {role}}}}}}}"
+                "kubernetes: {{address: 'https://k', token_file: t, roles: {{r: {{policy: p, \
+                 {role}}}}}}}"
             )
         };
         for (mount, expected) in [

@@ -74,8 +74,8 @@ pub(crate) fn resolve(file: File) -> Result<Config, ConfigError> {
         (Some(_), Some(cluster)) if cluster.rotate_every_hours > 0 && !cluster.migrate => {
             return Err(ConfigError::Cluster {
                 key: "cluster.rotate_keys".to_owned(),
-                problem: "has no effect on the keys of an external keystore, which have one version; remove it, or \
-                          `keystore`"
+                problem: "has no effect on the keys of an external keystore, which have one \
+                          version; remove it, or `keystore`"
                     .to_owned(),
             });
         }
@@ -198,8 +198,9 @@ fn header_warning(tls: &TlsConfig) -> Option<String> {
     let has_proxies = tls.proxy_identities.iter().any(Identity::is_key_hash);
     has_proxies.then(|| {
         format!(
-            "'tls.proxy.header.cert' {problem}, so all requests from 'tls.proxy.identities' are rejected; set it to the \
-             header in which the proxy sends the client certificate, for example X-Tls-Client-Cert"
+            "'tls.proxy.header.cert' {problem}, so all requests from 'tls.proxy.identities' are \
+             rejected; set it to the header in which the proxy sends the client certificate, for \
+             example X-Tls-Client-Cert"
         )
     })
 }

@@ -146,7 +146,8 @@ mod tests {
         assert_eq!(mount("/kms/transit/").as_deref(), Ok("kms/transit"));
         for bad in ["key", "sys/transit", "a//b", "a b", "../x", "a%2f"] {
             let expected = format!(
-                "kesconf: invalid 'transit.mount' '{bad}': must be a path such as 'transit' that no other API uses"
+                "kesconf: invalid 'transit.mount' '{bad}': must be a path such as 'transit' that \
+                 no other API uses"
             );
             assert_eq!(mount(bad), Err(expected));
         }

@@ -244,7 +244,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parsing_arbitrary_text_never_panics(text in "(kes:v1:)?[A-Za-z0-9+/=\r\n]{0,60}|.{0,60}") {
+        fn parsing_arbitrary_text_never_panics(text in "(kes:v1:)?[A-Za-z0-9+/=\r\n\
+                                                        ]{0,60}|.{0,60}") {
             if let Ok(key) = ApiKey::parse(&text) {
                 let read = ApiKey::parse(key.to_text().expose()).ok().unwrap();
                 prop_assert!(read.seed() == key.seed());

@@ -122,8 +122,9 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
             "check that the client works again; if it is an object store, restart it"
         }
         _ if rejects_server_certificate(problem) => {
-            "the client rejects the server's certificate: give it the current servers.crt, and check the name that it \
-             connects to; see 'Clients that no longer connect' in operate/certificates.md"
+            "the client rejects the server's certificate: give it the current servers.crt, and \
+             check the name that it connects to; see 'Clients that no longer connect' in \
+             operate/certificates.md"
         }
         Kind::RemovedKey => {
             "restore the key if the client still needs it, in an external keystore with its own \
@@ -138,7 +139,8 @@ fn action(problem: &ClientProblemSummary) -> &'static str {
              and then restart object stores; see 'Merge a snapshot' in operate/backup.md"
         }
         Kind::MissingKey => {
-            "correct the name in the client; if the key did exist, do not create it, and see repair/recovery.md"
+            "correct the name in the client; if the key did exist, do not create it, and see \
+             repair/recovery.md"
         }
         Kind::BadCiphertext => {
             "check the client's key name and context, and restart object stores after a repair; \

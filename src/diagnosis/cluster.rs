@@ -85,7 +85,8 @@ fn two_leaders(observed: &Observations<'_>) -> Option<Finding> {
 
     let message =
         "lead two clusters with the same ID, which can create different keys with one name";
-    let action = "stop one cluster now, and keep its disks; see 'Two clusters after a recovery' in repair/recovery.md";
+    let action = "stop one cluster now, and keep its disks; see 'Two clusters after a recovery' in \
+                  repair/recovery.md";
     Some(Finding::new(Critical, "two_leaders", message, action).on(pair))
 }
 
@@ -139,7 +140,8 @@ fn settings(observed: &Observations<'_>) -> Vec<Finding> {
         .iter()
         .map(|(name, report)| (*name, &report.settings));
 
-    let action = "give all members the same setting, and reload or restart them; see reference/configuration.md";
+    let action = "give all members the same setting, and reload or restart them; see \
+                  reference/configuration.md";
     let messages = differing_settings(&nodes.collect()).into_iter();
     messages
         .map(|message| Finding::new(Warning, "settings_differ", message, action))
@@ -168,7 +170,8 @@ fn no_essential_key(observed: &Observations<'_>) -> Option<Finding> {
             .members()
             .all(|(_, facts)| facts.essential_keys.is_empty());
 
-    let message = "`cluster.without_quorum` is set, but no key is essential, so MinIO could not start without a quorum";
+    let message = "`cluster.without_quorum` is set, but no key is essential, so MinIO could not \
+                   start without a quorum";
     let action = "if you use MinIO, run 'kes access grant NAME --protect', or \
                   'kes cluster essential-key add' with its default key";
     is_missing.then(|| Finding::new(Note, "no_essential_key", message.to_owned(), action))
@@ -192,8 +195,8 @@ fn slow_links(observed: &Observations<'_>) -> Vec<Finding> {
 
     let findings = BTreeMap::from_iter(links).into_iter().map(|(nodes, ms)| {
         let message = format!("a round trip between these members takes at least {ms} ms");
-        let action =
-            "check the network and the load of both; see 'Slow networks and disks' in deploy/cluster.md";
+        let action = "check the network and the load of both; see 'Slow networks and disks' in \
+                      deploy/cluster.md";
         Finding::new(Warning, "slow_network", message, action).on(nodes)
     });
     findings.collect()
@@ -212,7 +215,8 @@ fn leader_changes(observed: &Observations<'_>) -> Option<Finding> {
         "lost leadership; leader changes in the last 15 minutes: {}",
         former.len()
     );
-    let action = "look for restarts, pauses, and slow disks or networks; see 'KesLeaderChanges' in repair/alerts.md";
+    let action = "look for restarts, pauses, and slow disks or networks; see 'KesLeaderChanges' in \
+                  repair/alerts.md";
     Some(
         Finding::new(severity, "leader_changes", message, action)
             .on(former.iter().map(String::as_str)),

@@ -67,8 +67,8 @@ fn lost_directory(report: &NodeReport) -> Option<Finding> {
         "rejects changes, and has its keys only in memory: {} was deleted or moved",
         facts.directory
     );
-    let action = "do not restart the node; run 'kes cluster snapshot save FILE' now, and see 'A deleted data directory' \
-                  in repair/recovery.md";
+    let action = "do not restart the node; run 'kes cluster snapshot save FILE' now, and see 'A \
+                  deleted data directory' in repair/recovery.md";
     Some(Finding::new(
         Critical,
         "data_directory_lost",
@@ -99,7 +99,8 @@ fn cannot_restart(report: &NodeReport) -> Option<Finding> {
 
 fn failed_reload(report: &NodeReport) -> Option<Finding> {
     let message = "its last reload failed, so it may not use the settings in its files";
-    let action = "run 'kes reload', which prints the cause; after SIGHUP, it is on the server's standard error";
+    let action = "run 'kes reload', which prints the cause; after SIGHUP, it is on the server's \
+                  standard error";
     report
         .config
         .reload_failed
@@ -111,7 +112,8 @@ fn other_cluster_id(report: &NodeReport) -> Option<Finding> {
     let configured = report.config.cluster_id.as_ref()?;
 
     let message = format!("belongs to the cluster {actual}, but `cluster.id` is {configured}");
-    let action = "check that the right volume is mounted; then restore the snapshot of that cluster, or correct the setting";
+    let action = "check that the right volume is mounted; then restore the snapshot of that \
+                  cluster, or correct the setting";
     (!actual.is_empty() && actual != configured)
         .then(|| Finding::new(Warning, "cluster_id_differs", message, action))
 }
@@ -251,7 +253,8 @@ fn restarts(report: &NodeReport) -> Option<Finding> {
         message += "; its previous run ended without a shutdown";
     }
 
-    let action = "if that was not intended, read the end of its previous log; see 'Exit codes' in operate/server.md";
+    let action = "if that was not intended, read the end of its previous log; see 'Exit codes' in \
+                  operate/server.md";
     Some(Finding::new(severity, code, message, action))
 }
 
@@ -286,7 +289,8 @@ pub(crate) fn pauses(paused: u64) -> Option<Finding> {
         "its process did not run for {} of the last 15 minutes",
         display_seconds(paused)
     );
-    let action = "check CPU limits, swapping and the load of the machine; see 'KesProcessPaused' in repair/alerts.md";
+    let action = "check CPU limits, swapping and the load of the machine; see 'KesProcessPaused' \
+                  in repair/alerts.md";
     (paused >= PAUSES_REPORTED_FROM.as_secs())
         .then(|| Finding::new(Warning, "process_paused", message, action))
 }

@@ -115,7 +115,8 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             severity,
             "server_rejects_diagnosis",
             format!("rejects the request: {error}"),
-            "use the admin, or a policy in this server's configuration file that allows /v1/diagnose",
+            "use the admin, or a policy in this server's configuration file that allows \
+             /v1/diagnose",
         ),
         SurveyFailure::Unreachable(error) => Finding::new(
             severity,
@@ -123,10 +124,12 @@ fn failed_server(failure: &SurveyFailure, observed: &Observations<'_>) -> Findin
             format!("does not respond to this command: {error}"),
             match observed.members().any(|(_, facts)| !facts.site.is_empty()) {
                 true => {
-                    "if a takeover has excluded it, run 'kes cluster site rejoin' before you start it; otherwise see 'KesDown' in repair/alerts.md"
+                    "if a takeover has excluded it, run 'kes cluster site rejoin' before you start \
+                     it; otherwise see 'KesDown' in repair/alerts.md"
                 }
                 false => {
-                    "check that the server runs, and the network and TLS settings; see 'KesDown' in repair/alerts.md"
+                    "check that the server runs, and the network and TLS settings; see 'KesDown' \
+                     in repair/alerts.md"
                 }
             },
         ),
@@ -153,19 +156,32 @@ fn unreachable_members(observed: &Observations<'_>) -> Vec<Finding> {
         let action = match (observed.nodes.get(name), AbsenceCause::of(&member.error)) {
             // The node's startup is blocked, and its own finding has the reason.
             (Some(report), _) if report.cluster.is_none() => return None,
-            (_, Some(AbsenceCause::Clock)) => "compare the clocks of both nodes, and synchronize them (NTP)",
-            (_, Some(AbsenceCause::Sealed)) => "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md",
+            (_, Some(AbsenceCause::Clock)) => {
+                "compare the clocks of both nodes, and synchronize them (NTP)"
+            }
+            (_, Some(AbsenceCause::Sealed)) => {
+                "enter key shares with 'kes cluster unseal'; see deploy/key-shares.md"
+            }
             (_, Some(AbsenceCause::OtherDataDirectory)) => {
                 "mount its volume; if that is lost, see 'Replace a member' in operate/members.md"
             }
-            (Some(_), _) => "the node runs: check its load and the network; see 'Size and ports' in deploy/cluster.md",
+            (Some(_), _) => {
+                "the node runs: check its load and the network; see 'Size and ports' in \
+                 deploy/cluster.md"
+            }
             (None, Some(AbsenceCause::Stopped)) => return Some(stopped_member(member)),
-            (None, None) => "check the machine and the network; if the node runs, include its address in --server",
+            (None, None) => {
+                "check the machine and the network; if the node runs, include its address in \
+                 --server"
+            }
         };
 
         let callers = Vec::from_iter(callers).join(", ");
         let address = &member.address;
-        let message = format!("cannot be reached at {address} from {callers}: {}", member.error);
+        let message = format!(
+            "cannot be reached at {address} from {callers}: {}",
+            member.error
+        );
         Some(Finding::new(Warning, "member_unreachable", message, action).on([name]))
     });
     findings.collect()
@@ -196,7 +212,8 @@ fn copied_members(observed: &Observations<'_>) -> Option<Finding> {
         .flat_map(|(_, facts)| &facts.copied_members);
 
     let message = "a copy of this member runs at another address, and tries to become leader";
-    let action = "stop the copy, such as a cloned machine or the test of a backup; see 'Members' in repair/messages.md";
+    let action = "stop the copy, such as a cloned machine or the test of a backup; see 'Members' \
+                  in repair/messages.md";
     let finding =
         Finding::new(Warning, "member_copied", message, action).on(copied.map(String::as_str));
     (!finding.nodes.is_empty()).then_some(finding)
@@ -208,8 +225,8 @@ fn stopped_member(member: &SurveyedMember) -> Finding {
         "is not running: connections to {} are refused",
         member.address
     );
-    let action = "start the node; if it exits, read its log and check 'kes --version' there. If its disk is lost, \
-                  see 'Replace a member' in operate/members.md";
+    let action = "start the node; if it exits, read its log and check 'kes --version' there. If \
+                  its disk is lost, see 'Replace a member' in operate/members.md";
     Finding::new(Warning, "member_stopped", message, action).on([&*member.name])
 }
 
@@ -242,11 +259,12 @@ fn quorum(observed: &Observations<'_>) -> Option<Finding> {
             .any(|(_, facts)| !facts.site.is_empty() && !facts.voter)
         {
             true => {
-                "bring these members back with their data directories; if their site is lost, see 'Take over' in deploy/two-sites.md"
+                "bring these members back with their data directories; if their site is lost, see \
+                 'Take over' in deploy/two-sites.md"
             }
             false => {
-                "bring these members back with their data directories; if those are lost, see 'A lost majority' in \
-                      repair/recovery.md"
+                "bring these members back with their data directories; if those are lost, see 'A \
+                 lost majority' in repair/recovery.md"
             }
         };
         let message = format!("no quorum: only {count}");

@@ -76,7 +76,8 @@ fn not_ready(report: &NodeReport, name: &str, details: &str) -> Option<Finding> 
 
 /// Returns the code, message and action for a node in `phase`, or `None` if the name of the phase is all that is known.
 fn advice(phase: Phase) -> Option<(&'static str, &'static str, &'static str)> {
-    const RECONNECT: &str = "start the other members, or repair the network; see 'Without a quorum' in deploy/cluster.md";
+    const RECONNECT: &str = "start the other members, or repair the network; see 'Without a \
+                             quorum' in deploy/cluster.md";
     Some(match phase {
         Phase::Draining => (
             "stopping",

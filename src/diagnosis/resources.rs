@@ -53,15 +53,18 @@ fn certificate(facts: &CertificateFacts, now: i64) -> Finding {
     let (code, action) = match &*facts.kind {
         CertificateFacts::SERVER_ISSUER => (
             "server_issuer",
-            "install a newer chain from your CA, or see 'Replace the authority' in operate/certificates.md",
+            "install a newer chain from your CA, or see 'Replace the authority' in \
+             operate/certificates.md",
         ),
         CertificateFacts::AUTHORITY => (
             "trusted_certificate",
-            "add its successor to that file, and remove it when nothing uses it; see 'KesCertificateDue' in repair/alerts.md",
+            "add its successor to that file, and remove it when nothing uses it; see \
+             'KesCertificateDue' in repair/alerts.md",
         ),
         _ => (
             "client_certificate",
-            "renew it with the same private key, which keeps its identity; see 'KesCertificateDue' in repair/alerts.md",
+            "renew it with the same private key, which keeps its identity; see 'KesCertificateDue' \
+             in repair/alerts.md",
         ),
     };
 
@@ -74,7 +77,8 @@ fn certificate(facts: &CertificateFacts, now: i64) -> Finding {
 fn folder(facts: &FolderFacts) -> Option<Finding> {
     let action = match &*facts.kind {
         FolderFacts::AUDIT => {
-            "free space before requests fail or leave no record; see 'KesFolderFillingUp' in repair/alerts.md"
+            "free space before requests fail or leave no record; see 'KesFolderFillingUp' in \
+             repair/alerts.md"
         }
         _ => "free space; see 'KesFolderFillingUp' in repair/alerts.md",
     };
@@ -97,7 +101,8 @@ fn versions_of_keys(observed: &Observations<'_>) -> Option<Finding> {
     );
 
     let message = format!(
-        "scheduled rotations end within 30 days, at the limit of {KEY_VERSIONS_MAX} versions, or {SIGNING_KEY_VERSIONS_MAX} for a signing key"
+        "scheduled rotations end within 30 days, at the limit of {KEY_VERSIONS_MAX} versions, or \
+         {SIGNING_KEY_VERSIONS_MAX} for a signing key"
     );
     (!keys.is_empty()).then(|| Finding {
         keys,

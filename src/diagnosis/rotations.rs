@@ -121,10 +121,11 @@ fn unfinished_encryption(members: &[Member<'_>]) -> Option<Finding> {
         .active_root_key;
 
     let message = format!(
-        "the rotation to root key {new} was interrupted, so the data and new snapshots need the former key too"
+        "the rotation to root key {new} was interrupted, so the data and new snapshots need the \
+         former key too"
     );
-    let action = "with that key first in all files, repeat 'kes cluster root-key rotate --save FILE'; \
-             see step 4 of 'Rotate the root key' in operate/root-key.md";
+    let action = "with that key first in all files, repeat 'kes cluster root-key rotate --save \
+                  FILE'; see step 4 of 'Rotate the root key' in operate/root-key.md";
     Some(Finding::new(Warning, ROOT_KEY, message, action))
 }
 
@@ -163,14 +164,14 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
         false if lists.is_everywhere(other) => (
             Note,
             "unused",
-            "if that key is the newer one, put it first on all nodes, and reload; otherwise remove it; \
-             see step 3 of 'Rotate the root key' in operate/root-key.md",
+            "if that key is the newer one, put it first on all nodes, and reload; otherwise remove \
+             it; see step 3 of 'Rotate the root key' in operate/root-key.md",
         ),
         false => (
             Note,
             "unused",
-            "if that key is the newer one, add it on the other nodes too, and reload; otherwise remove it; \
-             see step 2 of 'Rotate the root key' in operate/root-key.md",
+            "if that key is the newer one, add it on the other nodes too, and reload; otherwise \
+             remove it; see step 2 of 'Rotate the root key' in operate/root-key.md",
         ),
         true if !is_complete || members.iter().any(|member| member.facts.has_old_records) => (
             Note,
@@ -182,8 +183,8 @@ fn root_key_files(members: &[Member<'_>], is_complete: bool) -> Option<Finding> 
         true => (
             if authenticates { Warning } else { Note },
             "former",
-            "keep a copy of its line for older snapshots, leave only the first key in the files, and reload; \
-             see step 6 of 'Rotate the root key' in operate/root-key.md",
+            "keep a copy of its line for older snapshots, leave only the first key in the files, \
+             and reload; see step 6 of 'Rotate the root key' in operate/root-key.md",
         ),
     };
 
@@ -200,14 +201,16 @@ fn inactive_first_key(lists: &Lists<'_>, first: &String, active: &str) -> Findin
     let action = if lists.is_former(first) {
         "a rotation has replaced the first key: put the active key first, and reload"
     } else if lists.firsts().all(|other| other == first) {
-        "if the first key is the newer one, run 'kes cluster root-key rotate --save FILE'; otherwise put the active key first, and reload"
+        "if the first key is the newer one, run 'kes cluster root-key rotate --save FILE'; \
+         otherwise put the active key first, and reload"
     } else {
-        "if the first key is the newer one, put it first on the other nodes too, reload, and run 'kes cluster root-key rotate \
-         --save FILE'; otherwise put the active key first, and reload"
+        "if the first key is the newer one, put it first on the other nodes too, reload, and run \
+         'kes cluster root-key rotate --save FILE'; otherwise put the active key first, and reload"
     };
 
     let message = format!(
-        "the first root key is {first}, but the data and new snapshots are encrypted with root key {active}"
+        "the first root key is {first}, but the data and new snapshots are encrypted with root key \
+         {active}"
     );
     Finding::new(Warning, ROOT_KEY, message, action)
         .on(lists.members(|loaded| loaded.first() == Some(first)))
@@ -233,23 +236,24 @@ fn join_secret_files(members: &[Member<'_>], is_complete: bool) -> Option<Findin
                 .members(|loaded| loaded.first() == Some(first))
                 .join(", ")
         );
-        let action = "on all nodes, write the new secret above the former one, and reload; \
-             see step 3 of 'Join secrets' in operate/root-key.md";
+        let action = "on all nodes, write the new secret above the former one, and reload; see \
+                      step 3 of 'Join secrets' in operate/root-key.md";
         return Some(Finding::new(Warning, JOIN_SECRET, message, action).on(differing));
     }
 
     let other = lists.other_than(first)?;
     let action = if !is_complete {
-        "keep both lines until all members run and have them; see 'Join secrets' in operate/root-key.md"
+        "keep both lines until all members run and have them; see 'Join secrets' in \
+         operate/root-key.md"
     } else if lists.is_former(other) {
-        "check that the first line is the new secret, leave only that line in the files, and reload; \
-             see step 4 of 'Join secrets' in operate/root-key.md"
+        "check that the first line is the new secret, leave only that line in the files, and \
+         reload; see step 4 of 'Join secrets' in operate/root-key.md"
     } else if lists.is_everywhere(other) {
-        "if the second line is the newer one, swap the lines on all nodes, otherwise remove it; then reload; \
-             see step 3 of 'Join secrets' in operate/root-key.md"
+        "if the second line is the newer one, swap the lines on all nodes, otherwise remove it; \
+         then reload; see step 3 of 'Join secrets' in operate/root-key.md"
     } else {
-        "if the second line is the newer one, add it on the other nodes too, otherwise remove it; then reload; \
-             see step 2 of 'Join secrets' in operate/root-key.md"
+        "if the second line is the newer one, add it on the other nodes too, otherwise remove it; \
+         then reload; see step 2 of 'Join secrets' in operate/root-key.md"
     };
 
     Some(

@@ -61,7 +61,8 @@ fn takeover(observed: &Observations<'_>) -> Option<Finding> {
         "a site has taken over from {}; unknown keys, creates and rotations get 503",
         excluded.find(|names| !names.is_empty())?.join(", ")
     );
-    let action = "merge the keys of these nodes, and end the takeover; see 'The first site returns' in deploy/two-sites.md";
+    let action = "merge the keys of these nodes, and end the takeover; see 'The first site \
+                  returns' in deploy/two-sites.md";
     Some(Finding::new(Critical, "takeover", message, action))
 }
 

@@ -112,14 +112,15 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 
         if let Some(error) = &scheduled.cleanup_error {
             let message = format!("cannot check or remove old snapshots: {error}");
-            let action = "correct the permissions. If snapshots must not be deleted, raise `cluster.snapshots.keep`, and let the \
-                          object store expire them";
+            let action = "correct the permissions. If snapshots must not be deleted, raise \
+                          `cluster.snapshots.keep`, and let the object store expire them";
             findings.push(Finding::new(Warning, "snapshot_cleanup", message, action).on([name]));
         }
 
         if let Some(encryption) = &scheduled.bucket_encryption {
             let severity = encryption.key.as_ref().map_or(Note, |_| Warning);
-            let action = "use an object store that does not depend on this cluster; see 'Snapshots in a bucket' in operate/backup.md";
+            let action = "use an object store that does not depend on this cluster; see 'Snapshots \
+                          in a bucket' in operate/backup.md";
             let finding = Finding::new(severity, "snapshot_bucket", encryption.to_string(), action);
             findings.push(finding.on([name]));
         }
@@ -130,10 +131,12 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 
         if scheduled.files_with_lost_keys > 0 {
             let message = format!(
-                "the snapshots marked as lost-keys in '{}' have keys, or settings of keys, that the cluster has lost",
+                "the snapshots marked as lost-keys in '{}' have keys, or settings of keys, that \
+                 the cluster has lost",
                 scheduled.directory
             );
-            let action = "run 'kes cluster snapshot merge FILE', then remove the file; see 'Scheduled snapshots' in operate/backup.md";
+            let action = "run 'kes cluster snapshot merge FILE', then remove the file; see \
+                          'Scheduled snapshots' in operate/backup.md";
             findings
                 .push(Finding::new(Critical, "snapshot_has_lost_keys", message, action).on([name]));
         }
@@ -146,8 +149,8 @@ pub(crate) fn findings(observed: &Observations<'_>) -> Vec<Finding> {
 fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option<Finding> {
     let directory = &scheduled.directory;
     let count = scheduled.files.len() + scheduled.more_files;
-    let action = "check with 'kes cluster snapshot merge --dry-run FILE' which files you need, and move or remove them; see \
-                  'Scheduled snapshots' in operate/backup.md";
+    let action = "check with 'kes cluster snapshot merge --dry-run FILE' which files you need, and \
+                  move or remove them; see 'Scheduled snapshots' in operate/backup.md";
 
     if directory.starts_with("s3://") && count >= MANY_SNAPSHOTS_IN_BUCKET {
         let message = format!(
@@ -160,7 +163,8 @@ fn many_files(scheduled: &ScheduledSnapshots, folders: &[FolderFacts]) -> Option
         .iter()
         .any(|folder| folder.kind == FolderFacts::SNAPSHOTS && folder.warning().is_some());
     let message = format!(
-        "snapshots in '{directory}' that are marked as unverified, and stay until you remove them: {}, with {} KiB",
+        "snapshots in '{directory}' that are marked as unverified, and stay until you remove them: \
+         {}, with {} KiB",
         scheduled.unverified_files,
         scheduled.unverified_bytes.div_ceil(1024)
     );
@@ -211,11 +215,13 @@ fn latest_snapshot(observed: &Observations<'_>) -> Option<Finding> {
         ),
         Some(false) if backup.without_verified_backup > 0 => (
             Note,
-            "wait for the next scheduled snapshot, or run 'kes cluster snapshot save FILE' and check its exit code",
+            "wait for the next scheduled snapshot, or run 'kes cluster snapshot save FILE' and \
+             check its exit code",
         ),
         Some(false) => (
             Note,
-            "keep copies of the snapshots and of the root key in other places; 'kes cluster snapshot ls' lists the files",
+            "keep copies of the snapshots and of the root key in other places; 'kes cluster \
+             snapshot ls' lists the files",
         ),
         None => (
             Note,

@@ -95,7 +95,8 @@ impl ChangeRequest for ChangeAlias {
         {
             true => Ok(Change::Alias(alias, self.change)),
             false => Err(KeyError::InvalidAttribute(
-                "an alias has 1 to 250 letters, digits, '/', '_' and '-' after 'alias/', and does not begin with 'alias/aws/'",
+                "an alias has 1 to 250 letters, digits, '/', '_' and '-' after 'alias/', and does \
+                 not begin with 'alias/aws/'",
             )),
         }
     }
@@ -142,5 +143,6 @@ pub(crate) fn edit_summary(change: &Change) -> Option<&'static str> {
 
 /// Warns that a request has succeeded although the keystore can't store its description or tags.
 pub(crate) fn log_ignored_attributes(name: KeyName<'_>, reason: &StoreError) {
-    tracing::warn!(key = %name, %reason, "the key is stored without the description and the tags of the request");
+    tracing::warn!(key = %name, %reason, "the key is stored without the description and the tags \
+                                          of the request");
 }

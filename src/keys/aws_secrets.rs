@@ -256,8 +256,8 @@ impl Keys {
     ) -> Result<Timestamp, KeyError> {
         if self.gateway().central().is_some() {
             return Err(KeyError::refused(
-                "the central server replaces AWS secrets: send the request there. Both servers need the same \
-                 'aws_kms.clients_key'",
+                "the central server replaces AWS secrets: send the request there. Both servers \
+                 need the same 'aws_kms.clients_key'",
             ));
         }
 
@@ -303,8 +303,9 @@ impl Keys {
         let name = name_of(clients_key.as_str(), number);
         let Some(name) = KeyName::parse(&name).filter(|_| number <= RECORDS_MAX) else {
             return Err(KeyError::refused(format!(
-                "the key '{name}' cannot record the change, because its name is too long or its number above \
-                 {RECORDS_MAX}; set another 'aws_kms.clients_key', which replaces all secrets at once"
+                "the key '{name}' cannot record the change, because its name is too long or its \
+                 number above {RECORDS_MAX}; set another 'aws_kms.clients_key', which replaces all \
+                 secrets at once"
             )));
         };
 
@@ -342,8 +343,9 @@ fn next_salts(salts: Salts, change: AwsSecretsChange) -> Result<Option<Salts>, K
     let keeps_old = change.keep_old_seconds > 0;
     match (change.replaces, salts.accepts_old_secrets()) {
         (true, true) if keeps_old => Err(KeyError::refused(format!(
-            "the secrets have been replaced already, and the old ones work until {}. Another replacement would end \
-             them now; to do that, first run 'kes identity aws --keep-old 0s'",
+            "the secrets have been replaced already, and the old ones work until {}. Another \
+             replacement would end them now; to do that, first run 'kes identity aws --keep-old \
+             0s'",
             salts.old_until.to_rfc3339()
         ))),
         (true, _) => Ok(Some(Salts {

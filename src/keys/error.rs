@@ -191,8 +191,8 @@ impl KeyError {
             Self::ClientsKey => Self::from(Refusal::NotAllowed).status_and_message(),
             Self::AwsSecretsUnknown(record) => {
                 let message = format!(
-                    "the valid AWS secrets are unknown, because the key '{record}' is damaged or lost; restore the key, \
-                     or run 'kes identity aws --replace'"
+                    "the valid AWS secrets are unknown, because the key '{record}' is damaged or \
+                     lost; restore the key, or run 'kes identity aws --replace'"
                 );
                 (503, message.into())
             }

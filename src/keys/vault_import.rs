@@ -142,8 +142,8 @@ fn compare(stored: &StoredKey, source: Option<&VaultKey>) -> Result<(), String> 
     for number in source.kept.clone() {
         if number > last_version {
             return Err(format!(
-                "version {number} is missing, because the source has rotated the key after the import; see 'Conflicts' in \
-                 deploy/from-vault.md"
+                "version {number} is missing, because the source has rotated the key after the \
+                 import; see 'Conflicts' in deploy/from-vault.md"
             ));
         }
 

@@ -46,7 +46,8 @@ enum Problem {
     #[error("is empty, and the keystore in use cannot tell whether it has keys ({0})")]
     Unknown(String),
     #[error(
-        "belongs to another cluster than the keystore in use, and their keys cannot be compared ({0})"
+        "belongs to another cluster than the keystore in use, and their keys cannot be compared \
+         ({0})"
     )]
     OtherCluster(String),
     #[error("cannot be compared with the keystore in use ({0})")]
@@ -222,7 +223,8 @@ pub async fn ensure_same_or_complete(
         Ok(Some((name, _))) => Problem::Missing(name),
         Err(problem) => match sample_names(current).await {
             LookupResult::Unknown(_) => {
-                tracing::warn!(%problem, "failed to verify that the new keystore has all keys of the keystore in use");
+                tracing::warn!(%problem, "failed to verify that the new keystore has all keys of \
+                                          the keystore in use");
                 return Ok(());
             }
             _ => Problem::NotCompared(redact_urls(&problem.to_string())),

@@ -68,7 +68,8 @@ pub async fn generate(
 pub(crate) fn creation_unsupported(store: &'static str) -> StoreError {
     unsupported(
         store,
-        "signing keys can be created only at a node of a cluster that stores its keys itself, and not during a migration",
+        "signing keys can be created only at a node of a cluster that stores its keys itself, and \
+         not during a migration",
     )
 }
 

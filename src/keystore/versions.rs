@@ -14,8 +14,10 @@ use keswick_state_machine::KeyAttributes;
 use crate::StoreError;
 
 /// Message for a client whose request needs key versions, which this keystore doesn't support.
-const VERSIONS_UNSUPPORTED_MESSAGE: &str = "this keystore has one version of each key, and deletes keys for good; to rotate, disable or \
-                           restore keys, move them into a cluster with 'kes cluster migrate into-cluster'";
+const VERSIONS_UNSUPPORTED_MESSAGE: &str = "this keystore has one version of each key, and deletes \
+                                            keys for good; to rotate, disable or restore keys, \
+                                            move them into a cluster with 'kes cluster migrate \
+                                            into-cluster'";
 
 /// Builds the error for a change that the keystore doesn't support. `reason` is sent to the client.
 pub fn unsupported(store: &'static str, reason: impl Into<String>) -> StoreError {
@@ -38,8 +40,9 @@ pub fn import_unsupported(store: &'static str) -> StoreError {
 
 /// Builds the error for a change of attributes that the keystore can't store.
 pub(crate) fn attributes_unsupported(store: &'static str) -> StoreError {
-    let reason = "this keystore stores no aliases, tags, descriptions, rotation periods or 'deletion_allowed: false'; leave \
-                  them out, or move the keys into a cluster with 'kes cluster migrate into-cluster'";
+    let reason = "this keystore stores no aliases, tags, descriptions, rotation periods or \
+                  'deletion_allowed: false'; leave them out, or move the keys into a cluster with \
+                  'kes cluster migrate into-cluster'";
     unsupported(store, reason)
 }
 
@@ -47,7 +50,8 @@ pub(crate) fn attributes_unsupported(store: &'static str) -> StoreError {
 /// couldn't.
 pub fn not_restorable(reason: &str) -> StoreError {
     StoreError::Refused(format!(
-        "the key was not deleted, because it could not be restored afterwards: {reason}. 'kes key rm' deletes it for good"
+        "the key was not deleted, because it could not be restored afterwards: {reason}. 'kes key \
+         rm' deletes it for good"
     ))
 }
 

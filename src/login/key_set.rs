@@ -66,7 +66,9 @@ impl RemoteKeySet {
         match self.client.problem() {
             None if is_fetched => Ok(()),
             None => Err(LoginError::Unavailable(
-                "the key of the JWT is unknown, and too many such JWTs have caused requests to the issuer".to_owned(),
+                "the key of the JWT is unknown, and too many such JWTs have caused requests to the \
+                 issuer"
+                    .to_owned(),
             )),
             Some(problem) => Err(LoginError::Unavailable(problem)),
         }

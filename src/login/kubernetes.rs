@@ -34,7 +34,8 @@ const JWT_FAILURE_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum length of the API server's reason for a rejection in the log.
 const REASON_BYTES_MAX: usize = 300;
 
-const IF_DENIED: &str = "'token_file' must have a valid token of an account with the cluster role system:auth-delegator";
+const IF_DENIED: &str = "'token_file' must have a valid token of an account with the cluster role \
+                         system:auth-delegator";
 
 #[derive(Serialize)]
 struct ReviewRequest<'a> {

@@ -79,7 +79,11 @@ impl Logins {
                 .first()
                 .is_some_and(|id| !self.secret_ids.contains(id))
         {
-            warnings.push("'transit.token_secrets' lacks the secret that has signed so far, so its tokens end now".to_owned());
+            warnings.push(
+                "'transit.token_secrets' lacks the secret that has signed so far, so its tokens \
+                 end now"
+                    .to_owned(),
+            );
         }
 
         for mount in &previous.mounts {
@@ -90,7 +94,8 @@ impl Logins {
                 {
                     Some((_, current)) if current == digest => continue,
                     Some(_) => {
-                        "was changed, so its tokens end now; restart the agents and applications that keep such a token"
+                        "was changed, so its tokens end now; restart the agents and applications \
+                         that keep such a token"
                     }
                     None => "was removed, so its tokens end now",
                 };

@@ -130,7 +130,8 @@ pub(crate) fn read_files(paths: &[PathBuf]) -> Result<Vec<PublicKey>, String> {
         let of_file: Option<Vec<_>> = pem::blocks(&file).iter().map(PublicKey::from_pem).collect();
         keys.extend(of_file.filter(|keys| !keys.is_empty()).ok_or_else(|| {
             format!(
-                "{}: expected public keys or certificates in PEM format: RSA with 2048 to 8192 bits, P-256, P-384 or Ed25519",
+                "{}: expected public keys or certificates in PEM format: RSA with 2048 to 8192 \
+                 bits, P-256, P-384 or Ed25519",
                 path.display()
             )
         })?);

@@ -59,8 +59,8 @@ fn ids(keyring: &Keyring) -> Vec<RootKeyId> {
 fn root_key_error(error: SealError) -> NodeError {
     NodeError::Cluster(match error {
         SealError::UnknownRootKey { .. } => format!(
-            "{error}. If that key was replaced while this node was stopped, add it below the new key until the node \
-             has caught up, or replace this member with an empty node"
+            "{error}. If that key was replaced while this node was stopped, add it below the new \
+             key until the node has caught up, or replace this member with an empty node"
         ),
         error => error.to_string(),
     })

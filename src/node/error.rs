@@ -50,8 +50,8 @@ pub enum NodeError {
     Policies(#[from] PolicySetError),
     /// A reload has failed to open the unchanged keystore again, and has applied the other settings.
     #[error(
-        "{0}. The keystore, `keys`, the root keys, the join secrets and `cluster.migrate` stay as they were; all other \
-         settings are applied"
+        "{0}. The keystore, `keys`, the root keys, the join secrets and `cluster.migrate` stay as \
+         they were; all other settings are applied"
     )]
     KeystoreNotReloaded(Box<Self>),
     /// A start has failed, and this user can't write some of the node's files. The string names them and the remedy.
@@ -95,7 +95,8 @@ pub enum NodeError {
     PredefinedKey(#[from] EnsureKeysError),
     /// A predefined key has an invalid name.
     #[error(
-        "kesconf: invalid key config: key name '{0}' is empty, too long or contains invalid characters"
+        "kesconf: invalid key config: key name '{0}' is empty, too long or contains invalid \
+         characters"
     )]
     PredefinedKeyName(String),
     /// The settings for exporting traces or metrics are not usable.

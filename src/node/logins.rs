@@ -30,7 +30,8 @@ pub(crate) fn load(config: &Config, root_keys: &[RootKeyId]) -> Result<Logins, N
     for path in &transit.token_secrets {
         let invalid = |problem: &str| {
             let text = format!(
-                "transit.token_secrets: {}: {problem}; create a secret with 'kes cluster root-key new --out FILE'",
+                "transit.token_secrets: {}: {problem}; create a secret with 'kes cluster root-key \
+                 new --out FILE'",
                 path.display()
             );
             NodeError::Login(redact_keys(&text).into_owned())

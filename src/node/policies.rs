@@ -110,7 +110,8 @@ pub(crate) async fn follow(
     if let Err(error) = catch_up(&raft).await
         && (has_past || !matches!(error, ClusterError::NotMember))
     {
-        tracing::warn!(%error, "failed to confirm the cluster policies with a quorum; they may be stale");
+        tracing::warn!(%error, "failed to confirm the cluster policies with a quorum; they may be \
+                                stale");
     }
 
     let mut changes = raft.local().watch_policies();
@@ -194,7 +195,8 @@ mod tests {
         let identity = "3ecfcdf38fcbe141ae26a1030f81e96b753365a46760ae6b578698a97c59fd22";
         for (admin, is_admin) in [(identity, true), ("disabled", false), ("my-app", false)] {
             let text = format!(
-                "admin: {{identity: {admin}}}\ntls: {{key: k, cert: c}}\nkeystore: {{fs: {{path: keys}}}}\n"
+                "admin: {{identity: {admin}}}\ntls: {{key: k, cert: c}}\n\
+                 keystore: {{fs: {{path: keys}}}}\n"
             );
             std::fs::write(&path, text).expect("written");
             let config = config::load(&path).expect("a configuration");

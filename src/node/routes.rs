@@ -62,7 +62,8 @@ pub(crate) fn checked_addresses(config: &Config) -> Result<Vec<(String, PortApis
         listen_address(other)?;
         if config.address.as_ref() == Some(other) {
             return Err(NodeError::Address(format!(
-                "'{other}' is the address of the KES API; remove 'transit.address' or 'aws_kms.address' to use that"
+                "'{other}' is the address of the KES API; remove 'transit.address' or \
+                 'aws_kms.address' to use that"
             )));
         }
     }

@@ -140,7 +140,8 @@ impl StartupSettings {
             && !(is_member && running.is_same_for_member(next))
         {
             warnings.push(
-                "changes to 'cluster', except for 'root_key', 'join_secret' and 'migrate', require a restart",
+                "changes to 'cluster', except for 'root_key', 'join_secret' and 'migrate', require \
+                 a restart",
             );
         }
 

@@ -102,8 +102,8 @@ impl Pkcs11WrappingKey {
         let arguments = CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK);
         module.initialize(arguments).map_err(|error| match error {
             Error::Pkcs11(RvError::GeneralError, _) => failed(
-                "the module failed to initialize (CKR_GENERAL_ERROR); check that this user can read its configuration and \
-                 its tokens",
+                "the module failed to initialize (CKR_GENERAL_ERROR); check that this user can \
+                 read its configuration and its tokens",
             ),
             error => unavailable(error),
         })?;

@@ -86,7 +86,8 @@ impl CredentialRecord {
         let written = self.write(directory, reason);
         if let Err(error) = &written {
             let directory = directory.display();
-            tracing::warn!(%error, "failed to write to '{directory}'; a restart sends the rejected credentials again");
+            tracing::warn!(%error, "failed to write to '{directory}'; a restart sends the rejected \
+                                    credentials again");
         }
         written.is_ok()
     }
@@ -114,7 +115,8 @@ impl CredentialRecord {
         };
 
         Some(format!(
-            "{}. These credentials were rejected before, and are not sent again{duration}; correct them, or delete the directory '{}'",
+            "{}. These credentials were rejected before, and are not sent again{duration}; correct \
+             them, or delete the directory '{}'",
             escape_for_display(&reason),
             directory.display()
         ))

@@ -101,29 +101,32 @@ pub enum Rejection {
     NotRemoved,
     /// The removed key can't be renamed, because other removed keys have become part of it. Exists since level 2.
     #[error(
-        "the deleted key includes others, and can be restored under another name only from feature level 3 on; run 'kes cluster upgrade'"
+        "the deleted key includes others, and can be restored under another name only from feature \
+         level 3 on; run 'kes cluster upgrade'"
     )]
     HasAddedKeys,
     /// The key is protected against deletion. Exists since level 3.
     #[error(
-        "deletion is not allowed for this key; allow it with 'kes key edit --deletion-allowed true NAME'"
+        "deletion is not allowed for this key; allow it with 'kes key edit --deletion-allowed true \
+         NAME'"
     )]
     Protected,
     /// The attributes exceed a limit of the key or of the cluster. Exists since level 3.
     #[error(
-        "a key can have 50 tags, 50 aliases and 15 KiB of tags, aliases and description, and all keys 64 MiB"
+        "a key can have 50 tags, 50 aliases and 15 KiB of tags, aliases and description, and all \
+         keys 64 MiB"
     )]
     TooManyAttributes,
     /// A node without a quorum may still encrypt with the key. Exists since level 4.
     #[error(
-        "an essential key keeps its versions and its HMACs, and cannot be removed or migrated; first run \
-         'kes cluster essential-key rm NAME'"
+        "an essential key keeps its versions and its HMACs, and cannot be removed or migrated; \
+         first run 'kes cluster essential-key rm NAME'"
     )]
     Essential,
     /// A site has taken over, and the keys of the other site may still be merged. Exists since level 4.
     #[error(
-        "a site has taken over and may lack the newest keys; merge the keys of the other site, then run 'kes cluster site \
-         end-takeover'"
+        "a site has taken over and may lack the newest keys; merge the keys of the other site, \
+         then run 'kes cluster site end-takeover'"
     )]
     AwaitsMerge,
 }

@@ -54,9 +54,10 @@ const IDENTITY_FORMAT: u32 = 1;
 const SMALL_FILE_BYTES_MAX: u64 = 4096;
 
 /// Advice in error messages on how to recover a node whose data directory is unusable.
-pub(crate) const RECOVERY_ADVICE: &str = "move the data directory away and start the node with an empty \
-     one; then remove the old member from the cluster and add the node as a new member, which the \
-     cluster brings up to date";
+pub(crate) const RECOVERY_ADVICE: &str = "move the data directory away and start the node with an \
+                                          empty one; then remove the old member from the cluster \
+                                          and add the node as a new member, which the cluster \
+                                          brings up to date";
 
 /// Reason why a data directory can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +92,8 @@ pub enum DirError {
     /// `VERSION` is corrupted, or the directory has a format that this program doesn't know.
     #[error(
         "data directory '{}' has an unsupported format ('{found}'); use the version of this \
-         program that wrote it. If the file is corrupted, 'kes cluster recover --save FILE' saves the data",
+         program that wrote it. If the file is corrupted, 'kes cluster recover --save FILE' saves \
+         the data",
         path.display()
     )]
     UnknownVersion {
@@ -102,8 +104,8 @@ pub enum DirError {
     },
     /// The directory has data of a higher feature level than this program supports.
     #[error(
-        "the data in '{}' requires '{needed}', but this is version {}; start such a version. The data is \
-         not corrupted; keep the directory where it is",
+        "the data in '{}' requires '{needed}', but this is version {}; start such a version. The \
+         data is not corrupted; keep the directory where it is",
         path.display(),
         keswick_base::version::VERSION
     )]

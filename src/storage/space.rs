@@ -55,9 +55,9 @@ impl DiskSpace {
         ) {
             (false, true) => tracing::error!(
                 %path,
-                "the data directory was deleted or moved; this node rejects changes, and has its keys only in memory. Do \
-                 not restart it: run 'kes cluster snapshot save FILE' now, and see 'A deleted data directory' in \
-                 repair/recovery.md"
+                "the data directory was deleted or moved; this node rejects changes, and has its \
+                 keys only in memory. Do not restart it: run 'kes cluster snapshot save FILE' now, \
+                 and see 'A deleted data directory' in repair/recovery.md"
             ),
             (true, false) => {
                 tracing::warn!(%path, "the data directory is back; accepting writes again");

@@ -41,8 +41,7 @@ impl AuditMetrics {
         );
         families.counter(
             "kes_audit_records_lost",
-            "Number of requests without a record in the audit file because the buffer was \
-                 full.",
+            "Number of requests without a record in the audit file because the buffer was full.",
             self.lost.get(),
         );
         families.counter(

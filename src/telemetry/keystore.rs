@@ -133,8 +133,7 @@ impl KeystoreStats {
         );
         families.gauge(
             "kes_cache_offline_left_seconds",
-            "Seconds until the cache drops its keys while the keystore is offline, \
-                     otherwise 0.",
+            "Seconds until the cache drops its keys while the keystore is offline, otherwise 0.",
             self.offline_left.unwrap_or_default().as_secs_f64(),
         );
 

@@ -263,7 +263,8 @@ impl Metrics {
             cluster.add_to(&mut families);
             families.gauge(
                 "kes_cluster_recent_crashes",
-                "Number of restarts of this node in the last 15 minutes that followed a run without a shutdown.",
+                "Number of restarts of this node in the last 15 minutes that followed a run \
+                 without a shutdown.",
                 figures.recent_crashes as f64,
             );
         }
@@ -275,7 +276,8 @@ impl Metrics {
         );
         families.gauge(
             "kes_config_files_invalid",
-            "1 if the server would not start again, because a file of its configuration is missing or invalid.",
+            "1 if the server would not start again, because a file of its configuration is missing \
+             or invalid.",
             f64::from(u8::from(figures.would_not_start)),
         );
 
@@ -398,12 +400,14 @@ impl Metrics {
 
         families.gauge(
             "kes_system_num_cpu",
-            "The number of logical CPUs available on the system. It may be larger than the number of usable CPUs.",
+            "The number of logical CPUs available on the system. It may be larger than the number \
+             of usable CPUs.",
             processors() as f64,
         );
         families.gauge(
             "kes_system_num_cpu_used",
-            "The number of logical CPUs usable by the server. It may be smaller than the number of available CPUs.",
+            "The number of logical CPUs usable by the server. It may be smaller than the number of \
+             available CPUs.",
             usable_processors() as f64,
         );
         if let Some(process) = process {

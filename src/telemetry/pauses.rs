@@ -46,8 +46,8 @@ impl Pauses {
             let total = self.recent_total();
             if total >= PAUSES_REPORTED_FROM && warnings.allow(LOG_INTERVAL) {
                 tracing::warn!(
-                    "this process did not run for {} s of the last 15 minutes; check CPU limits, swapping and the load \
-                     of the machine",
+                    "this process did not run for {} s of the last 15 minutes; check CPU limits, \
+                     swapping and the load of the machine",
                     total.as_secs()
                 );
             }

@@ -227,7 +227,8 @@ mod tests {
         let tail = text.split_once(" level=").expect("a level").1;
         assert_eq!(
             tail,
-            "INFO msg=\"secret key 'k' created\" req.path=/v1/key/create/k req.identity=\"\" x=\"a=b\\n\\\"\""
+            "INFO msg=\"secret key 'k' created\" req.path=/v1/key/create/k req.identity=\"\" \
+             x=\"a=b\\n\\\"\""
         );
     }
 

@@ -193,7 +193,9 @@ impl State {
             true => self.token("expires_in", &json!(self.token_life.as_secs())),
             false => FakeResponse::json(
                 401,
-                &json!({ "error": "invalid_client", "error_description": "AADSTS7000215: Invalid client secret provided." }),
+                &json!({ "error": "invalid_client", "error_description": "AADSTS7000215: Invalid \
+                                                                          client secret \
+                                                                          provided." }),
             ),
         }
     }

@@ -83,7 +83,8 @@ impl Bao {
         let path = (*directory).as_ref().join(node);
         std::fs::create_dir(&path).expect("directory");
         let storage = format!(
-            "storage \"raft\" {{\npath = {path:?}\nnode_id = {node:?}\nperformance_multiplier = 1\n}}"
+            "storage \"raft\" {{\npath = {path:?}\nnode_id = {node:?}\nperformance_multiplier = 1\n\
+             }}"
         );
         Self::with_storage(directory, node, &storage)
     }
@@ -347,6 +348,7 @@ impl Drop for Bao {
 
 fn listener(port: u16, cluster_port: u16, tls: &str) -> String {
     format!(
-        "listener \"tcp\" {{\naddress = \"127.0.0.1:{port}\"\ncluster_address = \"127.0.0.1:{cluster_port}\"\n{tls}\n}}\n"
+        "listener \"tcp\" {{\naddress = \"127.0.0.1:{port}\"\n\
+         cluster_address = \"127.0.0.1:{cluster_port}\"\n{tls}\n}}\n"
     )
 }

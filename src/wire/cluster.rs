@@ -607,12 +607,8 @@ mod tests {
 
     #[test]
     fn a_status_is_written_as_documented() {
-        let expected = "{\"cluster_id\":\"c1\",\"node\":\"node1\",\"leader\":\"node2\",\"term\":7,\
-            \"health\":\"no quorum\",\"applied\":41,\"committed\":42,\"keys\":3,\"policies\":2,\
-            \"identities\":1,\"keys_elsewhere\":true,\"pending\":5,\"root_key\":{\"epoch\":1,\"key_id\":\"ab\",\"rotating\":false},\
-            \"members\":[{\"name\":\"node1\",\"id\":\"1f\",\"address\":\"h:7374\",\"api\":\"\",\
-            \"role\":\"follower\",\"voter\":true,\"applied\":41,\"lag\":1,\"reachable\":true,\"disk_full\":false,\
-            \"version\":\"v\",\"level\":3,\"phase\":\"ready\"}],\"level\":2}\n";
+        let expected = "{\"cluster_id\":\"c1\",\"node\":\"node1\",\"leader\":\"node2\",\"term\":7,\"health\":\"no \
+                        quorum\",\"applied\":41,\"committed\":42,\"keys\":3,\"policies\":2,\"identities\":1,\"keys_elsewhere\":true,\"pending\":5,\"root_key\":{\"epoch\":1,\"key_id\":\"ab\",\"rotating\":false},\"members\":[{\"name\":\"node1\",\"id\":\"1f\",\"address\":\"h:7374\",\"api\":\"\",\"role\":\"follower\",\"voter\":true,\"applied\":41,\"lag\":1,\"reachable\":true,\"disk_full\":false,\"version\":\"v\",\"level\":3,\"phase\":\"ready\"}],\"level\":2}\n";
         assert_eq!(text(&status()), expected);
         let read = parse_cluster_status(expected.as_bytes()).expect("JSON");
         assert_eq!(read, status());
@@ -655,8 +651,7 @@ mod tests {
             },
             ..status()
         };
-        let expected = "\"level\":2,\"next_level\":{\"level\":3,\"release\":\"1.2.3\",\
-            \"members\":[\"node2\"],\"seconds\":0,\"held\":false}}\n";
+        let expected = "\"level\":2,\"next_level\":{\"level\":3,\"release\":\"1.2.3\",\"members\":[\"node2\"],\"seconds\":0,\"held\":false}}\n";
         assert!(text(&waiting).ends_with(expected));
         let read = parse_cluster_status(text(&waiting).as_bytes()).expect("JSON");
         assert_eq!(read, waiting);
@@ -755,8 +750,7 @@ mod tests {
             same: 7,
             ..MergeSummary::default()
         };
-        let expected = "{\"missing\":{\"count\":1,\"names\":[\"a\"]},\"deleted\":{\"count\":0,\"names\":[]},\
-            \"conflicts\":{\"count\":0,\"names\":[]},\"same\":7,\"removed\":{\"count\":0,\"names\":[]},\"reasons\":[]}\n";
+        let expected = "{\"missing\":{\"count\":1,\"names\":[\"a\"]},\"deleted\":{\"count\":0,\"names\":[]},\"conflicts\":{\"count\":0,\"names\":[]},\"same\":7,\"removed\":{\"count\":0,\"names\":[]},\"reasons\":[]}\n";
         assert_eq!(text(&merged), expected);
         let read = parse_merge_summary(expected.as_bytes());
         assert_eq!(read.ok(), Some(merged));

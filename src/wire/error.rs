@@ -16,8 +16,9 @@ pub const KEY_EXISTS: &str = "key already exists";
 /// Start of the reason for a handshake that a client has ended. The name of the TLS alert follows.
 pub const TLS_ALERT_PREFIX: &str = "remote error: tls: ";
 /// Error message (502) when an external keystore keeps a deleted key of that name.
-pub const DELETED_KEY_HAS_NAME: &str = "failed to create key: the keystore still has a deleted key of this name; recover it \
-    there, or wait until it is purged. The server's log has details";
+pub const DELETED_KEY_HAS_NAME: &str = "failed to create key: the keystore still has a deleted key \
+                                        of this name; recover it there, or wait until it is \
+                                        purged. The server's log has details";
 /// Error message (400) when the ciphertext was not created with this key and context.
 pub const DECRYPT_FAILED: &str = "decryption failed: ciphertext is not authentic";
 /// Error message (403) when the key is disabled.

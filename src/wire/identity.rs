@@ -166,8 +166,7 @@ mod tests {
 
     #[test]
     fn a_self_description_is_written_as_documented() {
-        let expected = b"{\"identity\":\"ea98\",\"created_at\":\"t\",\"created_by\":\"3ecf\",\
-            \"policy\":\"app\",\"allow\":{\"/v1/a\":{}}}\n";
+        let expected = b"{\"identity\":\"ea98\",\"created_at\":\"t\",\"created_by\":\"3ecf\",\"policy\":\"app\",\"allow\":{\"/v1/a\":{}}}\n";
         assert_eq!(to_go_json(&app()), expected);
         assert_eq!(parse_self_description(expected).expect("JSON"), app());
         let admin = SelfDescription {

@@ -315,8 +315,7 @@ mod tests {
             created_by: "3ecf".to_owned(),
             ..KeyDescription::default()
         };
-        let expected = b"{\"name\":\"my-key\",\"algorithm\":\"AES256\",\
-            \"created_at\":\"2026-11-22T01:07:05.984083583Z\",\"created_by\":\"3ecf\"}\n";
+        let expected = b"{\"name\":\"my-key\",\"algorithm\":\"AES256\",\"created_at\":\"2026-11-22T01:07:05.984083583Z\",\"created_by\":\"3ecf\"}\n";
         assert_eq!(to_go_json(&key), expected);
         assert_eq!(parse_key_description(expected).expect("JSON"), key);
         key.created_by.clear();
@@ -331,8 +330,7 @@ mod tests {
             last_use: None,
         });
         let written = to_go_json(&key);
-        let expected = b",\"versions\":[{\"version\":2,\"algorithm\":\"ChaCha20\",\
-            \"created_at\":\"2026-11-23T01:07:05Z\"}]}\n";
+        let expected = b",\"versions\":[{\"version\":2,\"algorithm\":\"ChaCha20\",\"created_at\":\"2026-11-23T01:07:05Z\"}]}\n";
         assert!(written.ends_with(expected));
         assert_eq!(parse_key_description(&written).expect("JSON"), key);
     }

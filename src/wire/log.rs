@@ -134,9 +134,7 @@ mod tests {
 
     #[test]
     fn an_audit_line_is_written_as_documented() {
-        let expected = "{\"time\":\"2026-11-22T01:15:34.656861938Z\",\"request\":{\
-            \"ip\":\"192.0.2.7\",\"path\":\"/v1/key/create/my-key\",\"identity\":\"3ecf\"},\
-            \"response\":{\"code\":200,\"time\":3}}\n";
+        let expected = "{\"time\":\"2026-11-22T01:15:34.656861938Z\",\"request\":{\"ip\":\"192.0.2.7\",\"path\":\"/v1/key/create/my-key\",\"identity\":\"3ecf\"},\"response\":{\"code\":200,\"time\":3}}\n";
         assert_eq!(event().to_line(), expected.as_bytes());
         assert_eq!(event().to_client_line(), expected.as_bytes());
         assert_eq!(
@@ -153,11 +151,9 @@ mod tests {
             path: "/version".to_owned(),
             ..AuditRequest::default()
         };
-        let line = "{\"time\":\"t\",\"request\":{\"path\":\"/version\"},\
-            \"response\":{\"code\":200,\"time\":3}}\n";
+        let line = "{\"time\":\"t\",\"request\":{\"path\":\"/version\"},\"response\":{\"code\":200,\"time\":3}}\n";
         assert_eq!(event.to_line(), line.as_bytes());
-        let line = "{\"time\":\"t\",\"request\":{\"ip\":\"\",\"path\":\"/version\",\"identity\":\"\"},\
-            \"response\":{\"code\":200,\"time\":3}}\n";
+        let line = "{\"time\":\"t\",\"request\":{\"ip\":\"\",\"path\":\"/version\",\"identity\":\"\"},\"response\":{\"code\":200,\"time\":3}}\n";
         assert_eq!(event.to_client_line(), line.as_bytes());
     }
 

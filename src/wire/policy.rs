@@ -136,9 +136,7 @@ mod tests {
 
     #[test]
     fn a_policy_is_written_as_documented() {
-        let expected = "{\"name\":\"app\",\"allow\":{\"/v1/key/create/app*\":{},\
-            \"/v1/key/list/*\":{}},\"deny\":{\"/v1/key/create/app-internal*\":{}},\
-            \"created_at\":\"2024-01-12T11:39:20.886816123+01:00\",\"created_by\":\"3ecf\"}\n";
+        let expected = "{\"name\":\"app\",\"allow\":{\"/v1/key/create/app*\":{},\"/v1/key/list/*\":{}},\"deny\":{\"/v1/key/create/app-internal*\":{}},\"created_at\":\"2024-01-12T11:39:20.886816123+01:00\",\"created_by\":\"3ecf\"}\n";
         assert_eq!(to_go_json(&policy()), expected.as_bytes());
         assert_eq!(parse_policy(expected.as_bytes()).expect("JSON"), policy());
     }

@@ -256,9 +256,7 @@ mod tests {
     fn a_status_is_written_as_documented() {
         assert_eq!(
             text(&status()),
-            "{\"version\":\"2025-03-12T09-35-18Z\",\"os\":\"linux\",\"arch\":\"amd64\",\"uptime\":12,\
-             \"num_cpu\":2,\"num_cpu_used\":2,\"mem_heap_used\":1098808,\"mem_stack_used\":360448,\
-             \"keystore_latency\":1}\n"
+            "{\"version\":\"2025-03-12T09-35-18Z\",\"os\":\"linux\",\"arch\":\"amd64\",\"uptime\":12,\"num_cpu\":2,\"num_cpu_used\":2,\"mem_heap_used\":1098808,\"mem_stack_used\":360448,\"keystore_latency\":1}\n"
         );
         let unreachable = StatusResponse {
             keystore_latency: 0,
@@ -288,8 +286,7 @@ mod tests {
             ..status()
         };
         let written = text(&detailed);
-        let expected = "\"keystore_latency\":1,\"keystore\":{\"kind\":\"Filesystem\",\"location\":\"/keys\",\
-                        \"state\":\"ok\"},\"cache\":{\"keys\":3}}\n";
+        let expected = "\"keystore_latency\":1,\"keystore\":{\"kind\":\"Filesystem\",\"location\":\"/keys\",\"state\":\"ok\"},\"cache\":{\"keys\":3}}\n";
         assert!(written.ends_with(expected), "{written}");
         assert_eq!(parse_status(written.as_bytes()).expect("JSON"), detailed);
         let null = parse_status(br#"{"keystore":null,"cache":{"keys":null}}"#).expect("JSON");

@@ -426,14 +426,15 @@ impl Verifier {
 
             if lost + refused > 0 {
                 self.report.notes.push(format!(
-                    "{place}: the node could not write: {lost} requests have no record, {refused} were refused"
+                    "{place}: the node could not write: {lost} requests have no record, {refused} \
+                     were refused"
                 ));
             }
 
             if denied > 0 {
                 self.report.notes.push(format!(
-                    "{place}: {denied} requests of clients that no policy knows have no record: there were too \
-                     many of the kind"
+                    "{place}: {denied} requests of clients that no policy knows have no record: \
+                     there were too many of the kind"
                 ));
             }
             return Ok(());
@@ -461,7 +462,8 @@ impl Verifier {
         }
 
         self.report.notes.push(format!(
-            "{place}: the node was not ended well (killed, or a crash); {} bytes of a torn record were cut off",
+            "{place}: the node was not ended well (killed, or a crash); {} bytes of a torn record \
+             were cut off",
             number("cut_bytes").unwrap_or(0)
         ));
         Ok(())
@@ -473,7 +475,8 @@ impl Verifier {
         let expected = self.last.as_ref().map(|last| last.seq + 1);
         if self.is_complete(is_last) {
             self.report.notes.push(format!(
-                "{} line {}: the last record is not complete: it is being written, or the node was killed",
+                "{} line {}: the last record is not complete: it is being written, or the node was \
+                 killed",
                 line.at.file.display(),
                 line.at.line
             ));

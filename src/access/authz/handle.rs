@@ -29,7 +29,8 @@ pub struct Permit {
 pub enum AccessDenied<'a> {
     /// The identity has no policy and is not the admin.
     #[error(
-        "access denied: this identity has no policy; add it to 'identities' of one that allows '{path}'"
+        "access denied: this identity has no policy; add it to 'identities' of one that allows \
+         '{path}'"
     )]
     UnknownIdentity {
         /// The requested path.
@@ -40,7 +41,8 @@ pub enum AccessDenied<'a> {
     RoleWithoutPolicy,
     /// No rule of the policy allows the path.
     #[error(
-        "access denied: policy '{policy}' has no rule for this path; to allow it, add '{path}' to its 'allow'"
+        "access denied: policy '{policy}' has no rule for this path; to allow it, add '{path}' to \
+         its 'allow'"
     )]
     NoRule {
         /// Name of the policy.
@@ -267,8 +269,8 @@ mod tests {
             (
                 "other",
                 "/v1/status",
-                "access denied: this identity has no policy; add it to 'identities' of one that allows \
-                 '/v1/status'",
+                "access denied: this identity has no policy; add it to 'identities' of one that \
+                 allows '/v1/status'",
             ),
         ] {
             assert_eq!(refused(who, path), Err(expected.to_owned()), "{who} {path}");

@@ -43,9 +43,9 @@ pub(super) fn encrypting_key_arn(api: &Api, id: Option<&str>, name: &str) -> Str
     if used != configured {
         WARNING.call_once(|| {
             tracing::warn!(
-                "a client encrypts with '{}', but Decrypt without a KeyId returns '{}'. A client that compares both, such \
-                 as SeaweedFS, cannot read this data until you set 'aws_kms.region' and 'aws_kms.account'; see 'ARNs' \
-                 in connect/aws-kms.md",
+                "a client encrypts with '{}', but Decrypt without a KeyId returns '{}'. A client \
+                 that compares both, such as SeaweedFS, cannot read this data until you set \
+                 'aws_kms.region' and 'aws_kms.account'; see 'ARNs' in connect/aws-kms.md",
                 used.key(name),
                 configured.key(name)
             );

@@ -18,7 +18,8 @@ pub(super) fn error_reply(error: &ApiError) -> Reply {
     let (kind, status) = kind_and_status(error);
     let text: Cow<'_, str> = match error {
         ApiError::Refused(Refusal::NotAuthenticated(AuthenticationError::UntrustedSecret)) => {
-            "the admin cannot sign requests until the key 'aws_kms.clients_key' is replaced; the log of the server says how"
+            "the admin cannot sign requests until the key 'aws_kms.clients_key' is replaced; the \
+             log of the server says how"
                 .into()
         }
         ApiError::Refused(Refusal::NotAuthenticated(AuthenticationError::NoCertificate)) => {
@@ -29,7 +30,8 @@ pub(super) fn error_reply(error: &ApiError) -> Reply {
                 .into()
         }
         ApiError::Refused(Refusal::NotAuthenticated(_)) => {
-            "the signature does not match the request, or its time is more than 5 minutes off; a proxy must not change the Host header"
+            "the signature does not match the request, or its time is more than 5 minutes off; a \
+             proxy must not change the Host header"
                 .into()
         }
         error => status_and_message(error).1,

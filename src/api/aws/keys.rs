@@ -360,8 +360,8 @@ async fn delete(api: &Api, request: &RoutedRequest<'_>, arn: &str) -> Result<Rep
     if api.gateway.central().is_some() {
         // The central KES server, which acts as the keystore, doesn't report whether deleted keys can be restored.
         return Err(invalid_request(
-            "this server cannot find out whether the key could be restored; send the request to the central server, or \
-             delete the key with 'kes key rm'",
+            "this server cannot find out whether the key could be restored; send the request to \
+             the central server, or delete the key with 'kes key rm'",
         ));
     }
     if !api.gateway.has_versions() {

@@ -176,7 +176,8 @@ pub(super) fn requested_type(body: &AwsRequest) -> Result<Option<SigningKeyType>
                 .map(SigningKeyType::aws_key_spec)
                 .join(", ");
             let text = format!(
-                "supported are KeyUsage ENCRYPT_DECRYPT with KeySpec {SYMMETRIC}, and SIGN_VERIFY with {specs}"
+                "supported are KeyUsage ENCRYPT_DECRYPT with KeySpec {SYMMETRIC}, and SIGN_VERIFY \
+                 with {specs}"
             );
             Err(ApiError::Unusable(text.into()))
         }
@@ -187,7 +188,8 @@ pub(super) fn requested_type(body: &AwsRequest) -> Result<Option<SigningKeyType>
 pub(super) async fn check_rotatable(api: &Api, name: KeyName<'_>) -> Result<(), KeyError> {
     match api.keys().is_signing_key(name).await? {
         Some(true) => Err(unsupported(
-            "a signing key cannot be rotated through this API; create a new key, and move the alias",
+            "a signing key cannot be rotated through this API; create a new key, and move the \
+             alias",
         )),
         _ => Ok(()),
     }

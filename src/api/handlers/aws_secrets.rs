@@ -36,8 +36,8 @@ pub(crate) async fn change(
         .and_then(|query| query.strip_prefix(CLIENTS_KEY_QUERY));
     if expected.is_some_and(|name| name != clients_key.as_str()) {
         return Err(KeyError::refused(format!(
-            "this server can only change the secrets of its own 'aws_kms.clients_key', '{}'; for the key of an edge \
-             server, see 'In front of a central server' in connect/aws-kms.md",
+            "this server can only change the secrets of its own 'aws_kms.clients_key', '{}'; for \
+             the key of an edge server, see 'In front of a central server' in connect/aws-kms.md",
             clients_key.as_str()
         ))
         .into());
@@ -78,11 +78,15 @@ async fn check_feature_level(api: &Api) -> Result<(), ApiError> {
         return Ok(());
     };
 
-    match cluster.feature_level().await.map_err(ApiError::Membership)? {
+    match cluster
+        .feature_level()
+        .await
+        .map_err(ApiError::Membership)?
+    {
         AWS_SECRET_REPLACEMENT_LEVEL.. => Ok(()),
         level => Err(KeyError::refused(format!(
-            "this requires feature level {AWS_SECRET_REPLACEMENT_LEVEL}, and the cluster has level {level}; update all \
-             members, then run 'kes cluster upgrade'"
+            "this requires feature level {AWS_SECRET_REPLACEMENT_LEVEL}, and the cluster has level \
+             {level}; update all members, then run 'kes cluster upgrade'"
         ))
         .into()),
     }

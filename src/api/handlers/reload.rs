@@ -53,7 +53,8 @@ fn identify_server(api: &Api, mut report: ReloadReport) -> ReloadReport {
         let (_, view) = cluster.own_view();
         (report.node_id, report.members) = node_and_members(&view);
         if !view.is_member() {
-            let warning = "this node is not a member of a cluster, so it may not know which other nodes need a reload";
+            let warning = "this node is not a member of a cluster, so it may not know which other \
+                           nodes need a reload";
             report.warnings.push(warning.to_owned());
         }
     }

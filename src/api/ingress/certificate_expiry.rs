@@ -130,8 +130,8 @@ mod tests {
         const START: i64 = 1_798_009_059;
         let mut told = None;
         let valid = START..=START + 30 * DAY;
-        let text = "the certificate in 'tls.cert' is not valid before 2026-12-23T06:57:39Z; clients \
-                    reject this server until then (local clock: 2026-12-23T06:57:38Z)";
+        let text = "the certificate in 'tls.cert' is not valid before 2026-12-23T06:57:39Z; \
+                    clients reject this server until then (local clock: 2026-12-23T06:57:38Z)";
         let expected = Some(Notice::NotValid(text.to_owned()));
         assert_eq!(notice(&valid, START - 1, &mut told), expected);
         assert_eq!(notice(&valid, START - 1, &mut told), None);

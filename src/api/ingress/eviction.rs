@@ -139,8 +139,8 @@ impl WorkerConnections {
 
         if self.warnings.allow(WARNING_INTERVAL) {
             tracing::warn!(
-                "a worker thread closes connections, because their buffers exceed its limit of {} MiB: many clients have \
-                 no policy, or don't read their responses",
+                "a worker thread closes connections, because their buffers exceed its limit of {} \
+                 MiB: many clients have no policy, or don't read their responses",
                 limit >> 20
             );
         }
@@ -167,8 +167,8 @@ impl WorkerConnections {
         if self.warnings.allow(WARNING_INTERVAL) {
             tracing::warn!(
                 connections = limit,
-                "a worker thread has reached its limit of connections and closes idle ones; new clients wait while all are \
-                 in use. Raise the limit for open files, or add servers"
+                "a worker thread has reached its limit of connections and closes idle ones; new \
+                 clients wait while all are in use. Raise the limit for open files, or add servers"
             );
         }
 

@@ -74,7 +74,8 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
             }
             socket.bind(&address.into())?;
             tracing::warn!(
-                "this host does not have the address {} yet; no client can connect to {address} until it does",
+                "this host does not have the address {} yet; no client can connect to {address} \
+                 until it does",
                 address.ip()
             );
         }
@@ -354,12 +355,16 @@ fn handshake_error(error: &io::Error) -> String {
             "tls: client didn't provide a certificate".to_owned()
         }
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
-            "tls: failed to verify certificate: x509: certificate signed by unknown authority: 'tls.auth' is on, \
-             and neither 'tls.ca' nor the system has the CA of this client"
+            "tls: failed to verify certificate: x509: certificate signed by unknown authority: \
+             'tls.auth' is on, and neither 'tls.ca' nor the system has the CA of this client"
                 .to_owned()
         }
         Some(rustls::Error::AlertReceived(alert)) => format!("{TLS_ALERT_PREFIX}{alert:?}"),
-        Some(rustls::Error::General(reason)) if [plain_http::REASON, plain_http::PROXY_REASON].contains(&&**reason) => reason.clone(),
+        Some(rustls::Error::General(reason))
+            if [plain_http::REASON, plain_http::PROXY_REASON].contains(&&**reason) =>
+        {
+            reason.clone()
+        }
         Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
             "tls: first record does not look like a TLS handshake".to_owned()
         }

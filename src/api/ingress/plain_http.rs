@@ -10,7 +10,8 @@ use tokio::net::TcpStream;
 pub(super) const REASON: &str = "client sent an HTTP request to an HTTPS server";
 
 /// Error message that is logged for a load balancer that uses the PROXY protocol.
-pub(super) const PROXY_REASON: &str = "the connection begins with the PROXY protocol, which is not supported; turn it off in the load balancer";
+pub(super) const PROXY_REASON: &str = "the connection begins with the PROXY protocol, which is not \
+                                       supported; turn it off in the load balancer";
 
 const PLAIN_HTTP_RESPONSE: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";

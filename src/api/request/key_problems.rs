@@ -43,13 +43,15 @@ pub(crate) fn explain(
         KeyError::Signature(SignatureError::DisabledVersion) => (
             ClientProblemKind::DisabledKey,
             format!(
-                "the requested version of key '{name}' is disabled or removed; AWS KMS clients always need version 1. See 'kes key info {name}'"
+                "the requested version of key '{name}' is disabled or removed; AWS KMS clients \
+                 always need version 1. See 'kes key info {name}'"
             ),
         ),
         KeyError::WrongPurpose(algorithm) => (
             ClientProblemKind::Other,
             format!(
-                "key '{name}' has the type {algorithm}, which does not support this operation; a key either encrypts or signs"
+                "key '{name}' has the type {algorithm}, which does not support this operation; a \
+                 key either encrypts or signs"
             ),
         ),
         KeyError::NotAuthentic => (
@@ -149,8 +151,9 @@ fn update_removed_key(api: &Api, summary: &mut ClientProblemSummary) {
     summary.message = match summary.is_resolved {
         true => format!("key '{name}' was requested while it was removed, and exists again"),
         false => format!(
-            "key '{name}' exists again, and so does a removed key of that name; if old data is unreadable, see 'kes key restore --add {name}'; \
-             for a signing key, see 'Limits' in use/signing.md"
+            "key '{name}' exists again, and so does a removed key of that name; if old data is \
+             unreadable, see 'kes key restore --add {name}'; for a signing key, see 'Limits' in \
+             use/signing.md"
         ),
     };
 }
@@ -175,7 +178,8 @@ fn missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
     };
 
     let text = format!(
-        "key '{name}' was removed at {at}; 'kes key restore {name}' brings it back within {hours} hours"
+        "key '{name}' was removed at {at}; 'kes key restore {name}' brings it back within {hours} \
+         hours"
     );
     (ClientProblemKind::RemovedKey, text)
 }
@@ -183,7 +187,8 @@ fn missing_key(api: &Api, name: &str) -> (ClientProblemKind, String) {
 fn bad_ciphertext(api: &Api, name: &str, usual_cause: &str) -> String {
     let cause = match removal(api, name) {
         Some((at, _)) => &format!(
-            "it may belong to the key of this name that was removed at {at}; see 'kes key restore --add {name}'"
+            "it may belong to the key of this name that was removed at {at}; see 'kes key restore \
+             --add {name}'"
         ),
         None => usual_cause,
     };

@@ -25,14 +25,15 @@ use crate::request::routed_request::RoutedRequest;
 
 const SECONDS_PER_HOUR: u64 = 3600;
 
-const DERIVED_WARNING: &str = "'derived' is not stored: every key binds a ciphertext to its context, but no key \
-                               requires a context";
+const DERIVED_WARNING: &str = "'derived' is not stored: every key binds a ciphertext to its \
+                               context, but no key requires a context";
 
-const PROTECTION_WARNING: &str = "if the key is protected against deletion, it stays protected, because this server may \
-                                  not describe the key at its central server";
+const PROTECTION_WARNING: &str = "if the key is protected against deletion, it stays protected, \
+                                  because this server may not describe the key at its central \
+                                  server";
 
-const UNCHECKED_WARNING: &str = "the key and its min_decryption_version were not checked, because this server may not \
-                                 describe the key at its central server";
+const UNCHECKED_WARNING: &str = "the key and its min_decryption_version were not checked, because \
+                                 this server may not describe the key at its central server";
 
 const VERSIONS_ONE_BY_ONE: &str = "versions are disabled one by one; use 'kes key version disable'";
 
@@ -229,7 +230,11 @@ fn check_min_decryption_version(
     // As in Vault, 0 stands for 1.
     match requested.map(|version| version.max(1)) {
         Some(version) if version < u64::from(current) => Err(ApiError::Unusable(
-            format!("min_decryption_version is {current}; versions are enabled one by one; use 'kes key version enable'").into(),
+            format!(
+                "min_decryption_version is {current}; versions are enabled one by one; use 'kes \
+                 key version enable'"
+            )
+            .into(),
         )),
         Some(version) if version > u64::from(current) => Err(invalid_request(VERSIONS_ONE_BY_ONE)),
         _ => Ok(()),

@@ -29,14 +29,16 @@ const CERTIFICATE_TOKEN: &str = "kes-certificate";
 
 const INVALID_ROLE: &str = "invalid role or secret ID";
 
-const NOT_REVOCABLE: &str = "this token can't be revoked, because it stands for an API key or a certificate; \
-    remove its identity from the policy in the configuration, or with 'kes identity rm IDENTITY'";
+const NOT_REVOCABLE: &str = "this token can't be revoked, because it stands for an API key or a \
+                             certificate; remove its identity from the policy in the \
+                             configuration, or with 'kes identity rm IDENTITY'";
 
 /// Returns the error of `auth/token/revoke-self`, which says how to end the client's access instead.
 pub(super) fn not_revocable(request: &RoutedRequest<'_>) -> ApiError {
     invalid_request(match request.common.identity().login_role() {
         Some(_) => {
-            "a login token can't be revoked; it ends when it expires, or when its role is removed or changed"
+            "a login token can't be revoked; it ends when it expires, or when its role is removed \
+             or changed"
         }
         None => NOT_REVOCABLE,
     })
@@ -141,7 +143,8 @@ pub(super) async fn create_token(
     // nothing on its own, and a child token is acceptable if it expires within the requested lifetime.
     match ChildToken::verify(parent) {
         Some(child) if seconds_until(child.expires_at) > seconds => Err(invalid_request(
-            "a child token cannot create a token that expires earlier; use the API key as the token",
+            "a child token cannot create a token that expires earlier; use the API key as the \
+             token",
         )),
         _ => Ok(token_reply(api, request, parent, identity)),
     }
@@ -160,8 +163,8 @@ fn token_lifetime(settings: &TokenSettings) -> Result<u64, ApiError> {
 
     if let Some((name, _)) = unsupported.iter().find(|(_, is_requested)| *is_requested) {
         let text = format!(
-            "'{name}' is not supported: a new token has the rights of its parent until it expires; for other rights, \
-             create an API key with 'kes identity' and assign a policy to it"
+            "'{name}' is not supported: a new token has the rights of its parent until it expires; \
+             for other rights, create an API key with 'kes identity' and assign a policy to it"
         );
         return Err(ApiError::Unusable(text.into()));
     }

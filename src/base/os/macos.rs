@@ -24,14 +24,15 @@ pub const NAME: &str = "darwin";
 /// Error message for cluster nodes. sled ignores the errors of its background syncs, and only on Linux does it call the
 /// function with which the storage records them.
 pub const CLUSTER_REFUSAL: Option<&str> = Some(
-    "the database of a cluster node needs Linux, because a failed write could go unnoticed on macOS; use Docker \
-     (see deploy/containers.md)",
+    "the database of a cluster node needs Linux, because a failed write could go unnoticed on \
+     macOS; use Docker (see deploy/containers.md)",
 );
 
 /// Warning for servers with a configuration file.
 pub const SERVER_WARNING: Option<&str> = Some(
-    "servers are untested on macOS; use Linux in production. This server does not block debuggers, repair its audit log \
-     after a failed write, notice changes to the keychain, or monitor its memory, CPU time and open files",
+    "servers are untested on macOS; use Linux in production. This server does not block debuggers, \
+     repair its audit log after a failed write, notice changes to the keychain, or monitor its \
+     memory, CPU time and open files",
 );
 
 /// Advice on how to keep keys out of swap.

@@ -32,7 +32,8 @@ pub fn rewrite_lost_pages(path: &Path) -> io::Result<()> {
     if bytes > 0 {
         tracing::warn!(
             file = %path.display(),
-            "an earlier write had failed, and the disk lacked data that was still in memory: wrote {bytes} bytes again"
+            "an earlier write had failed, and the disk lacked data that was still in memory: wrote \
+             {bytes} bytes again"
         );
     }
     Ok(())

@@ -20,11 +20,16 @@ pub(crate) enum AccessCommand {
 #[derive(Args)]
 #[command(
     override_usage = "kes access grant [options] [--keys <pattern>] <application>",
-    after_help = "The policy gets the name of the application. The directory gets an API key (apikey), the same identity\n\
-                  for curl (client.key, client.crt), the certificates of KES_CA_FILE (servers.crt), and the variables of\n\
-                  'kes' or of MinIO, for a shell (env) and for a service (service.env). Repeating the command updates the\n\
-                  servers and 'servers.crt'. It keeps the API key, MinIO's default key, and all options that are not\n\
-                  given. For a server without a cluster, it prints the section for the configuration.\n\n\
+    after_help = "The policy gets the name of the application. The directory gets an API key \
+                  (apikey), the same identity\n\
+                  for curl (client.key, client.crt), the certificates of KES_CA_FILE \
+                  (servers.crt), and the variables of\n\
+                  'kes' or of MinIO, for a shell (env) and for a service (service.env). Repeating \
+                  the command updates the\n\
+                  servers and 'servers.crt'. It keeps the API key, MinIO's default key, and all \
+                  options that are not\n\
+                  given. For a server without a cluster, it prints the section for the \
+                  configuration.\n\n\
                   Examples:\n    $ kes access grant --keys 'my-app*' my-app\n    \
                   $ kes access grant --keys 'minio*' --preset object-store --sidecar minio\n    \
                   $ kes access grant --preset monitor on-call"
@@ -73,7 +78,8 @@ pub(crate) struct GrantArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes access ls [options]",
-    after_help = "Lists every policy. One whose rules are not those of a preset is shown as 'custom'.\n\n\
+    after_help = "Lists every policy. One whose rules are not those of a preset is shown as \
+                  'custom'.\n\n\
                   Examples:\n    $ kes access ls"
 )]
 pub(crate) struct AccessListArgs {
@@ -90,7 +96,8 @@ pub(crate) struct AccessListArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes access revoke [options] <application>",
-    after_help = "Deletes the policy of this name, and removes it from all identities. Keys and credential files stay.\n\n\
+    after_help = "Deletes the policy of this name, and removes it from all identities. Keys and \
+                  credential files stay.\n\n\
                   Examples:\n    $ kes access revoke my-app"
 )]
 pub(crate) struct RevokeArgs {

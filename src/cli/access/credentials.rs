@@ -51,7 +51,8 @@ impl Credentials {
             }
             false => {
                 return Err(Failure::Refused(format!(
-                    "'{}' has other files, and nothing was changed; choose another directory with '--out'",
+                    "'{}' has other files, and nothing was changed; choose another directory with \
+                     '--out'",
                     given.display()
                 )));
             }
@@ -211,7 +212,8 @@ impl Credentials {
         let new = self.complete_environment(file, default_key);
         if new.servers() != file.servers {
             let warning = format!(
-                "a line that you have appended to 'env' overrides its servers, but not those of '{SERVICE_FILE}'"
+                "a line that you have appended to 'env' overrides its servers, but not those of \
+                 '{SERVICE_FILE}'"
             );
             print_labeled_error("WARNING:", &warning);
         }

@@ -32,7 +32,8 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     let mut credentials = Credentials::read_or_generate(directory, args)?;
     if credentials.is_new && keys.is_empty() && args.preset.is_none() && args.out.is_none() {
         return Err(arguments.usage(format!(
-            "there are no credentials in '{name}-access'; use '--keys' for a new application, or '--out' for another directory"
+            "there are no credentials in '{name}-access'; use '--keys' for a new application, or \
+             '--out' for another directory"
         )));
     }
 
@@ -137,13 +138,16 @@ pub(super) async fn run(args: &GrantArgs) -> Result<(), Failure> {
     }
 
     if !is_granted && connect::dev_trust::has_used_development_key() {
-        let message = "the development server admits only its admin; for a server with policies, run 'kes init'";
+        let message = "the development server admits only its admin; for a server with policies, \
+                       run 'kes init'";
         return Err(Failure::Refused(message.to_owned()));
     }
-    is_granted.then_some(()).ok_or_else(|| Failure::Refused(format!(
-        "the credentials are in '{shown}', but have no access yet: a server without a cluster has its policies in its \
-         configuration. Add this policy there, and run 'kes reload'"
-    )))
+    is_granted.then_some(()).ok_or_else(|| {
+        Failure::Refused(format!(
+            "the credentials are in '{shown}', but have no access yet: a server without a cluster \
+             has its policies in its configuration. Add this policy there, and run 'kes reload'"
+        ))
+    })
 }
 
 /// What the application has after the command.
@@ -178,7 +182,8 @@ impl Wanted {
             (Some(policy), ..) => (policy.allow.clone(), policy.deny.clone()),
             (None, Preset::Monitor, false) => {
                 return Err(
-                    "the preset 'monitor' uses no keys; leave out '--keys', or choose another '--preset'",
+                    "the preset 'monitor' uses no keys; leave out '--keys', or choose another \
+                     '--preset'",
                 );
             }
             (None, Preset::Encrypt | Preset::Sign | Preset::ObjectStore, true) => {
@@ -313,8 +318,10 @@ impl Grant<'_> {
         match changes.is_empty() || force {
             true => Ok(changes),
             false => Err(self.refused(&format!(
-                "a policy of this name has other rules; see 'kes policy show {}'. Use '--force' to replace them, with these changes:\n{}",
-                self.name, indented(&changes).trim_end()
+                "a policy of this name has other rules; see 'kes policy show {}'. Use '--force' to \
+                 replace them, with these changes:\n{}",
+                self.name,
+                indented(&changes).trim_end()
             ))),
         }
     }
@@ -347,7 +354,8 @@ impl Grant<'_> {
             None => "",
             Some([]) => "Nothing has changed.\n",
             Some(changes) if wanted.default_key.is_some() => &format!(
-                "Changes; restart the object store if its files or its access have changed:\n\n{}\n",
+                "Changes; restart the object store if its files or its access have changed:\n\n\
+                 {}\n",
                 indented(changes)
             ),
             Some(changes) => &format!(
@@ -358,18 +366,19 @@ impl Grant<'_> {
 
         let denied = (!wanted.rules.deny.is_empty())
             .then(|| format!("It denies:\n\n{}\n", indented(&wanted.rules.deny.0)));
-        let default_key = wanted
-            .default_key
-            .as_ref()
-            .map(|key| format!(
+        let default_key = wanted.default_key.as_ref().map(|key| {
+            format!(
                 "MinIO's default key is '{key}'.\n\
-                 Give each bucket its own encryption rule, so that it never gets plain text:\n\n    \
+                 Give each bucket its own encryption rule, so that it never gets plain \
+                 text:\n\n    \
                  mc encrypt set sse-kms {key} ALIAS/BUCKET\n\n"
-            ));
+            )
+        });
 
         format!(
-            "Identity {} has the policy {}, which allows:\n\n{}\n{}{changes}Keep its credentials secret. \
-             A service reads them from 'service.env'. Load them into a shell with:\n\n    . {}\n",
+            "Identity {} has the policy {}, which allows:\n\n{}\n\
+             {}{changes}Keep its credentials secret. A service reads them from 'service.env'. Load \
+             them into a shell with:\n\n    . {}\n",
             self.identity,
             quote(self.name),
             indented(&wanted.rules.allow.0),
@@ -389,15 +398,23 @@ impl Grant<'_> {
                 } else {
                     &quote(&known.policy)
                 };
-                Err(self.refused(&format!("'{directory}' has the credentials of {owner}; choose another directory with '--out'")))
+                Err(self.refused(&format!(
+                    "'{directory}' has the credentials of {owner}; choose another directory with \
+                     '--out'"
+                )))
             }
             Err(error) if error.is_api(404, IDENTITY_NOT_FOUND) => {
                 // A server without a cluster gets no assignment from this command, so nothing can be revived there.
-                match reuse || matches!(self.client.cluster_status().await, Err(ClientError::NotClustered)) {
+                match reuse
+                    || matches!(
+                        self.client.cluster_status().await,
+                        Err(ClientError::NotClustered)
+                    ) {
                     true => Ok(false),
                     false => Err(self.refused(&format!(
-                        "the API key in '{directory}' was revoked, or is for another cluster. For a new API key, delete the \
-                         directory or choose another one with '--out'. To give this one access, use '--reuse'"
+                        "the API key in '{directory}' was revoked, or is for another cluster. For \
+                         a new API key, delete the directory or choose another one with '--out'. \
+                         To give this one access, use '--reuse'"
                     ))),
                 }
             }

@@ -67,8 +67,8 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         Err(ClientError::NotClustered) => match client.describe_policy(name).await {
             Ok(_) => {
                 return Err(Failure::Refused(format!(
-                    "{context}a server without a cluster has its policies in its configuration. Remove the policy there, and \
-                     run 'kes reload'"
+                    "{context}a server without a cluster has its policies in its configuration. \
+                     Remove the policy there, and run 'kes reload'"
                 )));
             }
             Err(error) => Err(error),
@@ -93,8 +93,9 @@ async fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         print_labeled_error(
             "WARNING:",
             &format!(
-                "these login roles have no access now, but still name the policy: {}. Remove them from 'transit.login', or they \
-             and their unexpired tokens get the next policy of this name",
+                "these login roles have no access now, but still name the policy: {}. Remove them \
+                 from 'transit.login', or they and their unexpired tokens get the next policy of \
+                 this name",
                 roles.join(", ")
             ),
         );

@@ -21,7 +21,8 @@ pub(crate) enum AuditCommand {
 #[derive(Args)]
 #[command(
     override_usage = "kes audit search [options] [DIRECTORY...]",
-    after_help = "Without a directory, asks all servers of KES_SERVER, as the admin. The exit status is 1 if the logs of\n\
+    after_help = "Without a directory, asks all servers of KES_SERVER, as the admin. The exit \
+                  status is 1 if the logs of\n\
                   the period are incomplete. Signatures are not verified.\n\n\
                   Examples:\n    $ kes audit search --key my-key --since 1d\n    \
                   $ kes audit search --outcome denied --json kes-cluster/node1"
@@ -58,7 +59,8 @@ pub(crate) struct AuditSearchArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes audit verify [options] DIRECTORY | FILE...",
-    after_help = "Expects the directory of one server's log, or its files: the oldest first, compressed or not.\n\nExamples:\n    \
+    after_help = "Expects the directory of one server's log, or its files: the oldest first, \
+                  compressed or not.\n\nExamples:\n    \
                   $ kes audit verify --key \"$(cat audit.pub)\" kes-cluster/node1"
 )]
 pub(crate) struct AuditVerifyArgs {

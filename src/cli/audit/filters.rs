@@ -82,7 +82,14 @@ fn parse_time(text: &str, time_of_day: &str) -> Result<i64, &'static str> {
     let age = GoDuration::parse(text).and_then(GoDuration::to_std);
     let time = Timestamp::parse_rfc3339(text)
         .or_else(|| Timestamp::parse_rfc3339(&format!("{text}T{time_of_day}Z")));
-    age.map(|age| Timestamp::now().seconds.saturating_sub_unsigned(age.as_secs()))
-        .or(time.map(|time| time.seconds))
-        .ok_or("use an age such as 1d or 30m, a day such as 2026-12-31, or a time such as 2026-12-31T08:00:00Z")
+    age.map(|age| {
+        Timestamp::now()
+            .seconds
+            .saturating_sub_unsigned(age.as_secs())
+    })
+    .or(time.map(|time| time.seconds))
+    .ok_or(
+        "use an age such as 1d or 30m, a day such as 2026-12-31, or a time such as \
+         2026-12-31T08:00:00Z",
+    )
 }

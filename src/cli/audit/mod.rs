@@ -94,8 +94,8 @@ fn run_verify(args: &AuditVerifyArgs) -> Result<(), Failure> {
             output.print(&format!("note: {note}\n"))?;
         }
         if public_key.is_none() {
-            let warning = "the files were verified with the public key that they name, which does not \
-                           prove who wrote them; specify a trusted key with '--key'";
+            let warning = "the files were verified with the public key that they name, which does \
+                           not prove who wrote them; specify a trusted key with '--key'";
             print_labeled_error("WARNING:", warning);
         }
     }

@@ -76,7 +76,10 @@ pub(super) fn compare(logs: &mut Vec<SearchedLog>) {
     let mut names = BTreeMap::new();
     for log in logs.iter_mut().filter(|log| !log.chain.is_empty()) {
         if let Some(other) = names.insert(log.chain.clone(), log.name.clone()) {
-            log.gaps.push(format!("is the same log as {other}, so requests are counted twice; search only the newer copy"));
+            log.gaps.push(format!(
+                "is the same log as {other}, so requests are counted twice; search only the newer \
+                 copy"
+            ));
         }
     }
 

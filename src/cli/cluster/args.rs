@@ -21,7 +21,8 @@ pub(crate) enum ClusterCommand {
     /// Make a voter a learner
     #[command(
         override_usage = "kes cluster demote [options] <name>",
-        after_help = "A learner keeps receiving all changes and serves clients, but does not count towards the quorum.\n\n\
+        after_help = "A learner keeps receiving all changes and serves clients, but does not count \
+                      towards the quorum.\n\n\
                       Examples:\n    $ kes cluster demote node4"
     )]
     Demote(ServerCommandArgs),
@@ -42,8 +43,10 @@ pub(crate) enum ClusterCommand {
         subcommand_required = true,
         arg_required_else_help = true,
         override_usage = "kes cluster essential-key <command>",
-        after_help = "With 'cluster.without_quorum: decrypt', a node that has no quorum only decrypts. MinIO also needs a\n\
-                      data key from its default key in order to start. 'kes cluster status' lists the essential keys."
+        after_help = "With 'cluster.without_quorum: decrypt', a node that has no quorum only \
+                      decrypts. MinIO also needs a\n\
+                      data key from its default key in order to start. 'kes cluster status' lists \
+                      the essential keys."
     )]
     EssentialKey {
         #[command(subcommand)]
@@ -75,8 +78,10 @@ pub(crate) enum ClusterCommand {
         subcommand_required = true,
         arg_required_else_help = true,
         override_usage = "kes cluster migrate <command>",
-        after_help = "All nodes need the same section 'keystore' and 'cluster.migrate: true' in their\n\
-                      configuration. 'kes cluster status' shows the progress. To copy keys between\n\
+        after_help = "All nodes need the same section 'keystore' and 'cluster.migrate: true' in \
+                      their\n\
+                      configuration. 'kes cluster status' shows the progress. To copy keys \
+                      between\n\
                       keystores without a server, see 'kes migrate'."
     )]
     Migrate {
@@ -111,7 +116,8 @@ pub(crate) enum EssentialKeyCommand {
     /// Make a key essential
     #[command(
         override_usage = "kes cluster essential-key add [options] <key>",
-        after_help = "An essential key can be rotated and disabled, but neither the key nor a version can be removed.\n\n\
+        after_help = "An essential key can be rotated and disabled, but neither the key nor a \
+                      version can be removed.\n\n\
                       Examples:\n    $ kes cluster essential-key add minio-default"
     )]
     Add(ServerCommandArgs),
@@ -122,7 +128,8 @@ pub(crate) enum EssentialKeyCommand {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster essential-key rm [options] <key>",
-    after_help = "Every current and former member must confirm that it no longer encrypts with the key. Until then, the\n\
+    after_help = "Every current and former member must confirm that it no longer encrypts with the \
+                  key. Until then, the\n\
                   key cannot be removed.\n\n\
                   Examples:\n    $ kes cluster essential-key rm minio-default"
 )]
@@ -222,11 +229,15 @@ pub(crate) struct ObjectStoreFlag {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster status [options]",
-    after_help = "The exit code is 0 if the server responds, whatever the health of the cluster. In scripts, use\n\
-                  'health' in the JSON, which is healthy, degraded, disk full, no quorum, not a member\n\
+    after_help = "The exit code is 0 if the server responds, whatever the health of the cluster. \
+                  In scripts, use\n\
+                  'health' in the JSON, which is healthy, degraded, disk full, no quorum, not a \
+                  member\n\
                   or restoring. With --watch --json, each line is one JSON document.\n\
-                  --wait waits until the cluster is healthy; the exit code is 1 if it does not become so.\n\n\
-                  Examples:\n    $ kes cluster status --wait\n    $ kes cluster status --json | jq -r .health"
+                  --wait waits until the cluster is healthy; the exit code is 1 if it does not \
+                  become so.\n\n\
+                  Examples:\n    $ kes cluster status --wait\n    \
+                  $ kes cluster status --json | jq -r .health"
 )]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
@@ -246,9 +257,12 @@ pub(crate) struct StatusArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster bootstrap [options]",
-    after_help = "Nodes that have 'cluster.id' in their configuration and empty data directories wait for their volumes.\n\
-                  This command ends that wait, so that you can restore a snapshot. It is rejected unless all nodes in\n\
-                  'cluster.members' respond and have no data. Nodes without 'cluster.id' do not need it.\n\n\
+    after_help = "Nodes that have 'cluster.id' in their configuration and empty data directories \
+                  wait for their volumes.\n\
+                  This command ends that wait, so that you can restore a snapshot. It is rejected \
+                  unless all nodes in\n\
+                  'cluster.members' respond and have no data. Nodes without 'cluster.id' do not \
+                  need it.\n\n\
                   Examples:\n    $ kes cluster bootstrap"
 )]
 pub(crate) struct BootstrapArgs {
@@ -260,10 +274,14 @@ pub(crate) struct BootstrapArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster join [options] <name> <address>",
-    after_help = "The new node must be running, with this name, an empty data directory and the root key of the\n\
-                  cluster. ADDRESS is where it listens for other nodes, not for clients. It first receives a copy\n\
-                  of all data, and then becomes a voter. For a member that has moved, specify the new address.\n\
-                  With two voters, nothing can be changed while one of them is unreachable; use one, three or five.\n\n\
+    after_help = "The new node must be running, with this name, an empty data directory and the \
+                  root key of the\n\
+                  cluster. ADDRESS is where it listens for other nodes, not for clients. It first \
+                  receives a copy\n\
+                  of all data, and then becomes a voter. For a member that has moved, specify the \
+                  new address.\n\
+                  With two voters, nothing can be changed while one of them is unreachable; use \
+                  one, three or five.\n\n\
                   Examples:\n    $ kes cluster join node4 node4.example.org:7374"
 )]
 pub(crate) struct JoinArgs {
@@ -292,10 +310,14 @@ pub(crate) struct PromoteArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster remove [options] <name>...",
-    after_help = "A removed member cannot rejoin with its existing data; 'kes cluster reset' moves that aside. If several\n\
-                  members have failed, remove them one after the other, and all of them before one that is running.\n\
-                  The command is rejected unless a majority of the remaining voters is reachable: without one,\n\
-                  nothing could be changed until they return, and the removal could not be undone.\n\n\
+    after_help = "A removed member cannot rejoin with its existing data; 'kes cluster reset' moves \
+                  that aside. If several\n\
+                  members have failed, remove them one after the other, and all of them before one \
+                  that is running.\n\
+                  The command is rejected unless a majority of the remaining voters is reachable: \
+                  without one,\n\
+                  nothing could be changed until they return, and the removal could not be \
+                  undone.\n\n\
                   Examples:\n    $ kes cluster remove node4"
 )]
 pub(crate) struct RemoveArgs {
@@ -327,10 +349,13 @@ pub(crate) struct LeaveArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster reset [options] <directory>",
-    after_help = "Run this on the host of the stopped server; DIRECTORY is its data directory ('cluster.path'). Another\n\
-                  server of the cluster must confirm that it was removed. The data is kept beside the directory,\n\
+    after_help = "Run this on the host of the stopped server; DIRECTORY is its data directory \
+                  ('cluster.path'). Another\n\
+                  server of the cluster must confirm that it was removed. The data is kept beside \
+                  the directory,\n\
                   with '.removed' in its name: delete it when no key is missing.\n\n\
-                  Examples:\n    $ kes cluster reset --server node1.example.org:7373 /var/lib/kes/data"
+                  Examples:\n    $ kes cluster reset --server node1.example.org:7373 \
+                  /var/lib/kes/data"
 )]
 pub(crate) struct ResetArgs {
     /// Succeed without changes if the server is still a member or its removal cannot be confirmed
@@ -344,9 +369,12 @@ pub(crate) struct ResetArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster upgrade [options]",
-    after_help = "Until all nodes have run the new release for a day, they write only what the previous release can\n\
-                  read, so that the upgrade can be rolled back. This command ends that period at once. Afterwards,\n\
-                  older releases refuse to start with this data. 'kes cluster status' shows what the cluster is\n\
+    after_help = "Until all nodes have run the new release for a day, they write only what the \
+                  previous release can\n\
+                  read, so that the upgrade can be rolled back. This command ends that period at \
+                  once. Afterwards,\n\
+                  older releases refuse to start with this data. 'kes cluster status' shows what \
+                  the cluster is\n\
                   waiting for.\n\n\
                   Examples:\n    $ kes cluster upgrade"
 )]
@@ -362,8 +390,10 @@ pub(crate) struct UpgradeArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster recover [options] --config <file>",
-    after_help = "Run this on the host of a stopped node to inspect its data. With '--alone', the node becomes the\n\
-                  only member of its cluster; the others have to join it again, with empty data directories.\n\n\
+    after_help = "Run this on the host of a stopped node to inspect its data. With '--alone', the \
+                  node becomes the\n\
+                  only member of its cluster; the others have to join it again, with empty data \
+                  directories.\n\n\
                   Examples:\n    $ kes cluster recover --config /etc/kes/config.yml\n    \
                   $ kes cluster recover --config /etc/kes/config.yml --alone"
 )]
@@ -394,7 +424,8 @@ pub(crate) struct RecoverArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster snapshot show [options] <file>",
-    after_help = "The snapshot is encrypted, so the command needs its root key. It prints no key material.\n\n\
+    after_help = "The snapshot is encrypted, so the command needs its root key. It prints no key \
+                  material.\n\n\
                   Examples:\n    $ kes cluster snapshot show kes.snapshot\n    \
                   $ kes cluster snapshot show --key root.key --json kes.snapshot\n    \
                   $ kes cluster snapshot show s3://backups/kes/before-upgrade"
@@ -417,15 +448,22 @@ pub(crate) struct SnapshotShowArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster snapshot save [options] <file>",
-    after_help = "The snapshot is encrypted with the root key of the cluster; keep a copy of that key in another\n\
-                  place. The file appears once it is complete, and replaces only an older snapshot or an empty\n\
-                  file. If the older one is of another cluster, has lost keys or more than twice as many keys, it\n\
-                  stays, the new snapshot is saved as FILE.new, and the command fails. If it cannot be compared,\n\
-                  it is kept as FILE.*.unverified. Without a quorum, a single server saves the data that it has,\n\
-                  and a warning says how old that may be. The file '-' is standard output. An object in a bucket\n\
+    after_help = "The snapshot is encrypted with the root key of the cluster; keep a copy of that \
+                  key in another\n\
+                  place. The file appears once it is complete, and replaces only an older snapshot \
+                  or an empty\n\
+                  file. If the older one is of another cluster, has lost keys or more than twice \
+                  as many keys, it\n\
+                  stays, the new snapshot is saved as FILE.new, and the command fails. If it \
+                  cannot be compared,\n\
+                  it is kept as FILE.*.unverified. Without a quorum, a single server saves the \
+                  data that it has,\n\
+                  and a warning says how old that may be. The file '-' is standard output. An \
+                  object in a bucket\n\
                   is read back, and is replaced only with '--force'.\n\n\
                   Examples:\n    $ kes cluster snapshot save /backup/kes-$(date +%F)\n    \
-                  $ kes cluster snapshot save --config /etc/kes/config.yml s3://backups/kes/before-upgrade"
+                  $ kes cluster snapshot save --config /etc/kes/config.yml \
+                  s3://backups/kes/before-upgrade"
 )]
 pub(crate) struct SnapshotSaveArgs {
     /// Overwrite an existing file regardless of its contents
@@ -444,8 +482,10 @@ pub(crate) struct SnapshotSaveArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster snapshot restore [options] <file>",
-    after_help = "The nodes must have the root key that the snapshot is encrypted with. The cluster must have no\n\
-                  keys, policies or identities; those left by an interrupted restore are replaced.\n\
+    after_help = "The nodes must have the root key that the snapshot is encrypted with. The \
+                  cluster must have no\n\
+                  keys, policies or identities; those left by an interrupted restore are \
+                  replaced.\n\
                   The file '-' is standard input.\n\n\
                   Examples:\n    $ kes cluster snapshot restore kes.snapshot"
 )]
@@ -463,9 +503,12 @@ pub(crate) struct RestoreArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster snapshot merge [options] <file>",
-    after_help = "Use this for keys that only a former member has: 'kes cluster recover --save' saves a snapshot of\n\
-                  its data. Keys keep their state: what is disabled or removed stays so. A key that was deleted\n\
-                  long ago can reappear; check with '--dry-run' first. The exit code is 3 if anything is left out,\n\
+    after_help = "Use this for keys that only a former member has: 'kes cluster recover --save' \
+                  saves a snapshot of\n\
+                  its data. Keys keep their state: what is disabled or removed stays so. A key \
+                  that was deleted\n\
+                  long ago can reappear; check with '--dry-run' first. The exit code is 3 if \
+                  anything is left out,\n\
                   for example because the cluster has a different key under one of the names.\n\n\
                   Examples:\n    $ kes cluster snapshot merge --dry-run node2.backup"
 )]
@@ -486,7 +529,8 @@ pub(crate) struct SnapshotMergeArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster root-key new [options]",
-    after_help = "All nodes of a cluster need the same root key. This command contacts no server and changes nothing.\n\n\
+    after_help = "All nodes of a cluster need the same root key. This command contacts no server \
+                  and changes nothing.\n\n\
                   Examples:\n    $ kes cluster root-key new --out /etc/kes/root.key\n    \
                   $ export KES_ROOT_KEY=$(kes cluster root-key new)"
 )]
@@ -511,7 +555,8 @@ pub(crate) struct RootKeyNewArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster join-secret new [options]",
-    after_help = "All nodes of a cluster need the same join secret. Anyone who has it can join as a node, but cannot read\n\
+    after_help = "All nodes of a cluster need the same join secret. Anyone who has it can join as \
+                  a node, but cannot read\n\
                   keys without the root key.\n\n\
                   Examples:\n    $ kes cluster join-secret new --out /etc/kes/join.secret"
 )]
@@ -530,11 +575,15 @@ pub(crate) struct JoinSecretNewArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster root-key wrap [options] --config <file>",
-    after_help = "Prints each root key of the configuration, wrapped by the services in 'cluster.root_key.unseal'.\n\
+    after_help = "Prints each root key of the configuration, wrapped by the services in \
+                  'cluster.root_key.unseal'.\n\
                   A key keeps its key shares.\n\
-                  Replace the root keys of all nodes with the output, and keep one copy of the old file in a safe place:\n\
-                  if the services lose their keys, nothing else can decrypt the data of the cluster.\n\n\
-                  Examples:\n    $ kes cluster root-key wrap --config /etc/kes/config.yml --out /etc/kes/root.key.wrapped"
+                  Replace the root keys of all nodes with the output, and keep one copy of the old \
+                  file in a safe place:\n\
+                  if the services lose their keys, nothing else can decrypt the data of the \
+                  cluster.\n\n\
+                  Examples:\n    $ kes cluster root-key wrap --config /etc/kes/config.yml --out \
+                  /etc/kes/root.key.wrapped"
 )]
 pub(crate) struct RootKeyWrapArgs {
     /// Configuration file of a node
@@ -559,11 +608,15 @@ pub(crate) struct RootKeyWrapArgs {
 /// Create a root key and split it into key shares for unsealing nodes
 #[derive(Args)]
 #[command(
-    override_usage = "kes cluster root-key split [options] --shares <n> --threshold <n> --out <file>",
-    after_help = "Prints the shares; give each to a different person. Use FILE as the root key of all nodes: it only\n\
-                  identifies the shares, and decrypts nothing. A node that starts is sealed until enough shares were\n\
+    override_usage = "kes cluster root-key split [options] --shares <n> --threshold <n> --out \
+                      <file>",
+    after_help = "Prints the shares; give each to a different person. Use FILE as the root key of \
+                  all nodes: it only\n\
+                  identifies the shares, and decrypts nothing. A node that starts is sealed until \
+                  enough shares were\n\
                   entered with 'kes cluster unseal'.\n\n\
-                  Examples:\n    $ kes cluster root-key split --shares 5 --threshold 3 --out /etc/kes/root.key"
+                  Examples:\n    $ kes cluster root-key split --shares 5 --threshold 3 --out \
+                  /etc/kes/root.key"
 )]
 pub(crate) struct RootKeySplitArgs {
     /// Number of shares
@@ -595,8 +648,10 @@ pub(crate) struct RootKeySplitArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster root-key combine [options]",
-    after_help = "Asks for one key share after the other, or reads one from each line of standard input. Nodes do not need\n\
-                  this command. Use it without a running node, for example to recover a cluster or to stop using shares.\n\n\
+    after_help = "Asks for one key share after the other, or reads one from each line of standard \
+                  input. Nodes do not need\n\
+                  this command. Use it without a running node, for example to recover a cluster or \
+                  to stop using shares.\n\n\
                   Examples:\n    $ kes cluster root-key combine --out root.key"
 )]
 pub(crate) struct RootKeyCombineArgs {
@@ -614,10 +669,13 @@ pub(crate) struct RootKeyCombineArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster unseal [options]",
-    after_help = "Asks for your key share without showing it, or reads one from each line of standard input, and sends it to\n\
-                  all servers that are specified. You need no API key. A server starts to serve when it has enough\n\
+    after_help = "Asks for your key share without showing it, or reads one from each line of \
+                  standard input, and sends it to\n\
+                  all servers that are specified. You need no API key. A server starts to serve \
+                  when it has enough\n\
                   shares.\n\n\
-                  Examples:\n    $ kes cluster unseal --server node1.example.org:7373,node2.example.org:7373,node3.example.org:7373"
+                  Examples:\n    $ kes cluster unseal --server \
+                  node1.example.org:7373,node2.example.org:7373,node3.example.org:7373"
 )]
 pub(crate) struct UnsealArgs {
     /// Print JSON
@@ -631,8 +689,10 @@ pub(crate) struct UnsealArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster root-key rotate [options]",
-    after_help = "First, give every node the new root key in addition to the old one, which existing snapshots still\n\
-                  need. Keys remain available during the rotation. If the command or its node is interrupted,\n\
+    after_help = "First, give every node the new root key in addition to the old one, which \
+                  existing snapshots still\n\
+                  need. Keys remain available during the rotation. If the command or its node is \
+                  interrupted,\n\
                   repeat the command. 'kes diagnose' names the next step.\n\n\
                   Examples:\n    $ kes cluster root-key rotate --save /backup/kes-$(date +%F)"
 )]

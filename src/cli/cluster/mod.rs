@@ -463,7 +463,8 @@ fn warn_if_still_serving(member: &MemberStatus) {
     print_labeled_error(
         "WARNING:",
         &format!(
-            "member {name} was removed, but {reason}. If it is running, stop it: it may still serve keys"
+            "member {name} was removed, but {reason}. If it is running, stop it: it may still \
+             serve keys"
         ),
     );
 }
@@ -482,9 +483,9 @@ async fn warn_about_voters(client: &Client) -> String {
     if voters.count() == 2 {
         print_labeled_error(
             "WARNING:",
-            "the cluster has two voters now: while one of them is unreachable, nothing can be changed, and \
-             one that is lost cannot be removed; add a third with 'kes cluster add' or 'join', or remove one with \
-             'kes cluster remove' while both are running",
+            "the cluster has two voters now: while one of them is unreachable, nothing can be \
+             changed, and one that is lost cannot be removed; add a third with 'kes cluster add' \
+             or 'join', or remove one with 'kes cluster remove' while both are running",
         );
     }
 

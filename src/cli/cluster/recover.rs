@@ -79,7 +79,8 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
     if node.is_repeated {
         print_labeled_error(
             "WARNING:",
-            "this node was recovered before, and is still the only member of its cluster; nothing was changed",
+            "this node was recovered before, and is still the only member of its cluster; nothing \
+             was changed",
         );
     }
 
@@ -88,8 +89,8 @@ fn print_report(node: &RecoveryPreview, json: bool) -> Result<(), Failure> {
         print_labeled_error(
             "WARNING:",
             &format!(
-                "do not start {others} with their former data, and keep that data until you are sure that no key \
-                 is missing"
+                "do not start {others} with their former data, and keep that data until you are \
+                 sure that no key is missing"
             ),
         );
     }
@@ -146,15 +147,19 @@ fn report_text(output: &Output, node: &RecoveryPreview) -> String {
     let next = match report.former_database {
         Some(path) => {
             values.push(("Former data", path.display().to_string()));
-            "This node is now the only member of its cluster. Start it, start the others with empty data\n\
+            "This node is now the only member of its cluster. Start it, start the others with \
+             empty data\n\
              directories, and add each with 'kes cluster join'.\n"
         }
         None if node.is_repeated => {
-            "Start this node, start the others with empty data directories, and add each with 'kes cluster join'.\n"
+            "Start this node, start the others with empty data directories, and add each with 'kes \
+             cluster join'.\n"
         }
         None => {
-            "Run this on each node that still has data. The one with the highest last entry has the latest data;\n\
-             compare the term first. With '--alone', it continues as the only member: changes made after its\n\
+            "Run this on each node that still has data. The one with the highest last entry has \
+             the latest data;\n\
+             compare the term first. With '--alone', it continues as the only member: changes made \
+             after its\n\
              last entry are lost, and what was deleted or revoked after that entry is back.\n"
         }
     };

@@ -126,7 +126,8 @@ async fn ensure_same_cluster(path: &Path, cluster_id: &str) -> Result<(), String
 
     match own.map(|id| id.to_string()) {
         Some(own) if own != cluster_id => Err(format!(
-            "the data belongs to cluster {own}, and the server to cluster {cluster_id}; check KES_SERVER"
+            "the data belongs to cluster {own}, and the server to cluster {cluster_id}; check \
+             KES_SERVER"
         )),
         _ => Ok(()),
     }

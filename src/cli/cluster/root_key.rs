@@ -67,9 +67,11 @@ pub(super) struct Advice {
 }
 
 const NEW_KEY_ADVICE: Advice = Advice {
-    in_file: "Copy it to every node of the cluster, and to a safe place: without it, nobody can read\n\
+    in_file: "Copy it to every node of the cluster, and to a safe place: without it, nobody can \
+              read\n\
               the cluster's data or its snapshots.\n",
-    on_screen: "It is shown only once. Anyone who has it can read all keys of a cluster, and nobody can\n\
+    on_screen: "It is shown only once. Anyone who has it can read all keys of a cluster, and \
+                nobody can\n\
                 without it; keep it secret, and keep a copy.\n",
 };
 
@@ -214,10 +216,9 @@ pub(super) async fn rotate(
                 Failure::Refused(format!("the root key was rotated, but: {error}"))
             })?
         }
-        None => {
-            "Older snapshots still need the former root key. Save a new one with 'kes cluster snapshot save'.\n"
-                .to_owned()
-        }
+        None => "Older snapshots still need the former root key. Save a new one with 'kes cluster \
+                 snapshot save'.\n"
+            .to_owned(),
     };
 
     if !output.terminal {
@@ -230,8 +231,8 @@ pub(super) async fn rotate(
         ("Re-encrypted", summary.resealed.to_string()),
     ];
     Ok(format!(
-        "{}\n{saved}Keep the former root key in the nodes' files until 'kes cluster status' names no members with \
-         older records.\n",
+        "{}\n{saved}Keep the former root key in the nodes' files until 'kes cluster status' names \
+         no members with older records.\n",
         rows(output, &values)
     ))
 }

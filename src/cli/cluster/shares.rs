@@ -27,7 +27,8 @@ const LINE_BYTES_MAX: usize = 4096;
 
 /// Advice for the user after a root key was reconstructed from shares.
 const COMBINED_KEY_ADVICE: Advice = Advice {
-    in_file: "Anyone who has it can read all keys, without any share. Do not copy it to the nodes, and delete it as soon as\n\
+    in_file: "Anyone who has it can read all keys, without any share. Do not copy it to the nodes, \
+              and delete it as soon as\n\
               you do not need it any more.\n",
     on_screen: "Anyone who has it can read all keys, without any share.\n",
 };
@@ -39,14 +40,15 @@ pub(super) fn split_key(args: &RootKeySplitArgs) -> Result<(), Failure> {
     let count = args.shares;
     if !is_valid_split(threshold, count) {
         return Err(Failure::Refused(format!(
-            "{threshold} of {count} shares cannot open a root key: '--threshold' must be at least 2, and not more than \
-             '--shares'"
+            "{threshold} of {count} shares cannot open a root key: '--threshold' must be at least \
+             2, and not more than '--shares'"
         )));
     }
 
     if args.out.exists() {
         return Err(Failure::Refused(format!(
-            "open {}: file exists. Shares are shown only once: if you never got them and no node uses the file, delete it",
+            "open {}: file exists. Shares are shown only once: if you never got them and no node \
+             uses the file, delete it",
             args.out.display()
         )));
     }
@@ -106,7 +108,8 @@ fn format_shares(output: &Output, shares: &[KeyShare], threshold: u8) -> Zeroizi
 
     if output.terminal {
         text.push_str(&format!(
-            "\nGive each share to a different person. They are shown only once. Any {threshold} of them open the root key, and\n\
+            "\nGive each share to a different person. They are shown only once. Any {threshold} of \
+             them open the root key, and\n\
              without {threshold} of them nobody can read the cluster's data or its snapshots.\n"
         ));
     }
@@ -287,7 +290,8 @@ pub(super) fn unseal(args: &UnsealArgs) -> Result<(), Failure> {
                 failed = Some("a server refused a key share; see its answer above".to_owned());
             } else if let Some(failure) = failure {
                 failed = Some(format!(
-                    "a server could not accept a key share: {failure}; enter it again when that is fixed"
+                    "a server could not accept a key share: {failure}; enter it again when that is \
+                     fixed"
                 ));
             } else if !missing.is_empty() {
                 failed = Some(format!(

@@ -122,7 +122,8 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
 
     if !summary.problem.is_empty() {
         warnings.push(format!(
-            "the snapshot can be restored only with its root key, which may be lost: {}; see 'kes cluster status'",
+            "the snapshot can be restored only with its root key, which may be lost: {}; see 'kes \
+             cluster status'",
             summary.problem
         ));
     }
@@ -131,8 +132,10 @@ fn warnings(summary: &SnapshotSummary) -> Vec<String> {
 
 /// Warning for a restore into a cluster whose configuration may lack its external keystore. Clients would create their keys again.
 const NO_KEYS_WARNING: &str = "no keys were restored, so keep all clients stopped. If the snapshot \
-    is older than the keys, merge a newer one. If they are in an external keystore that these \
-    nodes do not use, add the section `keystore` on every node, and restore again with empty data directories";
+                               is older than the keys, merge a newer one. If they are in an \
+                               external keystore that these nodes do not use, add the section \
+                               `keystore` on every node, and restore again with empty data \
+                               directories";
 
 /// Restores a snapshot file and returns a summary of its content.
 pub(super) async fn restore(

@@ -50,7 +50,8 @@ impl BucketPath {
 
         match parse(text)? {
             url if url.name.is_empty() => Err(Failure::Refused(format!(
-                "'{text}' is a folder; add the name of a snapshot. 'kes cluster snapshot ls {text}' lists them"
+                "'{text}' is a folder; add the name of a snapshot. 'kes cluster snapshot ls \
+                 {text}' lists them"
             ))),
             url => Self::new(url, config).map(Some),
         }
@@ -259,8 +260,8 @@ fn store_of_environment() -> Result<S3Config, Failure> {
     };
 
     if access.endpoint.is_empty() && access.region.is_empty() {
-        let problem = "no object store specified; use '--config' with a file that has `cluster.snapshots.s3`, or set \
-                       AWS_ENDPOINT_URL or AWS_REGION";
+        let problem = "no object store specified; use '--config' with a file that has \
+                       `cluster.snapshots.s3`, or set AWS_ENDPOINT_URL or AWS_REGION";
         return Err(Failure::Refused(problem.to_owned()));
     }
 

@@ -26,10 +26,14 @@ use crate::terminal::units::size;
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster snapshot ls [options] [s3://<bucket>/<folder>]",
-    after_help = "The members take turns, so the files are on several hosts. A key has no backup if its newest version is\n\
-                  not in the latest scheduled snapshot. After 'snapshot save' the number is unknown, because the cluster\n\
-                  cannot see that file. The exit code is 1 if the files of a member are unknown. Needs a policy that\n\
-                  allows /v1/diagnose. With a URL, the command lists that folder instead, and needs no server.\n\n\
+    after_help = "The members take turns, so the files are on several hosts. A key has no backup \
+                  if its newest version is\n\
+                  not in the latest scheduled snapshot. After 'snapshot save' the number is \
+                  unknown, because the cluster\n\
+                  cannot see that file. The exit code is 1 if the files of a member are unknown. \
+                  Needs a policy that\n\
+                  allows /v1/diagnose. With a URL, the command lists that folder instead, and \
+                  needs no server.\n\n\
                   Examples:\n    $ kes cluster snapshot ls\n    \
                   $ kes cluster snapshot ls --json | jq .keys_without_backup\n    \
                   $ kes cluster snapshot ls --config /etc/kes/config.yml s3://backups/kes"

@@ -20,8 +20,9 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
-const REHEARSAL_ADVICE: &str = "If the original cluster is still running, stop this one now, because its snapshots displace \
-    the real ones; see 'Rehearse a restore' in operate/backup.md";
+const REHEARSAL_ADVICE: &str = "If the original cluster is still running, stop this one now, \
+                                because its snapshots displace the real ones; see 'Rehearse a \
+                                restore' in operate/backup.md";
 
 /// The files that the nodes had before the restore.
 struct EarlierFiles {
@@ -46,7 +47,8 @@ pub(super) async fn report_other_snapshots(
         files = earlier_files(client, began).await;
     }
     if !files.is_complete {
-        let warning = "it is unknown whether the nodes have newer snapshots of this cluster; check 'kes cluster snapshot ls'";
+        let warning = "it is unknown whether the nodes have newer snapshots of this cluster; check \
+                       'kes cluster snapshot ls'";
         print_labeled_error("WARNING:", warning);
     }
 
@@ -60,13 +62,15 @@ pub(super) async fn report_other_snapshots(
         true => print_labeled_error(
             "WARNING:",
             &format!(
-                "{node} has a newer snapshot of this cluster: {file}. 'kes cluster snapshot merge' adds its keys. {REHEARSAL_ADVICE}"
+                "{node} has a newer snapshot of this cluster: {file}. 'kes cluster snapshot merge' \
+                 adds its keys. {REHEARSAL_ADVICE}"
             ),
         ),
         false => print_labeled_error(
             "NOTE:",
             &format!(
-                "{node} writes its snapshots beside those of the original cluster, whose latest is {file}. {REHEARSAL_ADVICE}"
+                "{node} writes its snapshots beside those of the original cluster, whose latest is \
+                 {file}. {REHEARSAL_ADVICE}"
             ),
         ),
     }

@@ -149,10 +149,12 @@ fn summary(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     }
 
     if status.root_key.rotating {
-        let note = "the rotation is unfinished; unless 'kes cluster root-key rotate' is still running, repeat it";
+        let note = "the rotation is unfinished; unless 'kes cluster root-key rotate' is still \
+                    running, repeat it";
         rows.push(("Note", note.to_owned()));
     } else if !status.root_key.old_records.is_empty() {
-        let note = "older records are left by a purge or a root key rotation; each running node erases its own";
+        let note = "older records are left by a purge or a root key rotation; each running node \
+                    erases its own";
         rows.push(("Note", note.to_owned()));
     }
 

@@ -17,15 +17,7 @@ const TERMINAL: Output = Output {
     palette: ColorSupport::Ansi256,
 };
 
-const STATUS: &str = "{\"cluster_id\":\"c1\",\"node\":\"n1\",\"leader\":\"n1\",\"term\":7,\
-    \"health\":\"degraded\",\"applied\":41,\"committed\":42,\"keys\":3,\"policies\":2,\
-    \"identities\":1,\"keys_elsewhere\":false,\"pending\":0,\
-    \"root_key\":{\"epoch\":2,\"key_id\":\"ab12\",\"rotating\":true},\
-    \"members\":[{\"name\":\"node-2\",\"id\":\"1f\",\"address\":\"n2:7374\",\"api\":\"\",\
-    \"role\":\"learner\",\"voter\":false,\"applied\":9,\"lag\":33,\"reachable\":false,\"disk_full\":false,\
-    \"version\":\"\"},{\"name\":\"n1\",\"id\":\"2f\",\"address\":\"n1.example.org:7374\",\
-    \"api\":\"https://n1.example.org:7373\",\"role\":\"leader\",\"voter\":true,\"applied\":42,\
-    \"lag\":0,\"reachable\":true,\"disk_full\":false,\"version\":\"v\"}]}\n";
+const STATUS: &str = "{\"cluster_id\":\"c1\",\"node\":\"n1\",\"leader\":\"n1\",\"term\":7,\"health\":\"degraded\",\"applied\":41,\"committed\":42,\"keys\":3,\"policies\":2,\"identities\":1,\"keys_elsewhere\":false,\"pending\":0,\"root_key\":{\"epoch\":2,\"key_id\":\"ab12\",\"rotating\":true},\"members\":[{\"name\":\"node-2\",\"id\":\"1f\",\"address\":\"n2:7374\",\"api\":\"\",\"role\":\"learner\",\"voter\":false,\"applied\":9,\"lag\":33,\"reachable\":false,\"disk_full\":false,\"version\":\"\"},{\"name\":\"n1\",\"id\":\"2f\",\"address\":\"n1.example.org:7374\",\"api\":\"https://n1.example.org:7373\",\"role\":\"leader\",\"voter\":true,\"applied\":42,\"lag\":0,\"reachable\":true,\"disk_full\":false,\"version\":\"v\"}]}\n";
 
 fn command(line: &str) -> ClusterCommand {
     let words: Vec<_> = line.split(' ').map(Into::into).collect();
@@ -422,8 +414,8 @@ async fn leave_requires_exactly_one_server() {
 
 #[tokio::test]
 async fn results_are_printed_as_rows_or_as_json() {
-    const KEEP_FORMER_KEY: &str = "Keep the former root key in the nodes' files until 'kes cluster status' names no \
-                                   members with older records.\n";
+    const KEEP_FORMER_KEY: &str = "Keep the former root key in the nodes' files until 'kes cluster \
+                                   status' names no members with older records.\n";
     let server = Server::start(|_, request| match request.line.as_str() {
         "POST /v1/cluster/root-key/rotate" => {
             json(200, "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n")
@@ -451,15 +443,17 @@ async fn results_are_printed_as_rows_or_as_json() {
         (
             "kes cluster root-key rotate",
             format!(
-                "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\nOlder snapshots still need the former root \
-                 key. Save a new one with 'kes cluster snapshot save'.\n{KEEP_FORMER_KEY}"
+                "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\n\
+                 Older snapshots still need the former root key. Save a new one with 'kes cluster \
+                 snapshot save'.\n{KEEP_FORMER_KEY}"
             ),
             "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n",
         ),
         (
             &rotate,
             format!(
-                "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\nSaved 6.0B to '{file}'\n{KEEP_FORMER_KEY}"
+                "  Root key     ab\n  Epoch        2\n  Re-encrypted 9\n\nSaved 6.0B to '{file}'\n\
+                 {KEEP_FORMER_KEY}"
             ),
             "{\"epoch\":2,\"key_id\":\"ab\",\"resealed\":9}\n",
         ),

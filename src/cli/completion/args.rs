@@ -6,7 +6,8 @@ use clap::{Args, ValueEnum};
 #[derive(Args)]
 #[command(
     override_usage = "kes completion <bash|zsh|fish>",
-    after_help = "Examples:\n    $ source <(kes completion bash)\n    $ kes completion fish | source"
+    after_help = "Examples:\n    $ source <(kes completion bash)\n    \
+                  $ kes completion fish | source"
 )]
 pub(crate) struct CompletionArgs {
     #[arg(hide = true, num_args = 0..)]

@@ -118,7 +118,8 @@ fn install_for(env: EnvLookup<'_>, binary: &Path, name: &str) -> Result<String, 
     let shown = path.display();
     let listed: String = lines.iter().map(|line| format!("   {line}\n")).collect();
     Ok(format!(
-        "Added completion to '{shown}'\n\nTo uninstall completion remove the following lines from '{shown}':\n{listed}"
+        "Added completion to '{shown}'\n\n\
+         To uninstall completion remove the following lines from '{shown}':\n{listed}"
     ))
 }
 

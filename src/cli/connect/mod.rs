@@ -72,7 +72,8 @@ pub(crate) enum ConnectError {
     ApiKey(#[from] ApiKeyError),
     /// The API key has bytes that are not UTF-8.
     #[error(
-        "parsing API key: it is not UTF-8 text; if it comes from a file in UTF-16, save that file as UTF-8"
+        "parsing API key: it is not UTF-8 text; if it comes from a file in UTF-16, save that file \
+         as UTF-8"
     )]
     ApiKeyEncoding,
     /// The certificate file cannot be read.
@@ -352,7 +353,8 @@ fn key_pair(key_file: &Path, cert_file: &Path) -> Result<Credentials, ConnectErr
         if certificate::is_ca(first).unwrap_or(false) {
             let file = cert_file.display();
             let warning = format!(
-                "'{file}' is the certificate of a CA (CA:TRUE), which servers reject; use one with CA:FALSE"
+                "'{file}' is the certificate of a CA (CA:TRUE), which servers reject; use one with \
+                 CA:FALSE"
             );
             print_labeled_error("Warning:", &warning);
         }

@@ -165,7 +165,8 @@ fn a_key_pair_is_read_from_its_files() {
         .err()
         .map(|error| error.to_string());
     let expected = format!(
-        "reading certificate file: '{}': https: no PEM-encoded certificate found, only 'PRIVATE KEY'",
+        "reading certificate file: '{}': https: no PEM-encoded certificate found, only 'PRIVATE \
+         KEY'",
         key_file.display()
     );
     assert_eq!(message, Some(expected));

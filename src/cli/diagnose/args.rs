@@ -9,11 +9,15 @@ use crate::args::flags::{ColorFlag, ConnectionFlags};
 /// Find out what is wrong with a server or cluster, and what to do
 #[derive(Args)]
 #[command(
-    after_help = "Prints findings, most urgent first: critical, warning or note. The exit code is 0 if there are\n\
-                  only notes, and 1 otherwise. Needs a policy that allows /v1/diagnose; --bundle needs the admin.\n\
-                  Give the addresses of all nodes, so that sealed and cut-off nodes can report, too.\n\n\
+    after_help = "Prints findings, most urgent first: critical, warning or note. The exit code is \
+                  0 if there are\n\
+                  only notes, and 1 otherwise. Needs a policy that allows /v1/diagnose; --bundle \
+                  needs the admin.\n\
+                  Give the addresses of all nodes, so that sealed and cut-off nodes can report, \
+                  too.\n\n\
                   Examples:\n    $ kes diagnose\n    \
-                  $ kes cluster diagnose --server node1:7373,node2:7373,node3:7373 --bundle support.tar"
+                  $ kes cluster diagnose --server node1:7373,node2:7373,node3:7373 --bundle \
+                  support.tar"
 )]
 pub(crate) struct DiagnoseArgs {
     /// Also write a tar archive for a support request, without secrets

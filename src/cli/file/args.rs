@@ -12,8 +12,10 @@ pub(crate) enum FileCommand {
     /// Encrypt a file with a data key from the server
     #[command(
         override_usage = "kes file encrypt [options] <key> [<file>]",
-        after_help = "Without a file, or with '-', standard input is read. The content is not sent to the server. The result has\n\
-                      the format of age, and names the key. Needs a policy that allows /v1/key/generate/KEY.\n\n\
+        after_help = "Without a file, or with '-', standard input is read. The content is not sent \
+                      to the server. The result has\n\
+                      the format of age, and names the key. Needs a policy that allows \
+                      /v1/key/generate/KEY.\n\n\
                       Examples:\n    $ kes file encrypt -o report.pdf.age my-key report.pdf\n    \
                       $ tar -c documents | kes file encrypt my-key >documents.tar.age"
     )]
@@ -21,8 +23,10 @@ pub(crate) enum FileCommand {
     /// Decrypt a file from 'kes file encrypt'
     #[command(
         override_usage = "kes file decrypt [options] [<file>]",
-        after_help = "Without a file, or with '-', standard input is read. A truncated or changed file is an error, and leaves\n\
-                      no output file; standard output has then received the intact start. Needs a policy that allows\n\
+        after_help = "Without a file, or with '-', standard input is read. A truncated or changed \
+                      file is an error, and leaves\n\
+                      no output file; standard output has then received the intact start. Needs a \
+                      policy that allows\n\
                       /v1/key/decrypt/KEY.\n\n\
                       Examples:\n    $ kes file decrypt -o report.pdf report.pdf.age\n    \
                       $ kes file decrypt documents.tar.age | tar -x"

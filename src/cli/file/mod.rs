@@ -118,8 +118,8 @@ async fn decrypt(key_name: Option<&str>, args: &StreamArgs) -> Result<(), Failur
     {
         Err(error) if error.is_api(400, DECRYPT_FAILED) => {
             return Err(Failure::Refused(format!(
-                "{context}the file was encrypted with another key, or was changed, or its version of the key is \
-                 disabled or removed; 'kes key info' shows the versions"
+                "{context}the file was encrypted with another key, or was changed, or its version \
+                 of the key is disabled or removed; 'kes key info' shows the versions"
             )));
         }
         plaintext => plaintext.or_failure(&context)?,

@@ -146,8 +146,8 @@ pub(super) async fn run(
     let writer = writer.map_err(write_failure)?;
     if is_same_regular_file(&input.file, &writer).map_err(write_failure)? {
         return Err(Failure::Refused(format!(
-            "the output is redirected to the input file ({}). With '>', the shell has already emptied that file. To \
-             replace a file, use '--force --out FILE'",
+            "the output is redirected to the input file ({}). With '>', the shell has already \
+             emptied that file. To replace a file, use '--force --out FILE'",
             input.name.display()
         )));
     }

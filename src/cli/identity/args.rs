@@ -16,7 +16,8 @@ use crate::args::flags::{ConnectionFlags, DescribeArgs, ListArgs, NamesArgs};
 #[command(
     args_conflicts_with_subcommands = true,
     override_usage = "kes identity <command>\n    kes identity [--json] [KEY | FILE]",
-    after_help = "Without an argument, an API key is created. For an API key or a certificate its identity is\n\
+    after_help = "Without an argument, an API key is created. For an API key or a certificate its \
+                  identity is\n\
                   printed, for an Ed25519 private key its API key.\n\n\
                   Examples:\n    $ kes identity\n    $ kes identity client.crt"
 )]
@@ -57,10 +58,13 @@ pub(crate) enum IdentityCommand {
     Ls(IdentityListArgs),
     /// Print an identity's credentials for the AWS KMS API, or replace all secrets
     #[command(
-        override_usage = "kes identity aws [options] <identity>\n    kes identity aws --replace [--keep-old DURATION]\n    \
+        override_usage = "kes identity aws [options] <identity>\n    \
+                          kes identity aws --replace [--keep-old DURATION]\n    \
                           kes identity aws --keep-old DURATION",
-        after_help = "Only the admin can do this. The argument is an identity, an API key or a certificate.\n\n\
-                      Examples:\n    $ kes identity aws my-app.apikey\n    $ kes identity aws --replace --keep-old 7d"
+        after_help = "Only the admin can do this. The argument is an identity, an API key or a \
+                      certificate.\n\n\
+                      Examples:\n    $ kes identity aws my-app.apikey\n    \
+                      $ kes identity aws --replace --keep-old 7d"
     )]
     Aws(IdentityAwsArgs),
     /// Remove identities from their policies (cluster only)
@@ -76,10 +80,12 @@ pub(crate) enum IdentityCommand {
 #[derive(Args)]
 #[command(
     override_usage = "kes identity new [options] [<subject>]",
-    after_help = "A certificate expires after 30 days, unless you add '--expiry'. Clients then reject a server that uses it.\n\n\
+    after_help = "A certificate expires after 30 days, unless you add '--expiry'. Clients then \
+                  reject a server that uses it.\n\n\
                   Examples:\n    $ kes identity new --out my-app.apikey\n    \
                   $ kes identity new --key client.key --cert client.crt --expiry 365d my-app\n    \
-                  $ kes identity new --key kes.key --cert kes.crt --ip 127.0.0.1 --dns localhost --expiry 3650d"
+                  $ kes identity new --key kes.key --cert kes.crt --ip 127.0.0.1 --dns localhost \
+                  --expiry 3650d"
 )]
 pub(crate) struct IdentityNewArgs {
     /// Write the API key to this new file instead of printing it; only the identity is printed
@@ -117,9 +123,11 @@ pub(crate) struct IdentityNewArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes identity cert [options] --key <file> --cert <file> [<api-key-file>]",
-    after_help = "The certificate has the same identity as the API key, which is that of KES_API_KEY by default. The file\n\
+    after_help = "The certificate has the same identity as the API key, which is that of \
+                  KES_API_KEY by default. The file\n\
                   '-' is standard input.\n\n\
-                  Examples:\n    $ kes identity cert --key client.key --cert client.crt my-app.apikey"
+                  Examples:\n    $ kes identity cert --key client.key --cert client.crt \
+                  my-app.apikey"
 )]
 pub(crate) struct IdentityCertArgs {
     /// File to write the private key to

@@ -78,7 +78,8 @@ async fn change_secrets(args: &IdentityAwsArgs) -> Result<(), Failure> {
     let changed = client.change_aws_secrets(&request, clients_key).await;
     let changed = changed.or_failure("failed to change the AWS secrets: ")?;
     print_stderr(
-        "Note: an edge server follows only with the same 'aws_kms.clients_key' and release 0.4.0 or newer; see connect/aws-kms.md\n",
+        "Note: an edge server follows only with the same 'aws_kms.clients_key' and release 0.4.0 \
+         or newer; see connect/aws-kms.md\n",
     );
 
     if args.json {

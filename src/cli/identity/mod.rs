@@ -349,7 +349,8 @@ fn checked_files(args: &IdentityNewArgs) -> Result<Option<KeyPairFiles<'_>>, Fai
     ];
     match dependent.iter().find(|(_, given)| *given) {
         Some((flag, _)) => refused(&format!(
-            "'{flag}' requires a private key and certificate file. Set the '--cert' and '--key' flag"
+            "'{flag}' requires a private key and certificate file. Set the '--cert' and '--key' \
+             flag"
         )),
         None => Ok(None),
     }

@@ -119,7 +119,8 @@ fn bad_api_keys_are_explained() {
 fn certificate_options_require_output_files() {
     let requires = |flag| {
         format!(
-            "'{flag}' requires a private key and certificate file. Set the '--cert' and '--key' flag"
+            "'{flag}' requires a private key and certificate file. Set the '--cert' and '--key' \
+             flag"
         )
     };
     for (line, message) in [
@@ -173,7 +174,8 @@ fn a_written_key_pair_has_the_identity_of_its_api_key() {
     assert_eq!(identity_of(&cert_file).ok(), Some(Identity::from(IDENTITY)));
     let message = identity_of(&key_file).err().map(|error| error.to_string());
     let expected = format!(
-        "failed to parse certificate in '{key_file}': https: no PEM-encoded certificate found, only 'PRIVATE KEY'"
+        "failed to parse certificate in '{key_file}': https: no PEM-encoded certificate found, \
+         only 'PRIVATE KEY'"
     );
     assert_eq!(message, Some(expected));
 

@@ -116,7 +116,10 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
     let output = Output::detect();
     let directory = shell_word(args.directory.to_string_lossy().trim_end_matches('/'));
     let start = start_command(&node, &directory);
-    output.print(&format!("The files of {name} are in {directory}/{name}. Start the node, unless it runs:\n\n{start}\n"))?;
+    output.print(&format!(
+        "The files of {name} are in {directory}/{name}. Start the node, unless it runs:\n\n\
+         {start}\n"
+    ))?;
 
     let Some(client) = client else {
         output.print("Then repeat this command without '--files-only'.\n")?;
@@ -133,10 +136,14 @@ pub(crate) async fn run(args: &AddArgs) -> Result<Option<Client>, Failure> {
         |_| "",
     );
     let others = format!(
-        "Applications do not know the node yet. After that, run 'kes access grant APPLICATION' for each, and restart it.\n{}{members}",
+        "Applications do not know the node yet. After that, run 'kes access grant APPLICATION' for \
+         each, and restart it.\n{}{members}",
         trust.unwrap_or_default()
     );
-    output.print(&format!("Added {name}. To use it too, load the new list of servers: . {directory}/admin.env\n{others}"))?;
+    output.print(&format!(
+        "Added {name}. To use it too, load the new list of servers: . {directory}/admin.env\n\
+         {others}"
+    ))?;
     Ok(Some(client))
 }
 
@@ -250,7 +257,8 @@ fn plan(
         }
         (None, None, None) => {
             return Err(format!(
-                "no host specified; use '--host', because the data of {} ({}) is not in its directory",
+                "no host specified; use '--host', because the data of {} ({}) is not in its \
+                 directory",
                 model.cluster.name,
                 model.cluster.path.display()
             ));
@@ -292,7 +300,8 @@ fn check_site(
             node.cluster.name
         )),
         None if model.cluster.site.is_empty() => Err(format!(
-            "{} has no 'cluster.site'; give the existing nodes their site first, as in deploy/two-sites.md",
+            "{} has no 'cluster.site'; give the existing nodes their site first, as in \
+             deploy/two-sites.md",
             model.directory.join(CONFIG_FILE).display()
         )),
         _ => Ok(()),
@@ -330,7 +339,8 @@ async fn check_cluster(
             print_labeled_error(
                 "WARNING:",
                 &format!(
-                    "the cluster does not know the site of {} yet; that needs a restart with its 'cluster.site'",
+                    "the cluster does not know the site of {} yet; that needs a restart with its \
+                     'cluster.site'",
                     member.name
                 ),
             );

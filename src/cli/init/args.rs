@@ -10,9 +10,12 @@ use crate::args::flags::ConnectionFlags;
 #[derive(Args)]
 #[command(
     override_usage = "kes init [options] [<directory>]",
-    after_help = "The directory is 'kes-cluster' by default, and must be missing or empty. Nothing is started.\n\n\
-                  Examples:\n    $ kes init --audit\n    $ kes init --nodes 3 trial\n    $ kes init --from kes-cluster restored\n    \
-                  $ kes init --hosts node1.example.org,node2.example.org,node3.example.org production"
+    after_help = "The directory is 'kes-cluster' by default, and must be missing or empty. Nothing \
+                  is started.\n\n\
+                  Examples:\n    $ kes init --audit\n    $ kes init --nodes 3 trial\n    \
+                  $ kes init --from kes-cluster restored\n    \
+                  $ kes init --hosts node1.example.org,node2.example.org,node3.example.org \
+                  production"
 )]
 pub(crate) struct InitArgs {
     /// Number of nodes that run on this machine, and accept only local clients; 1 by default
@@ -41,10 +44,14 @@ pub(crate) struct InitArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster add [options] <name>",
-    after_help = "Extends a directory of 'kes init'. The new node gets a copy of another node's configuration, and is added\n\
-                  to 'cluster.members' of all nodes in the directory, and to admin.env. The command prints\n\
-                  how to start the node, and waits for it for an hour. Repeat the command if it was interrupted.\n\n\
-                  Examples:\n    $ kes cluster add node2\n    $ kes cluster add --directory production --host node4.example.org node4"
+    after_help = "Extends a directory of 'kes init'. The new node gets a copy of another node's \
+                  configuration, and is added\n\
+                  to 'cluster.members' of all nodes in the directory, and to admin.env. The \
+                  command prints\n\
+                  how to start the node, and waits for it for an hour. Repeat the command if it \
+                  was interrupted.\n\n\
+                  Examples:\n    $ kes cluster add node2\n    \
+                  $ kes cluster add --directory production --host node4.example.org node4"
 )]
 pub(crate) struct AddArgs {
     /// Directory that 'kes init' has written
@@ -72,8 +79,10 @@ pub(crate) struct AddArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster save-id [options] [<file> | <directory>]...",
-    after_help = "Sets 'cluster.id', from the next start on. Nodes whose volumes are not mounted then wait for them, instead\n\
-                  of founding an empty cluster. The arguments are configuration files, or directories of 'kes init';\n\
+    after_help = "Sets 'cluster.id', from the next start on. Nodes whose volumes are not mounted \
+                  then wait for them, instead\n\
+                  of founding an empty cluster. The arguments are configuration files, or \
+                  directories of 'kes init';\n\
                   'kes-cluster' by default.\n\n\
                   Examples:\n    $ kes cluster save-id\n    \
                   $ kes cluster save-id --id 3ddb04574ef19d97cb5cc525a66cab63 /etc/kes/config.yml"
@@ -101,10 +110,13 @@ pub(crate) enum CertCommand {
 #[derive(Args)]
 #[command(
     override_usage = "kes cert renew [options] [<node>...]",
-    after_help = "Changes a directory of 'kes init', and prints what to copy to other machines. The certificates keep their\n\
-                  names and addresses, and clients need no change. A directory without an authority first gets one, as with\n\
+    after_help = "Changes a directory of 'kes init', and prints what to copy to other machines. \
+                  The certificates keep their\n\
+                  names and addresses, and clients need no change. A directory without an \
+                  authority first gets one, as with\n\
                   '--new-authority'.\n\n\
-                  Examples:\n    $ kes cert renew\n    $ kes cert renew node2\n    $ kes cert renew --new-authority"
+                  Examples:\n    $ kes cert renew\n    $ kes cert renew node2\n    \
+                  $ kes cert renew --new-authority"
 )]
 pub(crate) struct RenewArgs {
     /// Directory that 'kes init' has written

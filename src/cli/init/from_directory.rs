@@ -113,16 +113,22 @@ pub(super) fn prepare(
         .iter()
         .any(|old| nodes.iter().all(|node| node.url() != old.url()))
     {
-        new.warnings.push("the nodes have other addresses: point the former names at them, or update each client after the restore \
-                           ('kes access grant APPLICATION')".to_owned());
+        new.warnings.push(
+            "the nodes have other addresses: point the former names at them, or update each client \
+             after the restore ('kes access grant APPLICATION')"
+                .to_owned(),
+        );
     }
 
     if configs
         .iter()
         .any(|config| config.get("cluster.site").is_some())
     {
-        new.warnings.push("'cluster.site' was commented out, and all nodes will be voters; see 'Restore both sites' in \
-                           deploy/two-sites.md".to_owned());
+        new.warnings.push(
+            "'cluster.site' was commented out, and all nodes will be voters; see 'Restore both \
+             sites' in deploy/two-sites.md"
+                .to_owned(),
+        );
     }
 
     new.check_kept_files(&configs, root_key.is_some());
@@ -274,7 +280,10 @@ impl NewDirectory<'_> {
             (files::read_text(&config.directory.join(KEY_FILE))?, chain)
         } else {
             if authority.is_some() && !is_in_use {
-                self.warnings.push(format!("{name} switches to the new authority, so all clients need the current {SERVER_CERTIFICATES}"));
+                self.warnings.push(format!(
+                    "{name} switches to the new authority, so all clients need the current \
+                     {SERVER_CERTIFICATES}"
+                ));
             }
             let names = ServerNames::of(&chain[0]).map_err(IdentityError::from)?;
             let hosts = self.lost_hosts.iter().chain([host]);
@@ -287,8 +296,9 @@ impl NewDirectory<'_> {
         if !verifies(&self.trusted, &chain, Some(host)) {
             self.trusted.push(chain[0].clone());
             self.warnings.push(format!(
-                "clients will reject {name}, because the kept directory can provide no trusted certificate for {host}. Give them \
-                 the new {SERVER_CERTIFICATES}, or install a certificate of your own CA"
+                "clients will reject {name}, because the kept directory can provide no trusted \
+                 certificate for {host}. Give them the new {SERVER_CERTIFICATES}, or install a \
+                 certificate of your own CA"
             ));
         }
 
@@ -366,7 +376,10 @@ impl NewDirectory<'_> {
                 .windows(2)
                 .any(|pair| pair[0].expose() != pair[1].expose())
         {
-            self.warnings.push(format!("the kept files {ROOT_KEY_FILE} differ. All nodes need the root key of the snapshot: copy the right file to each"));
+            self.warnings.push(format!(
+                "the kept files {ROOT_KEY_FILE} differ. All nodes need the root key of the \
+                 snapshot: copy the right file to each"
+            ));
         }
     }
 
@@ -381,8 +394,8 @@ impl NewDirectory<'_> {
         let admin = read_api_key(&self.kept.join(ADMIN_KEY_FILE)).ok();
         if admin.map(|key| key.identity().to_string()) != config.get("admin.identity") {
             self.warnings.push(format!(
-                "{ADMIN_KEY_FILE} is missing, or does not match 'admin.identity'. Copy the admin's key there, or see 'A lost admin \
-                 key' in use/access.md"
+                "{ADMIN_KEY_FILE} is missing, or does not match 'admin.identity'. Copy the admin's \
+                 key there, or see 'A lost admin key' in use/access.md"
             ));
         }
 

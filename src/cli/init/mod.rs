@@ -66,7 +66,8 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     let nodes = layout::plan(args, directory).map_err(|message| arguments.usage(message))?;
     if files::has_entries(&root)? {
         return Err(Failure::Refused(format!(
-            "'{given}' is not empty, and nothing was changed; for another cluster, run 'kes init <directory>'"
+            "'{given}' is not empty, and nothing was changed; for another cluster, run 'kes init \
+             <directory>'"
         )));
     }
 
@@ -87,7 +88,8 @@ fn initialize(args: &InitArgs) -> Result<String, Failure> {
     }
 
     let note = root_key.as_ref().map_or("", |_| {
-        "\nThe admin and the certificates are new, so existing clients reject this cluster. To keep them, use '--from' instead.\n"
+        "\nThe admin and the certificates are new, so existing clients reject this cluster. To \
+         keep them, use '--from' instead.\n"
     });
 
     let generated = || {
@@ -211,8 +213,8 @@ fn start_command(
         Some(_) => format!("    kes server --config {directory}/{name}/config.yml\n"),
         None => format!(
             "  On {host}:\n    \
-             sudo install --backup=numbered -o kes -g kes -m 0600 {directory}/{name}/* /etc/kes/ && \
-             sudo systemctl enable --now kes\n"
+             sudo install --backup=numbered -o kes -g kes -m 0600 {directory}/{name}/* /etc/kes/ \
+             && sudo systemctl enable --now kes\n"
         ),
     }
 }
@@ -235,7 +237,8 @@ fn save_id_step(nodes: &[PlannedNode], directory: &str) -> String {
     let command = match nodes[0].home {
         Some(_) => &format!(":\n\n    kes cluster save-id {directory}"),
         None => {
-            ".\n   Run this on each machine, with the ID that 'kes cluster status' shows now:\n\n    \
+            ".\n   Run this on each machine, with the ID that 'kes cluster status' shows \
+             now:\n\n    \
              sudo kes cluster save-id --id ID /etc/kes/config.yml"
         }
     };
@@ -245,12 +248,16 @@ fn save_id_step(nodes: &[PlannedNode], directory: &str) -> String {
 /// Returns what was written, and the next commands. `directory` is quoted for a shell.
 fn instructions(nodes: &[PlannedNode], directory: &str) -> String {
     format!(
-        "Created {directory}. Copy it to a safe place, and again after each change: a restore needs it.\n\
-         Leave out the nodes' folders 'data' and 'snapshots', and store snapshots apart from the root key.\n\
+        "Created {directory}. Copy it to a safe place, and again after each change: a restore \
+         needs it.\n\
+         Leave out the nodes' folders 'data' and 'snapshots', and store snapshots apart from the \
+         root key.\n\
          Keep the copy secret, above all these files:\n\n    \
-         {directory}/node1/root.key   encrypts all keys and snapshots; without it, they are lost\n    \
+         {directory}/node1/root.key   encrypts all keys and snapshots; without it, they are \
+         lost\n    \
          {directory}/admin.apikey     permits everything\n    \
-         {directory}/authority.key    signs the certificates that clients trust; no node or client needs it\n\n{}3. {}",
+         {directory}/authority.key    signs the certificates that clients trust; no node or client \
+         needs it\n\n{}3. {}",
         start_steps(nodes, directory),
         save_id_step(nodes, directory)
     )
@@ -268,7 +275,8 @@ fn restore_instructions(
     let if_outdated = match has_given_key {
         true => "",
         false => {
-            "If the root key was rotated, wrapped or split after the directory was kept, begin again with '--root-key'.\n"
+            "If the root key was rotated, wrapped or split after the directory was kept, begin \
+             again with '--root-key'.\n"
         }
     };
     // The `sed` of macOS needs a suffix after `-i`.
@@ -281,16 +289,18 @@ fn restore_instructions(
     };
     let last_step = match has_postponed_settings {
         true => &format!(
-            "\n5. Enable the sections 'keys' and 'aws_kms' again, which would have hindered the restore:\n\n    \
+            "\n5. Enable the sections 'keys' and 'aws_kms' again, which would have hindered the \
+             restore:\n\n    \
              {enable} {directory}/*/config.yml\n{on_machines}    kes reload\n"
         ),
         false => "",
     };
 
     format!(
-        "Created {directory} for a restore. Stop the former cluster for good, and give the nodes empty data directories.\n\
-         {if_outdated}\n{}\
-         3. Restore the latest snapshot:\n\n    kes cluster snapshot restore FILE\n\n4. {}{last_step}",
+        "Created {directory} for a restore. Stop the former cluster for good, and give the nodes \
+         empty data directories.\n\
+         {if_outdated}\n{}3. Restore the latest snapshot:\n\n    \
+         kes cluster snapshot restore FILE\n\n4. {}{last_step}",
         start_steps(nodes, directory),
         save_id_step(nodes, directory)
     )

@@ -155,7 +155,8 @@ impl<'a> Directory<'a> {
 
         if !verifies(&self.trusted, &chain, None) {
             return Err(refused(&format!(
-                "{} does not verify {}, so it is unknown what clients trust. If you use your own CA, renew the certificate there",
+                "{} does not verify {}, so it is unknown what clients trust. If you use your own \
+                 CA, renew the certificate there",
                 self.shown(SERVER_CERTIFICATES),
                 file.display()
             )));
@@ -197,7 +198,8 @@ impl<'a> Directory<'a> {
             Err(error) => {
                 if !node.is_local {
                     let warning = format!(
-                        "it is unknown which certificate {name} uses ({url}: {error}); do not install new files over those of your own CA"
+                        "it is unknown which certificate {name} uses ({url}: {error}); do not \
+                         install new files over those of your own CA"
                     );
                     print_labeled_error("WARNING:", &warning);
                 }
@@ -212,8 +214,8 @@ impl<'a> Directory<'a> {
         match is_signed || presented == node.certificate || node.former.contains(&presented) {
             true => Ok(Some(presented)),
             false => Err(refused(&format!(
-                "{name} at {url} presents another certificate ({}) than this directory has. If it is your own, renew it with \
-                 your CA. If the node was removed, delete {}",
+                "{name} at {url} presents another certificate ({}) than this directory has. If it \
+                 is your own, renew it with your CA. If the node was removed, delete {}",
                 subject(&presented),
                 self.shown(name)
             ))),
@@ -253,7 +255,8 @@ impl<'a> Directory<'a> {
         add_trusted(self.path, next.certificate())?;
 
         Ok(format!(
-            "No certificate was renewed yet: clients must first trust the new authority {}.\n\n1. {}\n\
+            "No certificate was renewed yet: clients must first trust the new authority {}.\n\n\
+             1. {}\n\
              2. When all of them have it, let the nodes switch to the new authority:\n\n    {}\n",
             subject(next.certificate()),
             self.step_for_clients(),
@@ -273,7 +276,8 @@ impl<'a> Directory<'a> {
 
         let renewed = self.renew(&next, true)?;
         Ok(format!(
-            "{renewed}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe place.\n"
+            "{renewed}\nThe directory has a new {AUTHORITY_FILE}: update your copy in a safe \
+             place.\n"
         ))
     }
 
@@ -281,7 +285,8 @@ impl<'a> Directory<'a> {
         match self.trusted.contains(authority.certificate()) {
             true => Ok(()),
             false => Err(refused(&format!(
-                "{} lacks the authority, so clients would reject its certificates; begin with '--new-authority'",
+                "{} lacks the authority, so clients would reject its certificates; begin with \
+                 '--new-authority'",
                 self.shown(SERVER_CERTIFICATES)
             ))),
         }
@@ -299,7 +304,8 @@ impl<'a> Directory<'a> {
         };
         if let Some(node) = self.nodes.iter().find(would_switch).filter(|_| !switch) {
             return Err(refused(&format!(
-                "{} does not use the current authority yet. Once all clients have {}, use '--switch'",
+                "{} does not use the current authority yet. Once all clients have {}, use \
+                 '--switch'",
                 node.place.name,
                 self.shown(SERVER_CERTIFICATES)
             )));
@@ -327,7 +333,8 @@ impl<'a> Directory<'a> {
             .any(|der| self.is_outdated(authority, der))
         {
             format!(
-                "Clients still accept the former certificates. To end that, run this when all nodes have new ones:\n\n    {}\n",
+                "Clients still accept the former certificates. To end that, run this when all \
+                 nodes have new ones:\n\n    {}\n",
                 self.command("--drop-old")
             )
         } else {
@@ -335,7 +342,8 @@ impl<'a> Directory<'a> {
         };
 
         Ok(format!(
-            "\nA running node uses new files within seconds. The former ones are in {}.\n{next_step}",
+            "\nA running node uses new files within seconds. The former ones are in {}.\n\
+             {next_step}",
             self.shown(FORMER_PAIRS)
         ))
     }
@@ -458,7 +466,8 @@ impl<'a> Directory<'a> {
     fn step_for_clients(&self) -> String {
         format!(
             "Give {} to all clients, edge servers and clusters that unseal with this one.\n   \
-             'kes access grant APPLICATION' updates the copy in an application's directory. MinIO needs a restart.\n",
+             'kes access grant APPLICATION' updates the copy in an application's directory. MinIO \
+             needs a restart.\n",
             self.shown(SERVER_CERTIFICATES)
         )
     }

@@ -28,7 +28,8 @@ pub(super) fn print(nodes: &[NodeConfig], active: Option<&str>) {
 
 fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
     let Some(keys) = root_keys(node) else {
-        let note = "the root key is not in a file of the node's directory; 'kes server --check' shows what opens it";
+        let note = "the root key is not in a file of the node's directory; 'kes server --check' \
+                    shows what opens it";
         return vec![Line::Note(note.to_owned())];
     };
 
@@ -57,7 +58,10 @@ fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
             ))
         }));
         lines.extend(key.unable_services(&services).map(|problem| {
-            Line::Warning(format!("{problem}; use the root key file of the cluster's nodes, or run 'kes cluster root-key wrap'"))
+            Line::Warning(format!(
+                "{problem}; use the root key file of the cluster's nodes, or run 'kes cluster \
+                 root-key wrap'"
+            ))
         }));
     }
 
@@ -71,7 +75,8 @@ fn lines(node: &NodeConfig, active: Option<&str>) -> Vec<Line> {
         active.filter(|active| keys.iter().all(|key| key.id().to_string() != *active))
     {
         lines.push(Line::Warning(format!(
-            "the cluster uses root key {active}, which the new node lacks; copy the root key file of a member to {}",
+            "the cluster uses root key {active}, which the new node lacks; copy the root key file \
+             of a member to {}",
             node.directory.display()
         )));
     }

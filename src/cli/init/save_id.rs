@@ -116,7 +116,8 @@ fn with_id(
                 .any(|address| members.iter().any(|member| member.address == *address)) =>
         {
             Err(refused(format!(
-                "the file names no member of the contacted cluster; if it belongs to it anyway, use '--id {id}'"
+                "the file names no member of the contacted cluster; if it belongs to it anyway, \
+                 use '--id {id}'"
             )))
         }
         _ => Ok(changed),

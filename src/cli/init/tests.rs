@@ -117,7 +117,8 @@ fn a_restore_on_other_hosts_keeps_secrets_and_settings_and_never_invents_a_root_
     };
     init(&path("old"), &["a,b,c"]).expect("files");
     let more = format!(
-        "  id: '{:032}'\n  join_secret:\n    file: /etc/kes/join.secret\nkeys:\n  - name: ${{UNSET}}\n",
+        "  id: '{:032}'\n  join_secret:\n    file: /etc/kes/join.secret\nkeys:\n  \
+         - name: ${{UNSET}}\n",
         7
     );
     fs::write(

@@ -16,24 +16,32 @@ pub(crate) enum KeyCommand {
     /// Create keys
     #[command(
         override_usage = "kes key create [options] <name>...",
-        after_help = "Examples:\n    $ kes key create my-key\n    $ kes key create --if-missing my-key\n    $ kes key create --type ecdsa-p256 my-signing-key"
+        after_help = "Examples:\n    $ kes key create my-key\n    \
+                      $ kes key create --if-missing my-key\n    \
+                      $ kes key create --type ecdsa-p256 my-signing-key"
     )]
     Create(KeyCreateArgs),
     /// Import a base64-encoded 32-byte key
     #[command(
-        override_usage = "kes key import [options] <name> <key>\n    kes key import [options] --in <file> <name>",
-        after_help = "Other users of the machine can see arguments, so prefer '--in'. The file may also have the form\n\
+        override_usage = "kes key import [options] <name> <key>\n    \
+                          kes key import [options] --in <file> <name>",
+        after_help = "Other users of the machine can see arguments, so prefer '--in'. The file may \
+                      also have the form\n\
                       NAME:KEY of MINIO_KMS_SECRET_KEY.\n\n\
-                      Examples:\n    $ kes key import --in my-key.base64 my-key\n    $ kes key import --allow-dots --in - my.key"
+                      Examples:\n    $ kes key import --in my-key.base64 my-key\n    \
+                      $ kes key import --allow-dots --in - my.key"
     )]
     Import(KeyImportArgs),
     /// Copy transit keys from Vault or OpenBao, so that their ciphertexts decrypt here
     #[command(
         override_usage = "kes key import-vault [options] --from <url> [<pattern>...]",
-        after_help = "Patterns select names: * ? [a-z]. The source is reached with VAULT_TOKEN, VAULT_CACERT, VAULT_NAMESPACE,\n\
-                      VAULT_CLIENT_CERT and VAULT_CLIENT_KEY, or the same variables with BAO_. A repeated run compares\n\
+        after_help = "Patterns select names: * ? [a-z]. The source is reached with VAULT_TOKEN, \
+                      VAULT_CACERT, VAULT_NAMESPACE,\n\
+                      VAULT_CLIENT_CERT and VAULT_CLIENT_KEY, or the same variables with BAO_. A \
+                      repeated run compares\n\
                       every version. The exit status is 3 if a key was not copied, or differs.\n\n\
-                      Examples:\n    $ kes key import-vault --from https://vault:8200 --make-exportable --dry-run\n    \
+                      Examples:\n    $ kes key import-vault --from https://vault:8200 \
+                      --make-exportable --dry-run\n    \
                       $ kes key import-vault --from https://vault:8200 --make-exportable 'my-*'"
     )]
     ImportVault(ImportVaultArgs),
@@ -63,8 +71,10 @@ pub(crate) enum KeyCommand {
     #[command(
         override_usage = "kes key encrypt [options] <name> <message>
     kes key encrypt [options] --in <file> <name>",
-        after_help = "The whole message is sent to the server. For files of any size, use 'kes file encrypt'.\n\n\
-                      Examples:\n    $ kes key encrypt my-key hello\n    $ kes key encrypt --in password.txt my-key >password.json"
+        after_help = "The whole message is sent to the server. For files of any size, use 'kes \
+                      file encrypt'.\n\n\
+                      Examples:\n    $ kes key encrypt my-key hello\n    \
+                      $ kes key encrypt --in password.txt my-key >password.json"
     )]
     Encrypt(KeyCipherArgs),
     /// Decrypt a ciphertext
@@ -87,7 +97,8 @@ pub(crate) enum KeyCommand {
     #[command(
         override_usage = "kes key rewrap [options] <name> <ciphertext> [<context>]
     kes key rewrap [options] --in <file> <name>",
-        after_help = "The plaintext does not leave the server. The arguments are those of 'kes key decrypt'.\n\n\
+        after_help = "The plaintext does not leave the server. The arguments are those of 'kes key \
+                      decrypt'.\n\n\
                       Examples:\n    $ kes key rewrap --in password.json my-key"
     )]
     Rewrap(KeyCipherArgs),
@@ -100,15 +111,20 @@ pub(crate) enum KeyCommand {
     Hmac(KeyHmacArgs),
     /// Sign a message or a file
     #[command(
-        override_usage = "kes key sign [options] <name> <message>\n    kes key sign [options] --in <file> <name>",
-        after_help = "ECDSA and RSA keys sign files of any size, because only the digest is sent to the server.\n\n\
-                      Examples:\n    $ kes key sign --in release.tar --out release.tar.sig my-signing-key"
+        override_usage = "kes key sign [options] <name> <message>\n    \
+                          kes key sign [options] --in <file> <name>",
+        after_help = "ECDSA and RSA keys sign files of any size, because only the digest is sent \
+                      to the server.\n\n\
+                      Examples:\n    $ kes key sign --in release.tar --out release.tar.sig \
+                      my-signing-key"
     )]
     Sign(KeySignArgs),
     /// Verify a signature; the exit status is 0 only if it is valid
     #[command(
-        override_usage = "kes key verify [options] --signature <file> <name> <message>\n    kes key verify [options] --signature <file> --in <file> <name>",
-        after_help = "Examples:\n    $ kes key verify --in release.tar --signature release.tar.sig my-signing-key"
+        override_usage = "kes key verify [options] --signature <file> <name> <message>\n    \
+                          kes key verify [options] --signature <file> --in <file> <name>",
+        after_help = "Examples:\n    $ kes key verify --in release.tar --signature release.tar.sig \
+                      my-signing-key"
     )]
     Verify(KeyVerifyArgs),
     /// Print the public key of a signing key as PEM
@@ -120,7 +136,8 @@ pub(crate) enum KeyCommand {
     /// Rotate keys to a new version; existing data can still be decrypted
     #[command(
         override_usage = "kes key rotate [options] <name>...",
-        after_help = "Examples:\n    $ kes key rotate my-key\n    $ kes key rotate --every 90d my-key"
+        after_help = "Examples:\n    $ kes key rotate my-key\n    \
+                      $ kes key rotate --every 90d my-key"
     )]
     Rotate(KeyRotateArgs),
     /// Disable keys until they are re-enabled; a safe step before removing them
@@ -138,7 +155,8 @@ pub(crate) enum KeyCommand {
     /// Protect a key against deletion, or change its description or tags
     #[command(
         override_usage = "kes key edit [options] <name>",
-        after_help = "Examples:\n    $ kes key edit --deletion-allowed false --tag team=billing my-key"
+        after_help = "Examples:\n    $ kes key edit --deletion-allowed false --tag team=billing \
+                      my-key"
     )]
     Edit(KeyEditArgs),
     /// Manage individual versions of a key
@@ -154,7 +172,8 @@ pub(crate) enum KeyCommand {
     /// Restore a removed key
     #[command(
         override_usage = "kes key restore [options] <name>",
-        after_help = "Examples:\n    $ kes key restore my-key\n    $ kes key restore --as my-old-key other-key"
+        after_help = "Examples:\n    $ kes key restore my-key\n    \
+                      $ kes key restore --as my-old-key other-key"
     )]
     Restore(KeyRestoreArgs),
     /// Permanently delete a removed key

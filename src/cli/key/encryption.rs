@@ -96,8 +96,8 @@ pub(super) fn message(
     if message == "-" || message.starts_with('@') {
         print_labeled_error(
             "WARNING:",
-            "the argument itself is the message: neither '-' nor '@' reads a file. Use '--in FILE', '--in -' or \
-             'kes file encrypt'",
+            "the argument itself is the message: neither '-' nor '@' reads a file. Use '--in \
+             FILE', '--in -' or 'kes file encrypt'",
         );
     }
     Ok(SecretBytes::new(message.into()))
@@ -117,8 +117,8 @@ fn ciphertext_arguments<'a>(
             arguments.finish()?;
             parse_ciphertext_file(&files::read_input(file)?).ok_or_else(|| {
                 Failure::Refused(format!(
-                    "'{}' has neither a ciphertext in base64 nor JSON with one; for a file from 'kes file encrypt', use \
-                     'kes file decrypt'",
+                    "'{}' has neither a ciphertext in base64 nor JSON with one; for a file from \
+                     'kes file encrypt', use 'kes file decrypt'",
                     file.display()
                 ))
             })?

@@ -35,7 +35,8 @@ pub(super) async fn run(args: &KeyImportArgs) -> Result<(), Failure> {
     let text = SecretString::new(base64::encode(key.expose()));
     if text.expose().len() == 64 && text.expose().bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Err(Failure::Refused(format!(
-            "failed to import {}: the key is hexadecimal, but must be base64; convert it with 'xxd -r -p | base64'",
+            "failed to import {}: the key is hexadecimal, but must be base64; convert it with 'xxd \
+             -r -p | base64'",
             quote(name)
         )));
     }

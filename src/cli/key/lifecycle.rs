@@ -182,7 +182,8 @@ pub(crate) async fn change_version(command: &KeyVersionCommand) -> Result<(), Fa
         && is_signing_key(&client, name).await
     {
         print_note(
-            "clients of the AWS KMS API can no longer use this signing key, because they need version 1",
+            "clients of the AWS KMS API can no longer use this signing key, because they need \
+             version 1",
         );
     }
 
@@ -392,12 +393,13 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
             let advice = match is_signing_key(&client, name).await {
                 true => "Remove that one, and restore the other with --id, or use",
                 false => {
-                    "Use --add to have that one decrypt what the removed key has encrypted, --add --hmac to also get the former \
-                     HMACs back (AWS KMS clients need them), or"
+                    "Use --add to have that one decrypt what the removed key has encrypted, --add \
+                     --hmac to also get the former HMACs back (AWS KMS clients need them), or"
                 }
             };
             Err(Failure::Refused(format!(
-                "{context}there is another key of this name. {advice} --as to restore the removed key under another name"
+                "{context}there is another key of this name. {advice} --as to restore the removed \
+                 key under another name"
             )))
         }
         restored => {
@@ -416,8 +418,9 @@ pub(crate) async fn restore(args: &KeyRestoreArgs) -> Result<(), Failure> {
                     .is_ok_and(|key| key.imported.is_some())
             {
                 print_note(
-                    "the imported key alone decides whether 'context' is required or ignored, and only one of the two keys \
-                     verifies HMACs; see 'Conflicts' in deploy/from-vault.md",
+                    "the imported key alone decides whether 'context' is required or ignored, and \
+                     only one of the two keys verifies HMACs; see 'Conflicts' in \
+                     deploy/from-vault.md",
                 );
             }
             Ok(())
@@ -456,8 +459,8 @@ fn report_pending_nodes(nodes: &[String]) {
             .map(|name| escape_for_display(name).into_owned())
             .collect();
         print_stderr(&format!(
-            "The disks of these nodes may still have it: {}. They remove it as soon as they can; 'kes cluster status' \
-             tells when that is done\n",
+            "The disks of these nodes may still have it: {}. They remove it as soon as they can; \
+             'kes cluster status' tells when that is done\n",
             names.join(", ")
         ));
     }
@@ -488,7 +491,8 @@ async fn resolve_deleted_key_id(
     if let ([added, ..], []) = (found.as_slice(), on_their_own.as_slice()) {
         if !with_added {
             return Err(Failure::Refused(format!(
-                "{context}the removed key {} is part of the current key, and cannot be restored or purged on its own",
+                "{context}the removed key {} is part of the current key, and cannot be restored or \
+                 purged on its own",
                 escape_for_display(shortest_unique_id(added, &found))
             )));
         }

@@ -274,12 +274,14 @@ mod tests {
             (
                 "decrypt",
                 &["a", "!!"],
-                "invalid ciphertext: illegal base64 data at input byte 0. See 'kes key decrypt --help'",
+                "invalid ciphertext: illegal base64 data at input byte 0. See 'kes key decrypt \
+                 --help'",
             ),
             (
                 "decrypt",
                 &["a", "AAAA", "!!"],
-                "invalid context: illegal base64 data at input byte 0. See 'kes key decrypt --help'",
+                "invalid context: illegal base64 data at input byte 0. See 'kes key decrypt \
+                 --help'",
             ),
             (
                 "dek",
@@ -347,9 +349,10 @@ mod tests {
         };
         let versions = [version(1, "disabled"), version(2, "")];
         let expected = "\n\n\
-            Version     Date                State     Last use\n\
-            2           2026-11-22 01:02:03 enabled   2026-11-22 05:00-05:59 (encrypt, decrypt)\n\
-            1           2026-11-21 01:02:03 disabled  -";
+                        Version     Date                State     Last use\n\
+                        2           2026-11-22 01:02:03 enabled   2026-11-22 05:00-05:59 (encrypt, \
+                        decrypt)\n\
+                        1           2026-11-21 01:02:03 disabled  -";
         assert_eq!(versions_text(&versions), expected);
     }
 }

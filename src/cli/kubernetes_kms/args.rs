@@ -8,10 +8,12 @@ use crate::args::flags::ConnectionFlags;
 #[derive(Args)]
 #[command(
     override_usage = "kes kubernetes-kms [options] --key <name> --socket <path>",
-    after_help = "Run this on each control-plane node, as the user of the API server. It serves version 2 of the KMS\n\
+    after_help = "Run this on each control-plane node, as the user of the API server. It serves \
+                  version 2 of the KMS\n\
                   interface until it is stopped. Servers and API key are those of KES_SERVER and\n\
                   KES_API_KEY.\n\n\
-                  Examples:\n    $ kes kubernetes-kms --key kubernetes --socket /run/kes-kms/kms.sock"
+                  Examples:\n    $ kes kubernetes-kms --key kubernetes --socket \
+                  /run/kes-kms/kms.sock"
 )]
 pub(crate) struct KubernetesKmsArgs {
     /// Key to encrypt with
@@ -41,7 +43,8 @@ fn parse_socket_mode(text: &str) -> Result<u32, &'static str> {
     match u32::from_str_radix(text, 8) {
         Ok(mode) if mode & !0o770 == 0 => Ok(mode),
         _ => Err(
-            "expected an octal mode such as 660, without permissions for other users, who could decrypt",
+            "expected an octal mode such as 660, without permissions for other users, who could \
+             decrypt",
         ),
     }
 }

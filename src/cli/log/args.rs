@@ -16,10 +16,14 @@ pub(crate) enum LogCommand {
 #[derive(Args)]
 #[command(
     override_usage = "kes log level [options] [<module>=<level>...]",
-    after_help = "Modules are api, audit, authz, cache, gateway, ingress, keystore, raft, storage and the other parts\n\
-                  of the server; levels are debug, info, warn, error and off. A change applies only to the server\n\
-                  that is contacted, for at most a day, and only until its next reload. For permanent levels,\n\
-                  set 'log.levels' in its configuration. Only the admin has permission for this command.\n\n\
+    after_help = "Modules are api, audit, authz, cache, gateway, ingress, keystore, raft, storage \
+                  and the other parts\n\
+                  of the server; levels are debug, info, warn, error and off. A change applies \
+                  only to the server\n\
+                  that is contacted, for at most a day, and only until its next reload. For \
+                  permanent levels,\n\
+                  set 'log.levels' in its configuration. Only the admin has permission for this \
+                  command.\n\n\
                   Examples:\n    $ kes log level\n    $ kes log level raft=debug --for 10m"
 )]
 pub(crate) struct LogLevelArgs {

@@ -7,10 +7,14 @@ use clap::Args;
 /// Copy keys from one keystore to another
 #[derive(Args)]
 #[command(
-    override_usage = "kes migrate [-f] [--merge] [--dry-run] [--wait] [--json] --from FILE --to FILE [PATTERN]",
-    after_help = "The keystores are taken from two server configurations; no server needs to run. Keys are copied\n\
-                  as they are stored, and each copy is read back. PATTERN selects names: * ? [a-z]. To resume after\n\
-                  an interruption, use --merge. The exit status is 3 if conflicting or unreadable keys were skipped.\n\
+    override_usage = "kes migrate [-f] [--merge] [--dry-run] [--wait] [--json] --from FILE --to \
+                      FILE [PATTERN]",
+    after_help = "The keystores are taken from two server configurations; no server needs to run. \
+                  Keys are copied\n\
+                  as they are stored, and each copy is read back. PATTERN selects names: * ? \
+                  [a-z]. To resume after\n\
+                  an interruption, use --merge. The exit status is 3 if conflicting or unreadable \
+                  keys were skipped.\n\
                   To migrate keys while servers use them, and into or out of a cluster, see\n\
                   'kes cluster migrate --help'.\n\n\
                   Examples:\n    $ kes migrate --from vault.yml --to fs.yml\n    \

@@ -83,21 +83,21 @@ pub(crate) enum MigrateError {
     List(StoreError),
     /// All keys were copied, but the target is still marked as incomplete.
     #[error(
-        "all keys were copied, but the entry '{note}', which marks the target as incomplete, could not be removed: {0}; \
-         run this again with '--merge', or remove that entry",
+        "all keys were copied, but the entry '{note}', which marks the target as incomplete, could \
+         not be removed: {0}; run this again with '--merge', or remove that entry",
         note = KeyName::INCOMPLETE
     )]
     Note(StoreError),
     /// The target lacks a key at the end of the migration.
     #[error(
-        "key '{0}' is not in the target: it was created in the source, or lost in the target, during the migration. The \
-         target stays marked as incomplete; run this again with '--merge'"
+        "key '{0}' is not in the target: it was created in the source, or lost in the target, \
+         during the migration. The target stays marked as incomplete; run this again with '--merge'"
     )]
     Missing(String),
     /// Two source keys map to the same name in a case-insensitive target, so one would replace the other.
     #[error(
-        "key '{0}': the target ignores the case of names, and the source has a different key whose name differs only in \
-         case; select one of them with a pattern"
+        "key '{0}': the target ignores the case of names, and the source has a different key whose \
+         name differs only in case; select one of them with a pattern"
     )]
     SameName(String),
     /// Reading a key back from the target returned a different value than was written.
@@ -215,7 +215,8 @@ impl<'a> Plan<'a> {
                 return Err(refused("no KMS API key specified. Use '--api-key'"));
             }
             None => Err(refused(
-                "a MinIO KMS server cannot be a migration target: it is another product with another protocol; use '--to'",
+                "a MinIO KMS server cannot be a migration target: it is another product with \
+                 another protocol; use '--to'",
             )),
         };
 

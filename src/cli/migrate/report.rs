@@ -104,8 +104,8 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
 
     if counts.unreadable.get() > 0 && !migration.dry_run {
         text.push_str(
-            "Make these keys readable and run this again with '--merge'. Until then, no server starts with a target that was \
-             empty, unless it has `allow_missing_keys: true`.\n",
+            "Make these keys readable and run this again with '--merge'. Until then, no server \
+             starts with a target that was empty, unless it has `allow_missing_keys: true`.\n",
         );
     }
 
@@ -117,8 +117,9 @@ pub(crate) fn summary(migration: &Migration<'_>) -> String {
         .div_ceil(60);
     if lag > 0 && !migration.waits {
         text.push_str(&format!(
-            "The source may list new keys late: usually {lag} minutes, with GCP sometimes hours. If keys were created \
-             recently, run this again after that time with '--merge', or use '--wait'.\n"
+            "The source may list new keys late: usually {lag} minutes, with GCP sometimes hours. \
+             If keys were created recently, run this again after that time with '--merge', or use \
+             '--wait'.\n"
         ));
     }
 

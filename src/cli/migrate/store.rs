@@ -67,12 +67,13 @@ async fn open(
 
     match config.keystore {
         KeystoreConfig::Cluster => Err(failed(
-            "its keys are in the cluster, which only its nodes can open; see 'kes cluster migrate --help'"
+            "its keys are in the cluster, which only its nodes can open; see 'kes cluster migrate \
+             --help'"
                 .to_owned(),
         )),
         KeystoreConfig::Kes(_) => Err(failed(
-            "a central KES server neither exports keys nor imports them as they are stored; run the migration with \
-             the configuration of that server"
+            "a central KES server neither exports keys nor imports them as they are stored; run \
+             the migration with the configuration of that server"
                 .to_owned(),
         )),
         keystore => {

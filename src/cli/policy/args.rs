@@ -18,7 +18,8 @@ pub(crate) enum PolicyCommand {
     /// Assign a policy to identities, replacing their current one (cluster only)
     #[command(
         override_usage = "kes policy assign [options] <name> <identity>...",
-        after_help = "Examples:\n    $ kes policy assign my-app \"$(kes identity of my-app.apikey)\""
+        after_help = "Examples:\n    $ kes policy assign my-app \"$(kes identity of \
+                      my-app.apikey)\""
     )]
     Assign(NamesArgs),
     /// Show a policy's creator, creation time and identities
@@ -37,7 +38,8 @@ pub(crate) enum PolicyCommand {
     /// Delete policies (cluster only)
     #[command(
         aliases = ["delete", "remove"], override_usage = "kes policy rm [options] <name>...",
-        after_help = "On a terminal, policies that are assigned to identities are deleted only with '--force'.\n\n\
+        after_help = "On a terminal, policies that are assigned to identities are deleted only \
+                      with '--force'.\n\n\
                       Examples:\n    $ kes policy rm my-app"
     )]
     Rm(PolicyRmArgs),

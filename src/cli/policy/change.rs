@@ -39,7 +39,8 @@ pub(crate) enum PolicyFileError {
     File(#[from] FileError),
     /// The file is not a valid JSON object.
     #[error(
-        "{0}; a policy is JSON without comments, not YAML or HCL, such as {{\"allow\": [\"/v1/key/decrypt/my-key\"]}}"
+        "{0}; a policy is JSON without comments, not YAML or HCL, such as {{\"allow\": \
+         [\"/v1/key/decrypt/my-key\"]}}"
     )]
     Json(#[from] serde_json::Error),
     /// The file contains an unknown JSON field.
@@ -49,7 +50,8 @@ pub(crate) enum PolicyFileError {
     #[error("member {} occurs twice, and only the last one would count; combine them", quote(.0))]
     Repeated(String),
     /// A path in `allow` has a value that seems to turn the rule off.
-    #[error("{} in 'allow' has the value false, but would be allowed; remove it, or move it to 'deny'", quote(.0))]
+    #[error("{} in 'allow' has the value false, but would be allowed; remove it, or move it to \
+             'deny'", quote(.0))]
     AllowedDespiteFalse(String),
     /// `allow` or `deny` has the wrong JSON type.
     #[error("'allow' and 'deny' must be lists of paths, or objects with paths as names")]
@@ -106,8 +108,8 @@ pub(crate) async fn assign(args: &NamesArgs) -> Result<(), Failure> {
 
         if !Identity::from_user_input(identity).is_key_hash() {
             let warning = format!(
-                "no client can have the identity {}, because an identity is 64 hexadecimal digits. Undo this with \
-                 'kes identity rm'; 'kes access grant' gives an application access",
+                "no client can have the identity {}, because an identity is 64 hexadecimal digits. \
+                 Undo this with 'kes identity rm'; 'kes access grant' gives an application access",
                 quote(identity)
             );
             print_labeled_error("WARNING:", &warning);
@@ -298,7 +300,8 @@ mod tests {
             ),
             (
                 r#"{"allow":{"/v1/a":true,"/v1/b":false}}"#,
-                "\"/v1/b\" in 'allow' has the value false, but would be allowed; remove it, or move it to 'deny'",
+                "\"/v1/b\" in 'allow' has the value false, but would be allowed; remove it, or \
+                 move it to 'deny'",
             ),
         ] {
             assert_eq!(read(text), Err(message.to_owned()), "{text}");

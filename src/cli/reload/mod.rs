@@ -153,14 +153,29 @@ impl Row {
         let (result, message) = match error {
             ClientError::Api { status: 404, .. } => (
                 Outcome::Failed,
-                "the server runs a release without this command; send SIGHUP to it, and read its standard error".to_owned(),
+                "the server runs a release without this command; send SIGHUP to it, and read its \
+                 standard error"
+                    .to_owned(),
             ),
-            ClientError::Api { status: 403, message } => (
+            ClientError::Api {
+                status: 403,
+                message,
+            } => (
                 Outcome::Failed,
-                format!("{message}; only the admin may reload, and a new 'admin.identity' counts only after the reload"),
+                format!(
+                    "{message}; only the admin may reload, and a new 'admin.identity' counts only \
+                     after the reload"
+                ),
             ),
-            ClientError::Api { status: 400..500, message } => (Outcome::Failed, message.clone()),
-            ClientError::Connection { is_unsent: true, cause, .. } => (Outcome::NotReached, cause.clone()),
+            ClientError::Api {
+                status: 400..500,
+                message,
+            } => (Outcome::Failed, message.clone()),
+            ClientError::Connection {
+                is_unsent: true,
+                cause,
+                ..
+            } => (Outcome::NotReached, cause.clone()),
             ClientError::Tls { cause, .. } => (Outcome::NotReached, format!("tls: {cause}")),
             error => (Outcome::Unknown, format!("{error}; repeat the command")),
         };

@@ -11,7 +11,8 @@ pub(crate) const SIDECAR_CONFIG: &str = "sidecar.yml";
 #[derive(Args)]
 #[command(
     override_usage = "kes sidecar [options] <directory>",
-    after_help = "'kes access grant --sidecar' prepares the directory. The sidecar listens on 127.0.0.1, admits\n\
+    after_help = "'kes access grant --sidecar' prepares the directory. The sidecar listens on \
+                  127.0.0.1, admits\n\
                   only that application, and holds no keys. It waits while the cluster is down.\n\n\
                   Examples:\n    $ kes sidecar minio-access"
 )]
@@ -28,7 +29,8 @@ pub(crate) struct SidecarArgs {
 #[command(
     override_usage = "kes server [options]",
     after_help = "Examples:\n    $ kes server --config /etc/kes/config.yml --check\n    \
-                  $ kes server --config /etc/kes/config.yml\n    $ kes server --dev --addr 127.0.0.1:7400"
+                  $ kes server --config /etc/kes/config.yml\n    \
+                  $ kes server --dev --addr 127.0.0.1:7400"
 )]
 pub(crate) struct ServerArgs {
     /// Address to listen on, e.g. 127.0.0.1:7373 or :7373; overrides the configuration

@@ -135,7 +135,10 @@ async fn serve(args: &ServerArgs, hardening: EnabledProtections) -> Result<StopR
                     () = signals.stop() => return Ok(StopReason::Signal),
                     () = supervision::until_panic() => return Ok(StopReason::Died(FatalFailure::Panic)),
                     () = reloads.postpone_signal() => {
-                        consoles.print_stderr("SIGHUP signal received. The configuration is reloaded when the server has started. If the start needs a corrected configuration, restart the server.\n");
+                        consoles.print_stderr("SIGHUP signal received. The configuration is \
+                                               reloaded when the server has started. If the start \
+                                               needs a corrected configuration, restart the \
+                                               server.\n");
                     }
                 }
             };

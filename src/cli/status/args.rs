@@ -10,13 +10,20 @@ use crate::args::flags::{ColorFlag, ConnectionFlags, WaitFlag, WatchFlag};
 #[derive(Args)]
 #[command(
     override_usage = "kes status [options]",
-    after_help = "For health checks, use --check: the exit code is 0 or 1, and only errors are printed. 'live' checks\n\
-                  whether the server responds, which needs no permission; 'ready' checks whether it can serve\n\
-                  requests, which needs a policy that allows /v1/ready. Without an API key or a certificate in the\n\
-                  environment, the request is sent with an identity that is unknown to the server.\n\n\
-                  For several servers, one line each is printed after 8 seconds at most; the exit code is 1\n\
-                  unless all of them are ready. With --watch --json, each line is one JSON document.\n\
-                  --wait waits until all servers are ready, or until all of them pass the --check.\n\n\
+    after_help = "For health checks, use --check: the exit code is 0 or 1, and only errors are \
+                  printed. 'live' checks\n\
+                  whether the server responds, which needs no permission; 'ready' checks whether \
+                  it can serve\n\
+                  requests, which needs a policy that allows /v1/ready. Without an API key or a \
+                  certificate in the\n\
+                  environment, the request is sent with an identity that is unknown to the \
+                  server.\n\n\
+                  For several servers, one line each is printed after 8 seconds at most; the exit \
+                  code is 1\n\
+                  unless all of them are ready. With --watch --json, each line is one JSON \
+                  document.\n\
+                  --wait waits until all servers are ready, or until all of them pass the \
+                  --check.\n\n\
                   Examples:\n    $ kes status\n    $ kes status --check ready --wait\n    \
                   $ kes status --server node1:7373,node2:7373,node3:7373 --watch"
 )]

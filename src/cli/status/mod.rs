@@ -443,14 +443,15 @@ mod tests {
         };
         let text = details(&output, &status, 3);
         let expected = "  Keystore unreachable\n  \
-             · Store  Hashicorp Vault: https://vault:8200\n  \
-             · State  circuit open since 2026-01-02T03:04:05Z\n  \
-             · Error  vault: no\n  \
-             · OK at  never\n  \
-             · To     Filesystem: /keys\n  \
-             · Moving copying, 5 keys compared, 3 copied\n  \
-             · Error  vault: sealed\n  \
-             Cache    2 keys, offline since 2026-01-02T03:04:06Z, kept until 2026-01-02T03:05:06Z\n";
+                        · Store  Hashicorp Vault: https://vault:8200\n  \
+                        · State  circuit open since 2026-01-02T03:04:05Z\n  \
+                        · Error  vault: no\n  \
+                        · OK at  never\n  \
+                        · To     Filesystem: /keys\n  \
+                        · Moving copying, 5 keys compared, 3 copied\n  \
+                        · Error  vault: sealed\n  \
+                        Cache    2 keys, offline since 2026-01-02T03:04:06Z, kept until \
+                        2026-01-02T03:05:06Z\n";
         assert!(text.ends_with(expected), "{text}");
         let json = json(&StatusJson::of(&status), false).expect("JSON");
         assert!(json.contains("\"state\":\"circuit open\""), "{json}");
@@ -493,7 +494,8 @@ mod tests {
         };
         assert_eq!(
             api_table(&output, std::slice::from_ref(&route)),
-            "\n  Method  API                          Timeout\n  GET     /v1/log/audit                Inf\n"
+            "\n  Method  API                          Timeout\n  \
+             GET     /v1/log/audit                Inf\n"
         );
         assert_eq!(
             json(&RouteJson::of(&route), false).expect("JSON"),

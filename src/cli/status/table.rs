@@ -232,12 +232,15 @@ mod tests {
             terminal: false,
             palette: ColorSupport::None,
         };
-        let expected = "  \
-            Server  State  Phase      Version  Latency  Role      Term  Lag  Keystore  Uptime\n\
-            ● a:7373  up     ready      v1       3ms      leader    7     0    ok        0s\n\
-            ● b:7373  down   -          -        -        -         -     -    -         -\n    \
-            not authorized\n\
-            ● c:7373  up     no quorum  v1       3ms      follower  7     2    ok        0s\n";
+        let expected = "  Server  State  Phase      Version  Latency  Role      Term  Lag  \
+                        Keystore  Uptime\n\
+                        ● a:7373  up     ready      v1       3ms      leader    7     0    \
+                        ok        0s\n\
+                        ● b:7373  down   -          -        -        -         -     -    \
+                        -         -\n    \
+                        not authorized\n\
+                        ● c:7373  up     no quorum  v1       3ms      follower  7     2    \
+                        ok        0s\n";
         assert_eq!(table.to_text(&output), expected);
         let line = table.to_json(false).expect("JSON");
         assert_eq!(line.lines().count(), 1, "{line}");

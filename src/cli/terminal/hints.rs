@@ -15,7 +15,8 @@ pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
 
     let hint = match failure {
         Failure::Connect(ConnectError::NoCredentials) => Some(
-            "KES_API_KEY works as well. After 'kes init', load the file 'admin.env' into this shell",
+            "KES_API_KEY works as well. After 'kes init', load the file 'admin.env' into this \
+             shell",
         ),
         Failure::Connect(ConnectError::ApiKey(_)) => {
             Some("KES_API_KEY takes the key itself (kes:v1:...), not the name of its file")
@@ -29,8 +30,8 @@ pub(crate) fn hint_for(failure: &Failure) -> Option<String> {
 /// Says as whom the user has acted, or returns `None` if that is unknown.
 fn denial_hint() -> Option<String> {
     Some(format!(
-        "you acted as the identity {}; 'kes identity info' shows its policy, and the error log of the server names the missing \
-         rule. To act as the admin, load 'admin.env'",
+        "you acted as the identity {}; 'kes identity info' shows its policy, and the error log of \
+         the server names the missing rule. To act as the admin, load 'admin.env'",
         used_identity()?
     ))
 }
@@ -41,7 +42,8 @@ fn hint_for_request(error: &ClientError) -> Option<&'static str> {
             has_unknown_issuer: true,
             ..
         } => {
-            "set KES_CA_FILE to the certificate of the server, or of its CA; if it is set, check the port in KES_SERVER"
+            "set KES_CA_FILE to the certificate of the server, or of its CA; if it is set, check \
+             the port in KES_SERVER"
         }
         ClientError::Connection { url, .. } if !has_port(url) => {
             "an address without a port means port 443; servers listen on port 7373 by default"
@@ -55,10 +57,12 @@ fn hint_for_request(error: &ClientError) -> Option<&'static str> {
                 "'kes identity of FILE' prints the identity of an API key or a certificate"
             }
             ("key name", name) if name.contains('.') => {
-                "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_'; 'kes key import --allow-dots' also accepts dots"
+                "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_'; 'kes key import \
+                 --allow-dots' also accepts dots"
             }
             _ => {
-                "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_', and does not begin or end with '-'"
+                "a name has 1 to 80 letters (A-Z, a-z), digits, '-' and '_', and does not begin or \
+                 end with '-'"
             }
         },
         _ => return None,

@@ -8,9 +8,12 @@ use clap::Args;
 #[derive(Args)]
 #[command(
     override_usage = "kes update [options] [<version>]",
-    after_help = "This command always fails. A program that replaces itself needs write access to its own file, and\n\
-                  has to trust the server that it downloads from; a key management server should do neither.\n\
-                  Install new releases the way this one was installed: with the package manager or a new image."
+    after_help = "This command always fails. A program that replaces itself needs write access to \
+                  its own file, and\n\
+                  has to trust the server that it downloads from; a key management server should \
+                  do neither.\n\
+                  Install new releases the way this one was installed: with the package manager or \
+                  a new image."
 )]
 pub(crate) struct UpdateArgs {
     /// Ignored

@@ -34,8 +34,8 @@ impl<R: Replica> RaftKeyStore<R> {
             [] => Ok(None),
             [id] => Ok(Some(id)),
             _ => Err(StoreError::Refused(format!(
-                "several keys that were added to this key have such a version {number}; choose one with --id, see 'kes key \
-                 ls --deleted'"
+                "several keys that were added to this key have such a version {number}; choose one \
+                 with --id, see 'kes key ls --deleted'"
             ))),
         }
     }

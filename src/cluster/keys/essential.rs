@@ -101,9 +101,11 @@ impl<R: Replica> RaftKeyStore<R> {
 
             if !silent.is_empty() {
                 return Err(StoreError::Refused(format!(
-                    "no confirmation from {}. Such a member may still encrypt with the key, so the key cannot be removed yet. \
-                     Start each current member in this list, and repeat this command. A former member cannot confirm, even if its \
-                     host has joined again. If the listed ones will never run with their data again, use --skip-member-check",
+                    "no confirmation from {}. Such a member may still encrypt with the key, so the \
+                     key cannot be removed yet. Start each current member in this list, and repeat \
+                     this command. A former member cannot confirm, even if its host has joined \
+                     again. If the listed ones will never run with their data again, use \
+                     --skip-member-check",
                     silent.join(", ")
                 )));
             }
@@ -116,7 +118,8 @@ impl<R: Replica> RaftKeyStore<R> {
     async fn key_to_mark(&self, name: &str) -> Result<RequestId, StoreError> {
         self.catch_up_to_level(ESSENTIAL_KEYS_LEVEL).await?;
         if self.raft.with_state(State::keys_elsewhere) {
-            let reason = "only keys that the cluster stores itself can be essential; keys in an external keystore need no quorum";
+            let reason = "only keys that the cluster stores itself can be essential; keys in an \
+                          external keystore need no quorum";
             return Err(StoreError::Refused(reason.to_owned()));
         }
 

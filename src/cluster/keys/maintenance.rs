@@ -193,7 +193,8 @@ async fn run_clock<R: Replica>(
             match store.run_due_tasks(recorder, forget).await {
                 Ok(()) => done = Some(hours),
                 Err(error) => {
-                    tracing::warn!(%error, "failed to rotate or to purge keys that are due; will retry");
+                    tracing::warn!(%error, "failed to rotate or to purge keys that are due; will \
+                                            retry");
                 }
             }
         }

@@ -77,16 +77,16 @@ impl<R: Replica> RaftKeyStore<R> {
         }
         if level < KEY_VERSIONS_LEVEL {
             let reason = format!(
-                "the cluster has feature level {level}, and removed keys are kept from level {KEY_VERSIONS_LEVEL} on; update all \
-                 members, then run 'kes cluster upgrade'"
+                "the cluster has feature level {level}, and removed keys are kept from level \
+                 {KEY_VERSIONS_LEVEL} on; update all members, then run 'kes cluster upgrade'"
             );
             return Err(not_restorable(&reason));
         }
 
         let no_space = || {
             not_restorable(&format!(
-                "the name has {KEY_REMOVED_MAX} removed keys, or the cluster has no space for more; purge some, or shorten \
-                 `cluster.keep_deleted`"
+                "the name has {KEY_REMOVED_MAX} removed keys, or the cluster has no space for \
+                 more; purge some, or shorten `cluster.keep_deleted`"
             ))
         };
 
@@ -184,8 +184,9 @@ impl<R: Replica> RaftKeyStore<R> {
                 match self.raft.propose(request_id, add).await {
                     Err(ProposeError::Rejected(Rejection::TooMany)) => {
                         return Err(StoreError::Refused(format!(
-                            "a key can include {ADDED_KEYS_MAX} removed keys at most, counting those that they \
-                             include; restore the removed key under another name with --as"
+                            "a key can include {ADDED_KEYS_MAX} removed keys at most, counting \
+                             those that they include; restore the removed key under another name \
+                             with --as"
                         )));
                     }
                     added => added.map_err(crate::keys::versions::refusal)?,
@@ -207,14 +208,18 @@ impl<R: Replica> RaftKeyStore<R> {
         self.check_removed_key_exists(name, id).await?;
         self.raft.with_state(|state| {
             let all = state.named_keys(name).removed;
-            let found = all.iter().find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
+            let found = all
+                .iter()
+                .find(|removed| removed.key.id() == id && removed.stage.added_to().is_none());
             let key = &found.ok_or(StoreError::NotFound)?.key;
 
             match key.record.latest().filter(|_| key.fits_one_value(&all)) {
-                Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed).map_err(failed),
+                Some(first) => open_version(&self.seals, state, name, FIRST_VERSION, &first.sealed)
+                    .map_err(failed),
                 None => Err(StoreError::Refused(
-                    "the removed key is a signing key, is disabled, or has versions or aliases, which an external keystore cannot store; \
-                     migrate the keys into the cluster first"
+                    "the removed key is a signing key, is disabled, or has versions or aliases, \
+                     which an external keystore cannot store; migrate the keys into the cluster \
+                     first"
                         .to_owned(),
                 )),
             }
@@ -264,7 +269,8 @@ impl<R: Replica> RaftKeyStore<R> {
                 .with_state(|state| move_op(state, &self.seals, name, id, to));
             let op = op.map_err(failed)?;
             if op.size_hint() > ENCODED_BYTES_MAX - 1024 {
-                let reason = "the key has too many versions to get another name; restore it under its own name";
+                let reason = "the key has too many versions to get another name; restore it under \
+                              its own name";
                 return Err(StoreError::Refused(reason.to_owned()));
             }
 
@@ -297,8 +303,8 @@ fn check_both_encrypt(
     match current.signing_type().or(removed.key.signing_type()) {
         None => Ok(()),
         Some(_) => Err(StoreError::Refused(
-            "a signing key cannot be combined with another key; restore the removed key under another name with --as, or remove \
-             the current key and restore the other with --id"
+            "a signing key cannot be combined with another key; restore the removed key under \
+             another name with --as, or remove the current key and restore the other with --id"
                 .to_owned(),
         )),
     }

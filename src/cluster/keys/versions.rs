@@ -393,9 +393,9 @@ impl<R: Replica> RaftKeyStore<R> {
         }
 
         Err(StoreError::Refused(format!(
-            "no confirmation of the removal from {}. Clients of such a member may still encrypt with the key, and a purge \
-             would lose their data. Start the member, or wait for its `stale_reads`. If it has certainly stopped, \
-             use --skip-member-check",
+            "no confirmation of the removal from {}. Clients of such a member may still encrypt \
+             with the key, and a purge would lose their data. Start the member, or wait for its \
+             `stale_reads`. If it has certainly stopped, use --skip-member-check",
             behind.join(", ")
         )))
     }

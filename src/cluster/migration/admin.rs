@@ -33,8 +33,9 @@ pub enum MigrationError {
     NotShared(Vec<String>),
     /// These keys consist of more than a value, but an external keystore stores only one value per key.
     #[error(
-        "{} keys have been rotated or disabled, have aliases or a deletion protection, or are signing keys, and an external \
-         keystore can store no signing keys and only one version of each key: {}",
+        "{} keys have been rotated or disabled, have aliases or a deletion protection, or are \
+         signing keys, and an external keystore can store no signing keys and only one version of \
+         each key: {}",
         .0.len(), join_truncated(.0)
     )]
     Rotated(Vec<String>),
@@ -47,8 +48,8 @@ pub enum MigrationError {
     /// The cluster can't keep its keys as removed keys after a cut-over to the external keystore.
     #[error(
         "the cluster cannot keep its keys for 30 days after the cut-over: that needs feature level \
-         {KEPT_AFTER_MIGRATION_LEVEL}, and space for as many removed keys. Run 'kes cluster upgrade', or purge removed \
-         keys. To cut over anyway, save a snapshot and use --force"
+         {KEPT_AFTER_MIGRATION_LEVEL}, and space for as many removed keys. Run 'kes cluster \
+         upgrade', or purge removed keys. To cut over anyway, save a snapshot and use --force"
     )]
     KeysNotKept,
     /// The keys are already in the requested location.

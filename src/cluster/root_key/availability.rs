@@ -129,8 +129,8 @@ impl RootKeyAvailability {
                 tracing::info!("the root keys can be unwrapped again");
             }
             (UnwrapStatus::FailedOnce, UnwrapStatus::No(problems)) => tracing::error!(
-                "no service unwraps a root key of this node ({problems}). The node still has the key in memory; do \
-                 not restart the node; see 'Auto-unseal' in the documentation"
+                "no service unwraps a root key of this node ({problems}). The node still has the \
+                 key in memory; do not restart the node; see 'Auto-unseal' in the documentation"
             ),
             (_, UnwrapStatus::FailedOnce) => tracing::warn!(
                 "no service unwraps a root key of this node ({}); will test again soon",
@@ -165,8 +165,9 @@ impl RootKeyAvailability {
         match &problem {
             _ if problem == self.join_secret_problem() => return,
             Some(problem) => tracing::error!(
-                "{problem}. This node still has the join secret in memory, but would not start again. Copy the file \
-                 from another node. If no copy exists, see 'Join secrets' in the documentation"
+                "{problem}. This node still has the join secret in memory, but would not start \
+                 again. Copy the file from another node. If no copy exists, see 'Join secrets' in \
+                 the documentation"
             ),
             None => tracing::info!("the join secrets can be read again"),
         }

@@ -37,22 +37,23 @@ pub struct RootRotationResult {
 pub enum RotationError {
     /// The first configured root key is already the active one.
     #[error(
-        "root key {0} is already the active one. If it is the new key, the rotation is complete: save a snapshot with \
-         'kes cluster snapshot save FILE'. Otherwise put the new root key first in `cluster.root_key` of every node, reload \
-         them, and try again"
+        "root key {0} is already the active one. If it is the new key, the rotation is complete: \
+         save a snapshot with 'kes cluster snapshot save FILE'. Otherwise put the new root key \
+         first in `cluster.root_key` of every node, reload them, and try again"
     )]
     NothingNew(RootKeyId),
     /// These members did not respond, so their root keys are unknown.
     #[error(
-        "no response from: {}; start these nodes, or remove them with 'kes cluster remove', and try again",
+        "no response from: {}; start these nodes, or remove them with 'kes cluster remove', and \
+         try again",
         .0.join(", ")
     )]
     Unreachable(Vec<String>),
     /// Some members lack the new root key, and could not decrypt records encrypted with it.
     #[error(
-        "root key {key_id} not configured on: {}; add the key below the current one in `cluster.root_key` there, \
-         enter its key shares if it has any, reload these nodes (step 2 of 'Rotate the root key' in the \
-         documentation), and try again",
+        "root key {key_id} not configured on: {}; add the key below the current one in \
+         `cluster.root_key` there, enter its key shares if it has any, reload these nodes (step 2 \
+         of 'Rotate the root key' in the documentation), and try again",
         nodes.join(", ")
     )]
     NotEverywhere {
@@ -63,15 +64,16 @@ pub enum RotationError {
     },
     /// The members disagree on which root key is listed first in their configuration.
     #[error(
-        "the first root key is not the same on all nodes: {0}; write the new root key first in `cluster.root_key` of \
-         every node, reload the nodes (step 3 of 'Rotate the root key' in the documentation), and try again"
+        "the first root key is not the same on all nodes: {0}; write the new root key first in \
+         `cluster.root_key` of every node, reload the nodes (step 3 of 'Rotate the root key' in \
+         the documentation), and try again"
     )]
     DifferentFirst(PreferredRootKeys),
     /// The new root key was used before, and has already been rotated out.
     #[error(
-        "root key {key_id} was replaced by a rotation, and root key {active} is the active one; write the active one \
-         first in `cluster.root_key` of every node and reload them, or return to the former key with 'kes cluster \
-         root-key rotate --allow-former-key'"
+        "root key {key_id} was replaced by a rotation, and root key {active} is the active one; \
+         write the active one first in `cluster.root_key` of every node and reload them, or return \
+         to the former key with 'kes cluster root-key rotate --allow-former-key'"
     )]
     Former {
         /// The former root key.
@@ -500,8 +502,8 @@ mod tests {
         let ready = |name| member(name, &[NEW, OLD], &[OLD]);
         let forgotten = member("c", &[OLD, NEW], &[OLD]);
         assert_eq!(refusal(&[ready("a"), ready("b")], OLD), None);
-        let expected = "the first root key is not the same on all nodes: bbbbbbbbbbbbbbbb on a and b, aaaaaaaaaaaaaaaa \
-                        (active) on c; write the new root key first";
+        let expected = "the first root key is not the same on all nodes: bbbbbbbbbbbbbbbb on a and \
+                        b, aaaaaaaaaaaaaaaa (active) on c; write the new root key first";
         let refused = refusal(&[ready("a"), ready("b"), forgotten.clone()], OLD);
         assert!(
             refused

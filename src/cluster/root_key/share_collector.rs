@@ -261,8 +261,8 @@ mod tests {
         assert_eq!(
             refused.to_string(),
             format!(
-                "the key share belongs to root key {}, and this node has no shares of that key configured; it needs \
-                 shares of root key {}",
+                "the key share belongs to root key {}, and this node has no shares of that key \
+                 configured; it needs shares of root key {}",
                 other.id(),
                 key.id()
             )
@@ -274,7 +274,8 @@ mod tests {
         });
         holders.until_startup_is_blocked().await;
         let told = format!(
-            "server is sealed: root key {} has 2 of 3 key shares; enter key shares with 'kes cluster unseal'",
+            "server is sealed: root key {} has 2 of 3 key shares; enter key shares with 'kes \
+             cluster unseal'",
             key.id()
         );
         assert_eq!(holders.sealed().to_string(), told);

@@ -7,7 +7,8 @@ use keswick_crypto::at_rest::RootKeyId;
 pub enum UnusableShare {
     /// The share belongs to a root key for which this node has no shares configured.
     #[error(
-        "the key share belongs to root key {0}, and this node has no shares of that key configured{1}"
+        "the key share belongs to root key {0}, and this node has no shares of that key \
+         configured{1}"
     )]
     OtherKey(RootKeyId, MissingRootKeys),
     /// The share is forged, or dates from before the root key was split again.
@@ -28,7 +29,10 @@ impl std::fmt::Display for MissingRootKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ids: Vec<_> = self.0.iter().map(ToString::to_string).collect();
         match ids.is_empty() {
-            true => f.write_str("; put the line from 'root-key split' into `cluster.root_key`, and reload the node first"),
+            true => f.write_str(
+                "; put the line from 'root-key split' into `cluster.root_key`, and reload the node \
+                 first",
+            ),
             false => write!(f, "; it needs shares of root key {}", ids.join(" or ")),
         }
     }

@@ -47,15 +47,17 @@ const RESTORE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum RestoreError {
     /// The cluster is not empty, so restoring would mix the snapshot with existing data.
     #[error(
-        "the cluster is not empty (keys: {}, removed keys: {}, policies: {}, identities: {}); restore the snapshot \
-         into a new cluster, without `keys` and `aws_kms` in its configuration, or purge its removed keys. To add only \
-         the keys that this cluster lacks, use 'kes cluster snapshot merge'",
+        "the cluster is not empty (keys: {}, removed keys: {}, policies: {}, identities: {}); \
+         restore the snapshot into a new cluster, without `keys` and `aws_kms` in its \
+         configuration, or purge its removed keys. To add only the keys that this cluster lacks, \
+         use 'kes cluster snapshot merge'",
         .0.keys, .0.deleted, .0.policies, .0.identities
     )]
     NotEmpty(RecordCounts),
     /// This node has no cluster into which the snapshot could be restored.
     #[error(
-        "{}; start all nodes of the new cluster. If they wait because of `cluster.id`, run 'kes cluster bootstrap'",
+        "{}; start all nodes of the new cluster. If they wait because of `cluster.id`, run 'kes \
+         cluster bootstrap'",
         ClusterError::NotMember
     )]
     NoCluster,
@@ -72,8 +74,9 @@ pub enum RestoreError {
     NoKeysHere,
     /// The snapshot contains keys that the cluster's feature level doesn't support.
     #[error(
-        "the snapshot contains keys from Vault, or with versions, removals, attributes or dots in their names, which \
-         require feature level {required}, and the cluster has level {level}; update all members, run 'kes cluster upgrade', and try again"
+        "the snapshot contains keys from Vault, or with versions, removals, attributes or dots in \
+         their names, which require feature level {required}, and the cluster has level {level}; \
+         update all members, run 'kes cluster upgrade', and try again"
     )]
     LevelTooLow {
         /// Feature level of the cluster.
@@ -83,8 +86,8 @@ pub enum RestoreError {
     },
     /// Some members lack a root key of the snapshot. They could neither serve keys nor start after the restore.
     #[error(
-        "the snapshot is encrypted with root key {key_id}, which is not configured on: {}; add the key to \
-         `cluster.root_key` there, reload these nodes, and try again",
+        "the snapshot is encrypted with root key {key_id}, which is not configured on: {}; add the \
+         key to `cluster.root_key` there, reload these nodes, and try again",
         nodes.join(", ")
     )]
     RootKeyMissing {

@@ -152,7 +152,8 @@ fn resolve_site(site: String, id: &str) -> Result<String, ConfigError> {
         name if !is_valid_name(name) => "is too long or contains invalid characters",
         // The nodes of a site that returns with empty disks would otherwise found a second cluster.
         _ if id.is_empty() => {
-            "needs `cluster.id`; start the cluster without a site, and run 'kes cluster save-id' first"
+            "needs `cluster.id`; start the cluster without a site, and run 'kes cluster save-id' \
+             first"
         }
         _ => return Ok(site),
     };

@@ -337,7 +337,8 @@ fn kes_config(file: RawKesConfig) -> Result<KesConfig, ConfigError> {
     if !file.enclave.is_empty() {
         return Err(invalid(
             KES,
-            "enclaves are no longer supported; remove 'enclave' if the server has the keys without one",
+            "enclaves are no longer supported; remove 'enclave' if the server has the keys without \
+             one",
         ));
     }
 

@@ -164,7 +164,8 @@ fn missing_settings_are_reported() {
             "cluster.join_secret: neither 'file' nor 'value' specified",
         ),
         (
-            "name: n1, advertise: 'h:1', path: p, root_key: {value: v}, join_secret: {file: f, value: v}",
+            "name: n1, advertise: 'h:1', path: p, root_key: {value: v}, join_secret: {file: f, \
+             value: v}",
             "cluster.join_secret: both 'file' and 'value' specified",
         ),
     ] {
@@ -284,7 +285,8 @@ fn type_errors_and_unknown_keys_are_reported_with_line_numbers() {
         ),
         (
             "  timing: {heartbeat: 100}\n",
-            "line 8: cannot unmarshal !!int `100` into time.Duration; write a number with a unit, such as 5m",
+            "line 8: cannot unmarshal !!int `100` into time.Duration; write a number with a unit, \
+             such as 5m",
         ),
         // A wrongly indented root key.
         (

@@ -6,7 +6,8 @@ use super::*;
 fn each_mistake_gets_one_warning_with_its_line() {
     let login = |mount: &str, condition: &str| {
         format!(
-            "transit: {{enabled: true, token_secrets: [t], login: {{{mount}, roles: {{r: {{audience: a, policy: p, {condition}}}}}}}}}}}"
+            "transit: {{enabled: true, token_secrets: [t], login: {{{mount}, roles: {{r: \
+             {{audience: a, policy: p, {condition}}}}}}}}}}}"
         )
     };
     let jwt = |condition| login("jwt/ci: {issuer: 'https://i'", condition);

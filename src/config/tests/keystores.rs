@@ -12,7 +12,8 @@ fn each_keystore_reports_its_missing_settings() {
         ("fs: ", "no keystore specified"),
         (
             "FS: {path: x}",
-            "no keystore specified\n  line 7: unknown key 'keystore.FS' ignored; did you mean 'fs'?",
+            "no keystore specified\n  line 7: unknown key 'keystore.FS' ignored; did you mean \
+             'fs'?",
         ),
         (
             "efs: {path: x}",
@@ -33,8 +34,8 @@ fn each_keystore_reports_its_missing_settings() {
         ),
         (
             "kes: {endpoint: [x], enclave: e, credentials: {key: k}}",
-            "invalid kes keystore: enclaves are no longer supported; remove 'enclave' if the server \
-             has the keys without one",
+            "invalid kes keystore: enclaves are no longer supported; remove 'enclave' if the \
+             server has the keys without one",
         ),
         (
             "kes: {endpoint: x, credentials: {key: k}}",
@@ -189,7 +190,8 @@ fn each_keystore_reports_its_missing_settings() {
             "invalid Entrust KeyControl keystore: no username specified",
         ),
         (
-            "entrust: {keycontrol: {endpoint: e, vault_id: v, box_id: b, credentials: {username: u}}}",
+            "entrust: {keycontrol: {endpoint: e, vault_id: v, box_id: b, credentials: {username: \
+             u}}}",
             "invalid Entrust KeyControl keystore: no password specified",
         ),
     ];
@@ -395,7 +397,8 @@ fn keys_migrate_from_one_keystore_to_another() {
         let error = config(from).err().expect("an error");
         assert!(error.contains(problem), "{error}");
     }
-    let cluster = "cluster:\n  name: a\n  address: 127.0.0.1:1\n  path: p\n  root_key: {file: f}\n  \
+    let cluster = "cluster:\n  name: a\n  address: 127.0.0.1:1\n  path: p\n  \
+                   root_key: {file: f}\n  \
                    members: {a: '127.0.0.1:1'}\n";
     let yaml = format!(
         "{HEAD}{cluster}keystore: {{fs: {{path: new}}}}\nmigrate: {{from: {{fs: {{path: old}}}}}}\n"

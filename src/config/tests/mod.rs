@@ -138,8 +138,8 @@ fn recorded_configurations_parse() {
     assert_eq!(
         config.warnings,
         [
-            "line 18: 'api./v1/key/create/.skip_auth' ignored: authentication can be skipped only for \
-             /v1/live, /v1/ready, /v1/status, /v1/metrics, /v1/api"
+            "line 18: 'api./v1/key/create/.skip_auth' ignored: authentication can be skipped only \
+             for /v1/live, /v1/ready, /v1/status, /v1/metrics, /v1/api"
         ]
     );
     let config = parsed(&fill(include_str!("../testdata/extra-proxy.yml")));
@@ -266,7 +266,8 @@ fn variables_replace_only_whole_scalars() {
 fn trailing_line_breaks_are_stripped_from_secrets() {
     for secret in ["${LINE}", "|\n          geheim", "\"geheim\\n\""] {
         let yaml = format!(
-            "{HEAD}keystore:\n  aws:\n    secretsmanager:\n      endpoint: e\n      region: r\n      \
+            "{HEAD}keystore:\n  aws:\n    secretsmanager:\n      endpoint: e\n      \
+             region: r\n      \
              credentials:\n        secretkey: {secret}\n"
         );
         let KeystoreConfig::Aws(aws) = parsed(&yaml).keystore else {
@@ -339,9 +340,12 @@ fn all_type_errors_are_reported() {
             "address: [x]\ncache:\n  expiry:\n    any: x\n    unused: 0\n    offline: \"\"\n"
         )),
         "yaml: unmarshal errors:\n  line 10: cannot unmarshal !!seq into string\n  \
-         line 13: cannot unmarshal !!str `x` into time.Duration; write a number with a unit, such as 5m\n  \
-         line 14: cannot unmarshal !!int `0` into time.Duration; write a number with a unit, such as 5m\n  \
-         line 15: cannot unmarshal !!str `` into time.Duration; write a number with a unit, such as 5m"
+         line 13: cannot unmarshal !!str `x` into time.Duration; write a number with a unit, such \
+         as 5m\n  \
+         line 14: cannot unmarshal !!int `0` into time.Duration; write a number with a unit, such \
+         as 5m\n  \
+         line 15: cannot unmarshal !!str `` into time.Duration; write a number with a unit, such \
+         as 5m"
     );
     let table = [
         (
@@ -466,7 +470,8 @@ fn yaml_in_all_its_forms_is_accepted() {
     parsed(&valid_file_with("---\n\t]broken: [\n"));
 
     let config = parsed(&valid_file_with(
-        "x-name: &id amy\nx-rules: &rules\n  allow: &list [/v1/ready]\n  deny: [/v1/a]\npolicy:\n  p:\n    \
+        "x-name: &id amy\nx-rules: &rules\n  allow: &list [/v1/ready]\n  deny: [/v1/a]\npolicy:\n  \
+         p:\n    \
          <<: *rules\n    deny: [/v1/b]\n  q:\n    allow: *list\n  r:\n    \
          <<: [{deny: [/v1/c]}, *rules]\nkeys:\n  - name: *id\n",
     ));
@@ -515,8 +520,8 @@ fn values_are_checked_in_order() {
     let no_key = "kesconf: invalid tls config: no private key";
     let no_level = |key: &str, text: &str| {
         format!(
-            "kesconf: invalid '{key}': '{text}' is not a log level; use debug, info, warn, error, on, off \
-             or a number"
+            "kesconf: invalid '{key}': '{text}' is not a log level; use debug, info, warn, error, \
+             on, off or a number"
         )
     };
     assert_errors(&[
@@ -574,9 +579,9 @@ fn values_are_checked_in_order() {
         ),
         (
             &base("log: {levels: {raft: debug, nobody: info}}\n"),
-            "kesconf: invalid log levels: unknown module 'nobody'; available modules: api, audit, authz, base, \
-             cache, cli, client, config, crypto, gateway, ingress, keystore, machine, node, raft, storage, \
-             telemetry, wire",
+            "kesconf: invalid log levels: unknown module 'nobody'; available modules: api, audit, \
+             authz, base, cache, cli, client, config, crypto, gateway, ingress, keystore, machine, \
+             node, raft, storage, telemetry, wire",
         ),
         (
             &base("log: {levels: {raft: loud}}\n"),
@@ -596,7 +601,8 @@ fn values_are_checked_in_order() {
         ),
         (
             &base("keys: [{name: a b}]\n"),
-            "kesconf: invalid key config: key 'a b' is empty, too long or contains invalid characters",
+            "kesconf: invalid key config: key 'a b' is empty, too long or contains invalid \
+             characters",
         ),
         (
             &base("keys: [{name: }]\n"),
@@ -681,8 +687,8 @@ fn identities_are_read_in_any_form() {
     ] {
         let config = read(&of_admin(&format!("identity: {text}")));
         let expected = format!(
-            "'admin.identity' {mistake}, so the server has no admin; write the 64 hexadecimal digits that \
-             'kes identity of' prints, or 'disabled'"
+            "'admin.identity' {mistake}, so the server has no admin; write the 64 hexadecimal \
+             digits that 'kes identity of' prints, or 'disabled'"
         );
         assert_eq!(config.warnings, [expected], "{text}");
     }
@@ -694,8 +700,8 @@ fn identities_are_read_in_any_form() {
     assert_eq!(
         read(&valid_file_with(&policy)).warnings,
         [
-            "'policy.p.identities' has an entry that has 62 characters; write the 64 hexadecimal digits that \
-          'kes identity of' prints"
+            "'policy.p.identities' has an entry that has 62 characters; write the 64 hexadecimal \
+             digits that 'kes identity of' prints"
         ]
     );
 }
@@ -713,8 +719,9 @@ fn proxies_without_a_certificate_header_cause_a_warning() {
         ("cert: 'Client Cert'", "is not a valid header name"),
     ] {
         let expected = format!(
-            "'tls.proxy.header.cert' {problem}, so all requests from 'tls.proxy.identities' are rejected; set it to \
-             the header in which the proxy sends the client certificate, for example X-Tls-Client-Cert"
+            "'tls.proxy.header.cert' {problem}, so all requests from 'tls.proxy.identities' are \
+             rejected; set it to the header in which the proxy sends the client certificate, for \
+             example X-Tls-Client-Cert"
         );
         assert_eq!(warnings(IDENTITY, header), [expected], "{header}");
     }
@@ -771,7 +778,8 @@ fn text_indented_less_than_the_first_line_is_reported() {
 #[test]
 fn files_of_older_versions_are_explained() {
     let old = "root: x\ntls: {key: k, cert: c}\npolicy:\n  p:\n    paths: [/v1/a]\n";
-    let hints = "\n  line 1: 'root' is deprecated and ignored; move its value to 'admin.identity'\n  \
+    let hints = "\n  line 1: 'root' is deprecated and ignored; move its value to \
+                 'admin.identity'\n  \
                  line 5: 'policy.p.paths' is deprecated and ignored; rename it to 'allow'";
     assert_eq!(
         error(old),
@@ -780,8 +788,8 @@ fn files_of_older_versions_are_explained() {
     assert_eq!(
         error(&format!("{old}keys:\n  fs: {{path: /keys}}\n")),
         format!(
-            "yaml: unmarshal errors:\n  line 7: cannot unmarshal !!map into []keys: in older versions 'keys' was \
-             the keystore; rename it to 'keystore'{hints}"
+            "yaml: unmarshal errors:\n  line 7: cannot unmarshal !!map into []keys: in older \
+             versions 'keys' was the keystore; rename it to 'keystore'{hints}"
         )
     );
 }
@@ -858,7 +866,8 @@ proptest! {
 
     #[test]
     fn arbitrary_text_does_not_break_the_parser(
-        text in "([a-c]|[-:?,!&*#|>'\"%@`{}\\[\\] \n\t~]|\\$\\{ID\\}|: |\n  |- |<<: |keys|policy|tls){0,60}"
+        text in "([a-c]|[-:?,!&*#|>'\"%@`{}\\[\\] \n\t~]|\\$\\{ID\\}|: |\n  \
+                 |- |<<: |keys|policy|tls){0,60}"
     ) {
         let _ = parse(text.as_bytes(), &environment);
         let _ = parse(valid_file_with(&text).as_bytes(), &environment);

@@ -27,7 +27,8 @@ fn enabled_traces(more: &str, variables: &[(&str, &str)]) -> TracesConfig {
 }
 
 const SECTION: &str = "telemetry:\n  service: own\n  traces:\n    endpoint: https://file:4317\n    \
-    timeout: 3s\n    headers: { a: \"b\\n\" }\n    sampling: 1\n    tls: { ca: file.crt }\n";
+                       timeout: 3s\n    headers: { a: \"b\\n\" }\n    sampling: 1\n    \
+                       tls: { ca: file.crt }\n";
 
 const VARIABLES: [(&str, &str); 7] = [
     ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all:4318"),

@@ -14,7 +14,8 @@ pub const WRAPPED_KEY_PREFIX: &str = "kes:wrapped:v1:";
 /// Error from parsing a wrapped root key.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 #[error(
-    "invalid wrapped root key: copy the whole line that 'kes cluster root-key wrap' or 'split' has printed"
+    "invalid wrapped root key: copy the whole line that 'kes cluster root-key wrap' or 'split' has \
+     printed"
 )]
 pub struct InvalidWrappedKey;
 

@@ -28,7 +28,9 @@ pub fn cause_text(error: &(dyn Error + 'static)) -> String {
             return format!("invalid peer certificate: {cause}");
         }
         Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
-            return "the server does not speak TLS; check the port, or begin the address of a plain HTTP service with http://".to_owned();
+            return "the server does not speak TLS; check the port, or begin the address of a plain \
+                    HTTP service with http://"
+                .to_owned();
         }
         _ => return error.to_string(),
     };

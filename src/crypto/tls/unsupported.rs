@@ -11,14 +11,17 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 #[error("{0}")]
 struct Unsupported(&'static str);
 
-const ANY_USAGE: &str = "the extended key usage anyExtendedKeyUsage is not supported; issue the certificate with the usage \
-                         serverAuth for a server, or clientAuth for a client";
+const ANY_USAGE: &str = "the extended key usage anyExtendedKeyUsage is not supported; issue the \
+                         certificate with the usage serverAuth for a server, or clientAuth for a \
+                         client";
 
-const CRITICAL_EXTENSION: &str = "a certificate of the chain has a critical extension that is not supported, such as \
-                                  certificatePolicies; issue it with that extension not marked as critical";
+const CRITICAL_EXTENSION: &str = "a certificate of the chain has a critical extension that is not \
+                                  supported, such as certificatePolicies; issue it with that \
+                                  extension not marked as critical";
 
-const NAME_CONSTRAINT: &str = "a name constraint of a CA does not permit the certificate, or concerns directory names, which \
-                               are not supported; use a CA whose constraints permit all DNS names and IP addresses of the \
+const NAME_CONSTRAINT: &str = "a name constraint of a CA does not permit the certificate, or \
+                               concerns directory names, which are not supported; use a CA whose \
+                               constraints permit all DNS names and IP addresses of the \
                                certificate, and concern nothing else";
 
 /// Replaces the `error` for `certificate` with one that names the cause and the remedy, if the cause is an unsupported

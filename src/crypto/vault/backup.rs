@@ -41,7 +41,8 @@ pub enum BackupError {
     Version(u32),
     /// The key has this type, which is not supported.
     #[error(
-        "keys of the type {0} cannot be imported; supported are AES-GCM, ChaCha20, XChaCha20, ECDSA, Ed25519, RSA and ML-DSA"
+        "keys of the type {0} cannot be imported; supported are AES-GCM, ChaCha20, XChaCha20, \
+         ECDSA, Ed25519, RSA and ML-DSA"
     )]
     Type(String),
     /// The key has this unsupported property.
@@ -52,8 +53,9 @@ pub enum BackupError {
     TooManyVersions,
     /// The key is convergent, and the user has not accepted the consequence.
     #[error(
-        "the key uses convergent encryption, but new ciphertexts of equal data would differ, so lookups by ciphertext \
-         would miss; to import it anyway, use --allow-convergent, or 'allow_convergent' in the API"
+        "the key uses convergent encryption, but new ciphertexts of equal data would differ, so \
+         lookups by ciphertext would miss; to import it anyway, use --allow-convergent, or \
+         'allow_convergent' in the API"
     )]
     Convergent,
     /// A signing key has more versions than this limit.
@@ -61,8 +63,8 @@ pub enum BackupError {
     TooManySigningVersions(u32),
     /// The key is an RSA key, and the user has not accepted the consequence.
     #[error(
-        "an RSA key only signs and verifies here, so data that was encrypted with it would stay unreadable; to import it \
-         anyway, use --allow-sign-only, or 'allow_sign_only' in the API"
+        "an RSA key only signs and verifies here, so data that was encrypted with it would stay \
+         unreadable; to import it anyway, use --allow-sign-only, or 'allow_sign_only' in the API"
     )]
     SignOnly,
 }

@@ -137,8 +137,8 @@ impl Keys {
                     .swap(true, Ordering::Relaxed)
                 {
                     tracing::warn!(
-                        "the credentials of the keystore may not read '{name}', so this server would not notice \
-                         'kes identity aws --replace'"
+                        "the credentials of the keystore may not read '{name}', so this server \
+                         would not notice 'kes identity aws --replace'"
                     );
                 }
                 Ok(RecordEntry::Absent)

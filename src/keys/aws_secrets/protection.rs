@@ -46,7 +46,8 @@ impl Keys {
         match is_allowed {
             true => Ok(()),
             false => Err(KeyError::refused(format!(
-                "the name '{name}' is reserved for a record of 'kes identity aws --replace', which cannot be changed"
+                "the name '{name}' is reserved for a record of 'kes identity aws --replace', which \
+                 cannot be changed"
             ))),
         }
     }

@@ -87,19 +87,22 @@ pub async fn clients_key_warning(
     };
     let hint = hint.replace("NAME", name.as_str());
     Some(format!(
-        "the key '{name}' gives the secrets of AWS KMS clients, but was created by {creator}, not by the admin or a \
-         server: its creator may know the secrets of all clients. They can go on, but the admin cannot sign requests. {hint}"
+        "the key '{name}' gives the secrets of AWS KMS clients, but was created by {creator}, not \
+         by the admin or a server: its creator may know the secrets of all clients. They can go \
+         on, but the admin cannot sign requests. {hint}"
     ))
 }
 
-const REPLACEMENT: &str = "To replace the key, run 'kes key rm NAME && kes key create NAME' as the admin, and then \
-                           'kes identity aws' for each client";
+const REPLACEMENT: &str = "To replace the key, run 'kes key rm NAME && kes key create NAME' as the \
+                           admin, and then 'kes identity aws' for each client";
 
 /// Advice on replacing the key used to derive AWS KMS client secrets, when the keystore is a central KES server. That
 /// server records this server as the creator of every key, even of keys that clients requested.
-const REPLACEMENT_AT_CENTRAL_SERVER: &str = "To replace the key, make the identity of this server the admin of the central server, set \
-     'aws_kms.clients_key: NAME' there, and run 'kes key rm NAME && kes key create NAME' at the central server; then run \
-     'kes identity aws' for each client";
+const REPLACEMENT_AT_CENTRAL_SERVER: &str = "To replace the key, make the identity of this server \
+                                             the admin of the central server, set \
+                                             'aws_kms.clients_key: NAME' there, and run 'kes key \
+                                             rm NAME && kes key create NAME' at the central \
+                                             server; then run 'kes identity aws' for each client";
 
 /// Returns the creator of the named key's HMAC key, or `None` if the key can't be read.
 async fn hmac_creator(store: &dyn KeyStore, name: KeyName<'_>) -> Option<String> {
@@ -150,8 +153,9 @@ pub async fn ensure_keys(
             }
             Err(EnsureKeyCause::Store(StoreError::Exists)) => {}
             Err(EnsureKeyCause::Store(error @ StoreError::Deleted { .. })) => tracing::warn!(
-                "the predefined key '{name}' is not created, and its clients get 404: {error}. Once the name is free, \
-                 or after a migration to another keystore, a start or reload creates a new key"
+                "the predefined key '{name}' is not created, and its clients get 404: {error}. \
+                 Once the name is free, or after a migration to another keystore, a start or \
+                 reload creates a new key"
             ),
             Err(cause) => {
                 let name = name.as_str().to_owned();
@@ -168,9 +172,9 @@ pub async fn ensure_keys(
     // Skip the warning for an in-memory keystore, which is always new.
     if was_empty && is_first && !description.location.is_empty() {
         tracing::warn!(
-            "the keystore is new: there were no keys in {description}. If the keystore should contain \
-             keys, stop the server before it is used, and check that the volume is mounted and the \
-             settings are correct"
+            "the keystore is new: there were no keys in {description}. If the keystore should \
+             contain keys, stop the server before it is used, and check that the volume is mounted \
+             and the settings are correct"
         );
     }
 
@@ -202,8 +206,8 @@ async fn removed_key_warning(
         _ => ("does not decrypt the data of the removed one", "--add"),
     };
     Some(format!(
-        "the predefined key '{name}' was removed, and the new key {effect}; if the removal was a mistake, run 'kes key \
-         restore {name} {flags}'"
+        "the predefined key '{name}' was removed, and the new key {effect}; if the removal was a \
+         mistake, run 'kes key restore {name} {flags}'"
     ))
 }
 

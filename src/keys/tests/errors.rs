@@ -216,7 +216,8 @@ fn errors_are_returned_and_logged_as_documented() {
                 cluster_unavailable(ClusterError::LostQuorum(alone)),
             ),
             503,
-            "cluster is temporarily unavailable: no quorum: 1 of 3 members answers (missing: node2, node3)",
+            "cluster is temporarily unavailable: no quorum: 1 of 3 members answers (missing: \
+             node2, node3)",
             Some("cluster: no quorum: 1 of 3 members answers (missing: node2, node3)"),
             None,
         ),

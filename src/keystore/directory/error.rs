@@ -74,8 +74,8 @@ pub enum OpenError {
     },
     /// The keys were encrypted with a different cipher.
     #[error(
-        "efs: none of the keys in '{}' can be decrypted with masterKeyCipher '{cipher}': they were written \
-         with '{written}'",
+        "efs: none of the keys in '{}' can be decrypted with masterKeyCipher '{cipher}': they were \
+         written with '{written}'",
         path.display()
     )]
     OtherCipher {
@@ -98,7 +98,8 @@ pub enum OpenError {
     },
     /// The keystore is configured as `fs`, but its keys were encrypted by `encryptedfs`.
     #[error(
-        "fs: the keys in '{}' are encrypted: they were written with `keystore.encryptedfs`, not `keystore.fs`",
+        "fs: the keys in '{}' are encrypted: they were written with `keystore.encryptedfs`, not \
+         `keystore.fs`",
         path.display()
     )]
     Encrypted {

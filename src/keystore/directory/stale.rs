@@ -40,7 +40,8 @@ pub(super) fn remove_stale(directory: BorrowedFd<'_>, path: &Path) -> io::Result
             && error != Errno::NOENT
         {
             let path = path.join(name);
-            tracing::warn!(path = %path.display(), %error, "failed to remove a stale temporary file");
+            tracing::warn!(path = %path.display(), %error, "failed to remove a stale temporary \
+                                                            file");
         }
     }
 

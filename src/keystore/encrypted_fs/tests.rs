@@ -98,8 +98,8 @@ async fn a_modified_or_renamed_file_fails_to_decrypt() {
     std::fs::write(path.join("renamed"), &content).expect("a file");
     let read = store.get(name("renamed")).await.err().expect("refused");
     let text = format!(
-        "efs: key 'renamed' cannot be decrypted with masterKeyPath '{}' and masterKeyCipher 'AES256': its file \
-         in '{}' is corrupted, or was written with another master key",
+        "efs: key 'renamed' cannot be decrypted with masterKeyPath '{}' and masterKeyCipher \
+         'AES256': its file in '{}' is corrupted, or was written with another master key",
         master_key_path.display(),
         path.display()
     );

@@ -69,8 +69,8 @@ impl KesStore {
                 to_go_json(&RotationScheduleRequest { every_hours }),
             ),
             Change::CreateWith(..) | Change::Alias(..) => {
-                let reason = "an edge server cannot change aliases, or set attributes while it creates a key; send \
-                              the request to the central server";
+                let reason = "an edge server cannot change aliases, or set attributes while it \
+                              creates a key; send the request to the central server";
                 return Err(unsupported(STORE, reason));
             }
             Change::Edit(ref edit) => {

@@ -89,7 +89,8 @@ impl KesStore {
         let is_replaced = ids.iter().all(|(_, id)| id.as_ref() == Some(other));
         if is_replaced {
             tracing::warn!(
-                "all central servers now belong to cluster {other} instead of {known}; using that cluster"
+                "all central servers now belong to cluster {other} instead of {known}; using that \
+                 cluster"
             );
             self.shared.cluster_id.publish(Some(other.clone()));
         } else if !self
@@ -98,8 +99,9 @@ impl KesStore {
             .swap(true, Ordering::Relaxed)
         {
             tracing::error!(
-                "the central server {endpoint} is not used: it belongs to cluster {other}, and the keys are in cluster \
-                 {known}. List only the servers of one cluster in `keystore.kes.endpoint`"
+                "the central server {endpoint} is not used: it belongs to cluster {other}, and the \
+                 keys are in cluster {known}. List only the servers of one cluster in \
+                 `keystore.kes.endpoint`"
             );
         }
 

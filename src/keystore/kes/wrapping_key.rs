@@ -64,8 +64,9 @@ impl KesWrappingKey {
             StoreError::Failed { source, .. } => source.to_string(),
             StoreError::RejectedByCentral { status, message } if message == DECRYPT_FAILED => {
                 format!(
-                    "HTTP {status}: {message}; the key was replaced, or the version that has wrapped the root key is disabled or \
-                 removed: 'kes key info {}' at that server shows its versions",
+                    "HTTP {status}: {message}; the key was replaced, or the version that has \
+                     wrapped the root key is disabled or removed: 'kes key info {}' at that server \
+                     shows its versions",
                     self.key
                 )
             }

@@ -51,9 +51,10 @@ pub enum KeystoreUnusable {
     },
     /// A server was stopped when its migration was complete, and may have used the new keystore since.
     #[error(
-        "all keys of {store} were migrated to {to}, which may have newer keys; configure {to} in the section `keystore`. \
-         To roll the migration back, start with both keystores and 'migrate' as before, and run 'kes reload' with only the old \
-         one. If no server has used {to} alone, you can instead set `allow_missing_keys: true` in the section `keystore`"
+        "all keys of {store} were migrated to {to}, which may have newer keys; configure {to} in \
+         the section `keystore`. To roll the migration back, start with both keystores and \
+         'migrate' as before, and run 'kes reload' with only the old one. If no server has used \
+         {to} alone, you can instead set `allow_missing_keys: true` in the section `keystore`"
     )]
     PerhapsMoved {
         /// Kind and location of the old keystore.
@@ -76,8 +77,9 @@ impl KeystoreUnusable {
 /// The keystore has responded, but neither with a marker nor with its absence.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "failed to read the entry '{name}', which shows whether a migration is unfinished: {cause}. If this persists and \
-     the keystore has all keys, set `allow_missing_keys: true` in the section `keystore`"
+    "failed to read the entry '{name}', which shows whether a migration is unfinished: {cause}. If \
+     this persists and the keystore has all keys, set `allow_missing_keys: true` in the section \
+     `keystore`"
 )]
 struct UnreadableMarker {
     name: KeyName<'static>,
@@ -187,8 +189,8 @@ async fn read_with(
         Err(error) if error.is_access_denied() => {
             tracing::warn!(
                 %error,
-                "the credentials may not read the entry '{name}', so an unfinished migration of this keystore would \
-                 not be noticed"
+                "the credentials may not read the entry '{name}', so an unfinished migration of \
+                 this keystore would not be noticed"
             );
             Ok(None)
         }

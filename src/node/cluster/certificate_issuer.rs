@@ -99,8 +99,9 @@ impl CertificateIssuer {
         seeds.swap(0, position);
         self.authorities.replace(&seeds)?;
         tracing::warn!(
-            "root key {} is not loaded on: {}; this node keeps authenticating with its previous key until it is. Add \
-             the key there, enter its key shares if it has any, and reload these nodes",
+            "root key {} is not loaded on: {}; this node keeps authenticating with its previous \
+             key until it is. Add the key there, enter its key shares if it has any, and reload \
+             these nodes",
             plan.root_key,
             plan.lacking.join(", ")
         );

@@ -118,9 +118,10 @@ impl RunningCluster {
         {
             names if names.is_empty() => Ok(()),
             names => Err(NodeError::Cluster(format!(
-                "root key {former} may still be in use on: {names}, which did not confirm the end of the rotation. Keep \
-                 the key in `cluster.root_key`; start these members, wait for their `cluster.stale_reads`, or remove them \
-                 with 'kes cluster remove', and try again"
+                "root key {former} may still be in use on: {names}, which did not confirm the end \
+                 of the rotation. Keep the key in `cluster.root_key`; start these members, wait \
+                 for their `cluster.stale_reads`, or remove them with 'kes cluster remove', and \
+                 try again"
             ))),
         }
     }
@@ -163,8 +164,8 @@ impl RunningCluster {
         let is_known = self.seals.check(state).is_ok();
         NodeError::Cluster(match error {
             SealError::UnknownRootKey { .. } if is_known => format!(
-                "{error}. To replace that key, run 'kes cluster root-key rotate' before you remove it. \
-                 If that key is lost, do not restart this node, which still has it; write \
+                "{error}. To replace that key, run 'kes cluster root-key rotate' before you remove \
+                 it. If that key is lost, do not restart this node, which still has it; write \
                  '{IN_MEMORY}' in place of the key, and rotate to the new one"
             ),
             error => error.to_string(),

@@ -57,6 +57,7 @@ pub(super) async fn take_over_if_prepared(
 
 fn failed(error: impl std::fmt::Display) -> NodeError {
     NodeError::Cluster(format!(
-        "failed to take over: {error}. Start the node again, or run 'kes cluster site take-over --cancel'"
+        "failed to take over: {error}. Start the node again, or run 'kes cluster site take-over \
+         --cancel'"
     ))
 }

@@ -139,7 +139,9 @@ async fn check_config(config: Config, address: Option<&str>) -> Result<Findings,
             // In a migration this is the old keystore, because the directory of the new one doesn't exist yet.
             [store] => match check_in_use(&**store).await {
                 Err(error) if error.is_access_denied() => findings.unchecked.push(
-                    "whether a migration is unfinished, because the keystore denies access to its markers".to_owned(),
+                    "whether a migration is unfinished, because the keystore denies access to its \
+                     markers"
+                        .to_owned(),
                 ),
                 checked => checked?,
             },
@@ -233,7 +235,8 @@ async fn check_keystore(
                 ))
             })?;
             findings.warnings.push(format!(
-                "{section}: directory '{shown}' does not exist; the server would create an empty one"
+                "{section}: directory '{shown}' does not exist; the server would create an empty \
+                 one"
             ));
             return Ok(());
         }
@@ -244,7 +247,8 @@ async fn check_keystore(
             .extend(unreadable.map(|warning| format!("{section}: {warning}")));
         if check_directory(&directory).is_err() {
             findings.warnings.push(format!(
-                "{section}: this user cannot write to directory '{shown}'; keys cannot be created or deleted"
+                "{section}: this user cannot write to directory '{shown}'; keys cannot be created \
+                 or deleted"
             ));
         }
     }

@@ -208,19 +208,22 @@ pub async fn recover(
 fn explain(objection: &RecoveryObjection, name: &str) -> String {
     match objection {
         RecoveryObjection::Majority(names) => format!(
-            "{} are responding and form a majority without {name}; start this node as it is, and it will catch up with \
-             them. With '--force' it becomes the only member anyway, and the others must be stopped",
+            "{} are responding and form a majority without {name}; start this node as it is, and \
+             it will catch up with them. With '--force' it becomes the only member anyway, and the \
+             others must be stopped",
             names.join(", ")
         ),
         RecoveryObjection::NewerData(member) => format!(
-            "{member} is responding and has newer data than {name}; stop all nodes, and continue with the one that has \
-             the highest last entry. With '--force', {name} becomes the only member anyway, without the newer keys"
+            "{member} is responding and has newer data than {name}; stop all nodes, and continue \
+             with the one that has the highest last entry. With '--force', {name} becomes the only \
+             member anyway, without the newer keys"
         ),
         RecoveryObjection::Member(MemberObjection::Excludes(member)) => format!(
-            "{member} is responding: the cluster was recovered without {name} and continues there. Save the data of \
-             this node with '--save FILE' instead of '--alone', start it with an empty data directory, and add it with \
-             'kes cluster join'. 'kes cluster snapshot merge FILE' adds the keys that only this node has. After a takeover, \
-             use 'kes cluster site rejoin' instead"
+            "{member} is responding: the cluster was recovered without {name} and continues there. \
+             Save the data of this node with '--save FILE' instead of '--alone', start it with an \
+             empty data directory, and add it with 'kes cluster join'. 'kes cluster snapshot merge \
+             FILE' adds the keys that only this node has. After a takeover, use 'kes cluster site \
+             rejoin' instead"
         ),
         RecoveryObjection::Member(objection) => objection.to_string(),
         RecoveryObjection::Rejecting(member) => member.to_string(),
@@ -237,8 +240,9 @@ fn open_error(error: &OpenError, other_database: Option<&Path>) -> NodeError {
 
 fn describe_other_database(path: &Path) -> String {
     format!(
-        "an interrupted renewal has left a second database in '{}', which may be intact. To try it, copy the data \
-         directory, replace 'db' in the copy with that database, and repeat this command with `--data COPY`",
+        "an interrupted renewal has left a second database in '{}', which may be intact. To try \
+         it, copy the data directory, replace 'db' in the copy with that database, and repeat this \
+         command with `--data COPY`",
         path.display()
     )
 }

@@ -104,7 +104,8 @@ impl RootKeySettings {
         };
 
         if wrapped.shares().is_some() {
-            problem += "; to use the key shares, run 'kes cluster root-key combine --out FILE', and name that file in '--key'";
+            problem += "; to use the key shares, run 'kes cluster root-key combine --out FILE', \
+                        and name that file in '--key'";
         }
         Err(NodeError::Cluster(problem))
     }
@@ -154,7 +155,8 @@ impl RootKeySettings {
 
         if new_shares.and(former_shares).is_some() {
             warnings.push(format!(
-                "nodes with the new file reject the former shares of root key {id}, but their holders can still combine them"
+                "nodes with the new file reject the former shares of root key {id}, but their \
+                 holders can still combine them"
             ));
         }
 
@@ -163,8 +165,8 @@ impl RootKeySettings {
             .filter(|line| line.shares().is_some() && wrapped.shares().is_none())
         {
             warnings.push(format!(
-                "the node's root key {} has key shares, but root key {id} has none; to keep that way to start a node, use \
-                 'kes cluster root-key split --config'",
+                "the node's root key {} has key shares, but root key {id} has none; to keep that \
+                 way to start a node, use 'kes cluster root-key split --config'",
                 current.id()
             ));
         }

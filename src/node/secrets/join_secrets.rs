@@ -54,7 +54,8 @@ impl JoinSecrets {
             let key_path = source.setting_path();
             entry.map_err(|error| {
                 NodeError::Cluster(format!(
-                    "{key_path}: join secret {number}: {error}; '{ROOT_KEY_AS_JOIN_SECRET}' stands for the root key"
+                    "{key_path}: join secret {number}: {error}; '{ROOT_KEY_AS_JOIN_SECRET}' stands \
+                     for the root key"
                 ))
             })
         });

@@ -93,8 +93,8 @@ pub(crate) fn repetition(keys: &[KeyProtection]) -> Option<String> {
             .any(|earlier| earlier.id() == key.id())
     })?;
     Some(format!(
-        "root key {} has several lines in `cluster.root_key`: a start needs all of them, only the last key shares count, and a \
-         plain line reveals the key",
+        "root key {} has several lines in `cluster.root_key`: a start needs all of them, only the \
+         last key shares count, and a plain line reveals the key",
         key.id()
     ))
 }

@@ -105,8 +105,8 @@ impl ConfiguredRootKeys {
                         Ok(key) => keys.push(key),
                         Err(error) if is_needed => return Err(error),
                         Err(NodeError::SharesNeeded(problem)) => tracing::warn!(
-                            "{problem}; the cluster does not use this key yet: enter them with 'kes cluster \
-                             unseal', and reload this node"
+                            "{problem}; the cluster does not use this key yet: enter them with \
+                             'kes cluster unseal', and reload this node"
                         ),
                         Err(error) => tracing::warn!("{error}; the cluster does not use this key"),
                     }
@@ -232,12 +232,15 @@ impl ConfiguredRootKeys {
                     }
                     warnings.extend(problems);
 
-                    let unable = KeyProtection::Wrapped(wrapped.clone()).unable_services(&self.services.names());
-                    warnings.extend(unable.map(|problem| format!("{problem}; {WRAP_OR_REMOVE_SERVICE}")));
+                    let unable = KeyProtection::Wrapped(wrapped.clone())
+                        .unable_services(&self.services.names());
+                    warnings.extend(
+                        unable.map(|problem| format!("{problem}; {WRAP_OR_REMOVE_SERVICE}")),
+                    );
                 }
                 RootKeyLine::Plain(key) if !self.services.is_empty() => warnings.push(format!(
-                    "{}: root key {} is not wrapped, although `cluster.root_key.unseal` names a service; run 'kes \
-                     cluster root-key wrap'",
+                    "{}: root key {} is not wrapped, although `cluster.root_key.unseal` names a \
+                     service; run 'kes cluster root-key wrap'",
                     self.key_path,
                     key.id()
                 )),

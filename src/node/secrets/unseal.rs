@@ -180,8 +180,8 @@ impl UnsealServices {
         let mut log = WaitLog::default();
         let mut file = self.config_file.clone();
         let consequence = format!(
-            "{NODE_WAITS}. If no service will unwrap the key again, replace the wrapped key with a plain copy and restart \
-             the node"
+            "{NODE_WAITS}. If no service will unwrap the key again, replace the wrapped key with a \
+             plain copy and restart the node"
         );
 
         loop {
@@ -235,9 +235,9 @@ impl UnsealServices {
                 .into_iter()
                 .find(|id| own.contains(id))?;
             Some(format!(
-                "cluster.root_key.unseal.{name}: this service cannot start without root key {id}: it is this cluster, or \
-                 a cluster that this cluster unseals. If all nodes stop, it cannot unseal them; use a service that is \
-                 independent of this cluster"
+                "cluster.root_key.unseal.{name}: this service cannot start without root key {id}: \
+                 it is this cluster, or a cluster that this cluster unseals. If all nodes stop, it \
+                 cannot unseal them; use a service that is independent of this cluster"
             ))
         };
         self.all().iter().filter_map(warning).collect()

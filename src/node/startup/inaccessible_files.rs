@@ -48,7 +48,8 @@ impl WrittenFiles {
         let first = denied.find(|file| file.file_name().is_some_and(has_prefix))?;
 
         Some(format!(
-            "this user cannot write '{}'. If another user has created files of the audit log, run as root: chown {} '{}'*",
+            "this user cannot write '{}'. If another user has created files of the audit log, run \
+             as root: chown {} '{}'*",
             first.display(),
             owner(),
             path.display()
@@ -95,8 +96,8 @@ fn denied_files(directory: &Path, needed: Access, depth: usize) -> Vec<PathBuf> 
 /// Returns a warning about the `denied` files of `directory`, or `None` if there are none.
 fn warning(directory: &Path, denied: &[PathBuf], verb: &str) -> Option<String> {
     Some(format!(
-        "this user cannot {verb} {} of the files in '{directory}', such as '{}'. If they were created by another \
-         user, run as root: chown -R {} '{directory}'",
+        "this user cannot {verb} {} of the files in '{directory}', such as '{}'. If they were \
+         created by another user, run as root: chown -R {} '{directory}'",
         denied.len(),
         denied.first()?.display(),
         owner(),

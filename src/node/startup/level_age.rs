@@ -39,7 +39,8 @@ pub(crate) fn read(storage: &StorageHandle) -> Duration {
     };
 
     read_at(&path, SystemTime::now(), directory).unwrap_or_else(|error| {
-        tracing::warn!(%error, "failed to record when this node first supported its feature level: {}", path.display());
+        tracing::warn!(%error, "failed to record when this node first supported its feature level: \
+                                {}", path.display());
         Duration::ZERO
     })
 }

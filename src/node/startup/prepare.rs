@@ -134,8 +134,9 @@ impl NonKeystoreConfig {
         if let Some(cluster) = &config.cluster {
             if cluster.migrate {
                 warnings.push(
-                    "remove `cluster.migrate` when the migration has ended: with it, a node that has had no quorum for \
-                     `cluster.stale_reads` reads no keys from the external keystore"
+                    "remove `cluster.migrate` when the migration has ended: with it, a node that \
+                     has had no quorum for `cluster.stale_reads` reads no keys from the external \
+                     keystore"
                         .to_owned(),
                 );
             }
@@ -143,7 +144,9 @@ impl NonKeystoreConfig {
             let has_external_keystore = !matches!(config.keystore, KeystoreConfig::Cluster);
             if cluster.decrypts_without_quorum && has_external_keystore && !cluster.migrate {
                 warnings.push(
-                    "`cluster.without_quorum` has no effect with an external keystore, whose keys need no quorum".to_owned(),
+                    "`cluster.without_quorum` has no effect with an external keystore, whose keys \
+                     need no quorum"
+                        .to_owned(),
                 );
             }
 

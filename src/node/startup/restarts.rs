@@ -48,7 +48,8 @@ impl RestartRecord {
         };
         if record.history.crashed {
             tracing::warn!(
-                "the previous run of this node ended without a shutdown: it was killed, failed or lost power"
+                "the previous run of this node ended without a shutdown: it was killed, failed or \
+                 lost power"
             );
         }
 

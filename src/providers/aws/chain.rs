@@ -71,7 +71,10 @@ async fn within<T>(
     }
 
     let children = system::children_of_thread().unwrap_or_else(|| {
-        tracing::warn!("the lookup of AWS credentials timed out; if a `credential_process` hangs, stop it by hand");
+        tracing::warn!(
+            "the lookup of AWS credentials timed out; if a `credential_process` hangs, stop it by \
+             hand"
+        );
         Vec::new()
     });
     for child in children {
@@ -180,7 +183,8 @@ fn lookup_error(
                 origin,
                 reason: Cause {
                     text: format!(
-                        "no AWS credentials are set, and the instance metadata service is unreachable: {cause}"
+                        "no AWS credentials are set, and the instance metadata service is \
+                         unreachable: {cause}"
                     ),
                     is_tls_mismatch,
                 },

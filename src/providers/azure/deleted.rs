@@ -90,8 +90,8 @@ impl Api {
 /// Returns the error for a secret whose deletion has an unknown origin.
 pub(super) fn recoverable(name: KeyName<'_>) -> StoreError {
     deleted(format!(
-        "the secret '{name}' is deleted, but can be recovered: to keep the key, run 'az keyvault secret recover'. To \
-         destroy the key and free its name, run 'az keyvault secret purge'"
+        "the secret '{name}' is deleted, but can be recovered: to keep the key, run 'az keyvault \
+         secret recover'. To destroy the key and free its name, run 'az keyvault secret purge'"
     ))
 }
 

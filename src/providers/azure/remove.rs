@@ -117,8 +117,8 @@ impl Api {
 /// Describes the deleted secret `name`, which Azure has refused to purge.
 pub(super) fn not_purged(name: KeyName<'_>) -> String {
     format!(
-        "the secret '{name}' is deleted but not purged (purge protection, or no permission): it can be recovered in Azure, \
-         and its name stays reserved until it is purged"
+        "the secret '{name}' is deleted but not purged (purge protection, or no permission): it \
+         can be recovered in Azure, and its name stays reserved until it is purged"
     )
 }
 

@@ -30,7 +30,8 @@ pub(crate) async fn transfer_leadership_if_unreachable(elections: Arc<Elections>
         if failures >= FAILURES_MAX {
             let names = Vec::from_iter(blocked.iter().map(|voter| &*voter.member.name));
             tracing::warn!(
-                "transferring leadership: {} cannot connect to the cluster port of this node; run 'kes cluster diagnose'",
+                "transferring leadership: {} cannot connect to the cluster port of this node; run \
+                 'kes cluster diagnose'",
                 names.join(", ")
             );
             give_up_leadership(&elections, &blocked).await;

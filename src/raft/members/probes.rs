@@ -95,7 +95,8 @@ impl Probe {
         let difference = self.member_time.abs_diff(self.own_time);
         if difference > limit && differing.insert(name.clone()) {
             tracing::warn!(
-                "the clocks of {name} ({}) and of this node ({}) differ by {}; synchronize them (NTP)",
+                "the clocks of {name} ({}) and of this node ({}) differ by {}; synchronize them \
+                 (NTP)",
                 Timestamp::from_seconds(self.member_time),
                 Timestamp::from_seconds(self.own_time),
                 display_seconds(difference)

@@ -22,13 +22,14 @@ use crate::view::{MemberView, ReportedMemberStatus};
 pub enum MemberObjection {
     /// The named member has committed log entries that the leader lacks.
     #[error(
-        "'{0}' rejects the leader, and may have the only copy of the newest keys; keep its disk, and follow 'An old \
-         disk' in repair/recovery.md"
+        "'{0}' rejects the leader, and may have the only copy of the newest keys; keep its disk, \
+         and follow 'An old disk' in repair/recovery.md"
     )]
     RejectsLeader(String),
     /// The named member belongs to a cluster that a disaster recovery has continued without this node.
     #[error(
-        "the cluster was recovered without this node, and continues on '{0}'; see 'An excluded node' in repair/recovery.md"
+        "the cluster was recovered without this node, and continues on '{0}'; see 'An excluded \
+         node' in repair/recovery.md"
     )]
     Excludes(String),
     /// A member has found that the named nodes form a second cluster with the same ID.

@@ -51,8 +51,8 @@ const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(10);
 pub(crate) enum BootstrapWaitReason {
     /// This node is not configured as an initial member.
     #[error(
-        "this node waits to be added to a cluster, because it is not listed in `cluster.members`; add it with \
-         `kes cluster join {name} {address}` (at a second site, with `--learner`)"
+        "this node waits to be added to a cluster, because it is not listed in `cluster.members`; \
+         add it with `kes cluster join {name} {address}` (at a second site, with `--learner`)"
     )]
     NotAFounder {
         /// This node's name.
@@ -68,8 +68,9 @@ pub(crate) enum BootstrapWaitReason {
     ForFounders(Vec<UnreachableFounder>),
     /// A cluster already exists.
     #[error(
-        "this node waits to be added: {member} already belongs to a cluster, but the data directory of this node is \
-         empty; add this node with `kes cluster join {name} {address}` (at a second site, with `--learner`). If it has lost its disk, first remove the old \
+        "this node waits to be added: {member} already belongs to a cluster, but the data \
+         directory of this node is empty; add this node with `kes cluster join {name} {address}` \
+         (at a second site, with `--learner`). If it has lost its disk, first remove the old \
          member with `kes cluster remove {name}`"
     )]
     ClusterExists {
@@ -82,16 +83,18 @@ pub(crate) enum BootstrapWaitReason {
     },
     /// All data directories seem to be empty, but the named member's configuration shows that there was a cluster.
     #[error(
-        "the data directory of this node is empty, but `cluster.id` of {0} shows that there is a cluster already (or a \
-         former data directory there does); mount the volumes, and restart the nodes. If `kes cluster add` or \
-         `kes cluster site rejoin` was interrupted, repeat it. Only if the data of all nodes is lost: \
-         found an empty cluster with `kes cluster bootstrap`, as described in 'Restore a snapshot' in operate/backup.md"
+        "the data directory of this node is empty, but `cluster.id` of {0} shows that there is a \
+         cluster already (or a former data directory there does); mount the volumes, and restart \
+         the nodes. If `kes cluster add` or `kes cluster site rejoin` was interrupted, repeat it. \
+         Only if the data of all nodes is lost: found an empty cluster with `kes cluster \
+         bootstrap`, as described in 'Restore a snapshot' in operate/backup.md"
     )]
     ClusterExpected(String),
     /// This node's data directory is empty, but a former one shows that there was a cluster.
     #[error(
-        "the data directory of this node is empty, but '{directory}' shows that there was a cluster; add this node to it with \
-         `kes cluster join {name} {address}` (at a second site, with `--learner`). Only if the data of all nodes is lost: found an empty cluster with \
+        "the data directory of this node is empty, but '{directory}' shows that there was a \
+         cluster; add this node to it with `kes cluster join {name} {address}` (at a second site, \
+         with `--learner`). Only if the data of all nodes is lost: found an empty cluster with \
          `kes cluster bootstrap`, as described in 'Restore a snapshot' in operate/backup.md"
     )]
     FormerDirectory {

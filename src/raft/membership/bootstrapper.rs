@@ -54,8 +54,9 @@ pub(crate) async fn join_or_bootstrap_cluster(
             if was_empty && bootstrapper.local.storage.is_initial_member() {
                 bootstrapper.levels.tracker.record_bootstrap();
                 tracing::info!(
-                    "the id of the new cluster is {id}; set `cluster.id` to it on all nodes with 'kes cluster save-id', so that \
-                     they never found another cluster if their volumes are not mounted"
+                    "the id of the new cluster is {id}; set `cluster.id` to it on all nodes with \
+                     'kes cluster save-id', so that they never found another cluster if their \
+                     volumes are not mounted"
                 );
             }
 
@@ -63,9 +64,10 @@ pub(crate) async fn join_or_bootstrap_cluster(
             if let Some(configured) = settings.cluster_id.filter(|configured| *configured != id) {
                 // Only warn: restoring a snapshot file changes the ID, and must not prevent the next start.
                 tracing::warn!(
-                    "this node belongs to the cluster {id}, but `cluster.id` is {configured}; check that the right \
-                     volume is mounted. If this cluster replaces a lost one, add the keys with \
-                     `kes cluster snapshot restore`. Otherwise correct the setting"
+                    "this node belongs to the cluster {id}, but `cluster.id` is {configured}; \
+                     check that the right volume is mounted. If this cluster replaces a lost one, \
+                     add the keys with `kes cluster snapshot restore`. Otherwise correct the \
+                     setting"
                 );
             }
             return;

@@ -230,8 +230,8 @@ impl Membership {
             .with_state(|state| matches!(state.key_location(), KeyLocation::Migrating(_)));
         if is_migrating && !described.can_migrate {
             return Err(MembershipError::Conflict(format!(
-                "keys are being migrated, and '{name}' is not configured for that; add the `keystore` there, set \
-                 `cluster.migrate: true`, reload it, and try again"
+                "keys are being migrated, and '{name}' is not configured for that; add the \
+                 `keystore` there, set `cluster.migrate: true`, reload it, and try again"
             )));
         }
 
@@ -319,7 +319,8 @@ impl Membership {
         match missing {
             None => Ok(()),
             Some(id) => Err(MembershipError::Conflict(format!(
-                "'{name}' lacks root key {id} of the cluster; add the key to `cluster.root_key` of that node"
+                "'{name}' lacks root key {id} of the cluster; add the key to `cluster.root_key` of \
+                 that node"
             ))),
         }
     }

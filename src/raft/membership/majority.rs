@@ -121,8 +121,8 @@ impl Membership {
 
         MembershipError::Unreachable(format!(
             "{error}; start {silent} with the existing data directory. Until then nothing can be \
-             changed, not even the members. If the data directory is lost, see 'A lost majority' in \
-             repair/recovery.md"
+             changed, not even the members. If the data directory is lost, see 'A lost majority' \
+             in repair/recovery.md"
         ))
     }
 
@@ -189,8 +189,8 @@ fn decide(all: &[Voter], voters: &BTreeSet<NodeId>, wanted: VoterChange<'_>) -> 
         VoterChange::Voter(_) => "after this change".to_owned(),
         VoterChange::Learner(name) => {
             return Err(format!(
-                "without the vote of {name}, {needed} of the {} voters must be available to change anything, but {reasons}; \
-                 start {names}",
+                "without the vote of {name}, {needed} of the {} voters must be available to change \
+                 anything, but {reasons}; start {names}",
                 voters.len()
             ));
         }

@@ -66,7 +66,8 @@ impl Membership {
         let member = self.member(name)?;
         if member.id == self.local.storage.node_id() {
             return Err(MembershipError::Conflict(format!(
-                "'{name}' is the leader; first run 'kes cluster transfer-leadership' with another voter"
+                "'{name}' is the leader; first run 'kes cluster transfer-leadership' with another \
+                 voter"
             )));
         }
 
@@ -220,8 +221,8 @@ impl Membership {
         match self.local.with_state(State::level) {
             SITES_LEVEL.. => Ok(()),
             level => Err(MembershipError::Conflict(format!(
-                "this requires feature level {SITES_LEVEL}, and the cluster has level {level}; update all members, then run \
-                 'kes cluster upgrade'"
+                "this requires feature level {SITES_LEVEL}, and the cluster has level {level}; \
+                 update all members, then run 'kes cluster upgrade'"
             ))),
         }
     }

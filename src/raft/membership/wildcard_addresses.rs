@@ -16,8 +16,9 @@ const CORRECTION_INTERVAL: Duration = Duration::from_secs(2);
 /// A node has an address that stands for all interfaces.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "node '{name}' has the address {address}, which stands for all interfaces; set `cluster.advertise` and \
-     `cluster.members` to an address at which other machines reach the node, and restart it"
+    "node '{name}' has the address {address}, which stands for all interfaces; set \
+     `cluster.advertise` and `cluster.members` to an address at which other machines reach the \
+     node, and restart it"
 )]
 pub struct WildcardAddress {
     name: String,
@@ -74,7 +75,8 @@ impl Membership {
                     && view.is_leader()
                     && let Err(error) = self.admit_as_leader(name, address, false).await
                 {
-                    tracing::debug!(%error, "failed to correct the address of member '{name}'; will retry");
+                    tracing::debug!(%error, "failed to correct the address of member '{name}'; \
+                                             will retry");
                 }
             }
 

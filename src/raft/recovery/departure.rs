@@ -109,9 +109,10 @@ impl Recovery {
         if !self.is_removed.swap(true, Ordering::Relaxed) {
             self.removal_found.notify_one();
             tracing::error!(
-                "this node was removed from the cluster: {evidence}. To add it again, stop it, move its data directory \
-                 aside with `kes cluster reset`, start it, and run `kes cluster join`. If nobody removed it, keep its \
-                 data directory: the other members may run on older copies of theirs"
+                "this node was removed from the cluster: {evidence}. To add it again, stop it, \
+                 move its data directory aside with `kes cluster reset`, start it, and run `kes \
+                 cluster join`. If nobody removed it, keep its data directory: the other members \
+                 may run on older copies of theirs"
             );
         }
     }
@@ -132,7 +133,8 @@ impl Recovery {
             };
 
             if failures.allow(FAILURE_LOG_INTERVAL) {
-                tracing::error!(%error, "failed to store whether this node has left the cluster; will retry");
+                tracing::error!(%error, "failed to store whether this node has left the cluster; \
+                                         will retry");
             }
             tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
         }

@@ -157,7 +157,8 @@ pub(crate) async fn watch_for_duplicates(recovery: Arc<Recovery>) {
             Some(duplicate) if !was_found => tracing::error!("{duplicate}"),
             None if was_found => {
                 tracing::warn!(
-                    "the second cluster with the same id is no longer reachable: keys can be created again"
+                    "the second cluster with the same id is no longer reachable: keys can be \
+                     created again"
                 );
             }
             _ => {}

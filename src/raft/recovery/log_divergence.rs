@@ -42,7 +42,8 @@ impl Refusal {
     fn error(&self) -> ClusterError {
         ClusterError::Contradicted(format!(
             "the log of the leader {} diverges from the log of this node from entry {} on: the \
-             data directory of one of the two nodes is an older copy; see 'An old disk' in repair/recovery.md",
+             data directory of one of the two nodes is an older copy; see 'An old disk' in \
+             repair/recovery.md",
             self.leader, self.found.own.index
         ))
     }

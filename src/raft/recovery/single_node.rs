@@ -129,8 +129,9 @@ pub enum RecoveryObjection {
 /// A member that runs, but whose status is unknown. Usually one of the two nodes rejects the certificate of the other.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "{name} is running, but cannot be asked ({reason}). This node needs every root key and join secret that the members \
-         use; see 'When no node runs' in deploy/key-shares.md. To continue without asking, use '--force'"
+    "{name} is running, but cannot be asked ({reason}). This node needs every root key and join \
+     secret that the members use; see 'When no node runs' in deploy/key-shares.md. To continue \
+     without asking, use '--force'"
 )]
 pub struct RejectingMember {
     pub(super) name: String,

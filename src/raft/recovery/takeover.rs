@@ -28,13 +28,14 @@ const TAKEOVER_ATTEMPTS: u32 = 2;
 pub enum TakeoverObjection {
     /// Most voters are at the node's own site.
     #[error(
-        "this site already has a majority of the voters; unless the other site has taken over, start its nodes as they are"
+        "this site already has a majority of the voters; unless the other site has taken over, \
+         start its nodes as they are"
     )]
     HasMajority,
     /// The named member of the other site responds.
     #[error(
-        "the other site still responds ({0}); if it has a quorum, use 'kes cluster site switch', and otherwise stop all of its \
-         nodes first"
+        "the other site still responds ({0}); if it has a quorum, use 'kes cluster site switch', \
+         and otherwise stop all of its nodes first"
     )]
     OtherSiteResponds(String),
     /// The named member of the node's site has log entries that the node lacks.
@@ -42,7 +43,8 @@ pub enum TakeoverObjection {
     NewerData(String),
     /// The named member of the node's site doesn't respond.
     #[error(
-        "{0} does not respond, and may have newer data than this node; start or unseal it. If it is lost too, use '--force'"
+        "{0} does not respond, and may have newer data than this node; start or unseal it. If it \
+         is lost too, use '--force'"
     )]
     Silent(String),
     /// The named member of the node's site has contact with a quorum.
@@ -50,7 +52,8 @@ pub enum TakeoverObjection {
     HasLeader(String),
     /// The named member belongs to a cluster that has excluded this node.
     #[error(
-        "the cluster continues on {0} without this node; keep the node stopped, and run 'kes cluster site rejoin' on this host"
+        "the cluster continues on {0} without this node; keep the node stopped, and run 'kes \
+         cluster site rejoin' on this host"
     )]
     Excluded(String),
     /// A member runs, but can't be asked.
@@ -223,8 +226,9 @@ pub async fn confirm_takeover(
         );
     } else if let Some(objection) = stored.new_objection(&prepared, access).await? {
         tracing::error!(
-            "the prepared takeover is cancelled, and this node starts as the member that it was. If the cluster has no leader, \
-             stop the node, and repeat 'kes cluster site take-over'. The reason: {objection}"
+            "the prepared takeover is cancelled, and this node starts as the member that it was. \
+             If the cluster has no leader, stop the node, and repeat 'kes cluster site take-over'. \
+             The reason: {objection}"
         );
     } else {
         return Ok(Some(Survivors::Site(prepared.site)));

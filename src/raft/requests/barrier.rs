@@ -196,9 +196,9 @@ pub(crate) fn check_leader_not_behind(applied: u64, committed: u64) -> Result<()
     }
 
     Err(ClusterError::Contradicted(format!(
-        "this node has applied log entry {applied}, but the leader has committed only the entries up to \
-         {committed}: the data directory of one of the two nodes is an older copy; see 'An old disk' in \
-         repair/recovery.md"
+        "this node has applied log entry {applied}, but the leader has committed only the entries \
+         up to {committed}: the data directory of one of the two nodes is an older copy; see 'An \
+         old disk' in repair/recovery.md"
     )))
 }
 

@@ -139,8 +139,8 @@ pub(crate) async fn inspect_log_without_quorum(reads: Arc<ReadsWithoutQuorum>, m
                 .is_some_and(|found| found.state.is_some())
             {
                 tracing::error!(
-                    "this node has no quorum and only decrypts (`cluster.without_quorum`); it misses changes to keys and \
-                     rights until it has contact again"
+                    "this node has no quorum and only decrypts (`cluster.without_quorum`); it \
+                     misses changes to keys and rights until it has contact again"
                 );
             }
 

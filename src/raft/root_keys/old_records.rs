@@ -169,7 +169,8 @@ pub(crate) async fn remove_old_records(old_records: Arc<OldRecords>) {
                 let reason = kept.to_string();
                 if reason != told {
                     tracing::warn!(
-                        "old records, of a previous root key or of purged keys, are still on the disk of this node: {reason}"
+                        "old records, of a previous root key or of purged keys, are still on the \
+                         disk of this node: {reason}"
                     );
                     told = reason;
                 }

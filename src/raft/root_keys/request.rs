@@ -93,8 +93,8 @@ impl RootKeys {
                 );
             }
             None => refuse(&format!(
-                "member '{name}' ({address}): this node does not have the key, or the member did not prove that it has \
-                 had it"
+                "member '{name}' ({address}): this node does not have the key, or the member did \
+                 not prove that it has had it"
             )),
         }
 

@@ -111,8 +111,9 @@ impl UsedRootKeys {
                     *is_unreadable = true;
                     tracing::warn!(
                         file = %self.path.display(),
-                        "failed to read which root keys the cluster has used, so this node may not recognise a former \
-                         one; make the file readable, and restart the node: {error}"
+                        "failed to read which root keys the cluster has used, so this node may not \
+                         recognise a former one; make the file readable, and restart the node: \
+                         {error}"
                     );
                 }
             }
@@ -139,8 +140,8 @@ impl UsedRootKeys {
             && let Err(error) = replace_file(&self.path, used.to_text().as_bytes())
         {
             tracing::warn!(
-                "failed to record which root keys the cluster has used, so this node may not recognise a former one after a \
-                 restart: {error}"
+                "failed to record which root keys the cluster has used, so this node may not \
+                 recognise a former one after a restart: {error}"
             );
         }
 

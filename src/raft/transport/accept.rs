@@ -170,11 +170,13 @@ impl Acceptor {
                     | io::ErrorKind::BrokenPipe
             )
         {
-            return tracing::debug!(%address, "a connection on the cluster port ended during the handshake");
+            return tracing::debug!(%address, "a connection on the cluster port ended during the \
+                                              handshake");
         }
 
         if let Some(untold) = self.rejections.record(address.ip(), Instant::now()) {
-            tracing::warn!(%address, untold, "rejected a connection on the cluster port: {refused}");
+            tracing::warn!(%address, untold, "rejected a connection on the cluster port: \
+                                              {refused}");
         }
     }
 }

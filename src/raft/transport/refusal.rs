@@ -38,8 +38,8 @@ pub(super) fn wrong_sender() -> Status {
 
 /// Returns the gRPC status for a caller that sends policies without proving that it has a root key.
 pub(super) fn no_common_root_key() -> Status {
-    let text = "the two nodes have no root key in common, so policies are not accepted; `cluster.root_key` must be the \
-                same on all nodes";
+    let text = "the two nodes have no root key in common, so policies are not accepted; \
+                `cluster.root_key` must be the same on all nodes";
     refusal_status(Code::PermissionDenied, Kind::WrongSender, text.to_owned())
 }
 

@@ -167,7 +167,7 @@ async fn verify_snapshot(
                 if error.is_from_newer_version() {
                     tracing::error!(
                         "version {VERSION} of this program cannot read a snapshot of the cluster \
-                     ({error}); update this node. Its data is not corrupted"
+                         ({error}); update this node. Its data is not corrupted"
                     );
                 }
                 Ok(Err(damaged_snapshot_status(error.to_string())))

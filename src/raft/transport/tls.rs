@@ -167,8 +167,8 @@ impl ClusterTls {
             && preferred(&held) != Some(id)
         {
             tracing::info!(
-                "this node now identifies itself to the others by authority {}, which follows from its root key or join \
-                 secret",
+                "this node now identifies itself to the others by authority {}, which follows from \
+                 its root key or join secret",
                 id.short()
             );
         }
@@ -447,8 +447,9 @@ fn explain_peer_alert(alert: AlertDescription) -> Option<&'static str> {
         ),
         // Nodes send this alert for an unexpected node ID. Older releases send it for all causes.
         AlertDescription::CertificateUnknown => Some(
-            "the other node does not accept the certificate of this node; that is normal for a node with a new data \
-             directory, until it is added to the cluster. Otherwise compare the root keys and clocks of both",
+            "the other node does not accept the certificate of this node; that is normal for a \
+             node with a new data directory, until it is added to the cluster. Otherwise compare \
+             the root keys and clocks of both",
         ),
         _ => None,
     }

@@ -111,8 +111,8 @@ impl DurableDb {
         match self.engine.syncs_before_overwriting() {
             true => Ok(()),
             false => Err(DbError::Engine(
-                "the database engine doesn't call this program's own 'sync_file_range', so a power cut could destroy \
-                 the database; use a released program for Linux"
+                "the database engine doesn't call this program's own 'sync_file_range', so a power \
+                 cut could destroy the database; use a released program for Linux"
                     .to_owned(),
             )),
         }

@@ -32,11 +32,13 @@ pub(crate) fn read_copy<T>(
     let copy = copy_database(dir).inspect_err(|error| {
         // Warn only once, because a node that waits for disk space repeats this every second.
         static WARNING: Once = Once::new();
-        WARNING.call_once(|| tracing::warn!(
-            %error,
-            "failed to make a temporary copy of the database; checking the original instead, which can destroy more \
-             of it if it is corrupted"
-        ));
+        WARNING.call_once(|| {
+            tracing::warn!(
+                %error,
+                "failed to make a temporary copy of the database; checking the original instead, \
+                 which can destroy more of it if it is corrupted"
+            )
+        });
     });
 
     let (path, opened) = match &copy {

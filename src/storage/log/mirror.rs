@@ -186,8 +186,8 @@ impl LogMirror {
     fn discard(&self, error: &io::Error) {
         tracing::warn!(
             %error,
-            "failed to write the second copy of the log; until this node is restarted, it can't rebuild a corrupted \
-             database"
+            "failed to write the second copy of the log; until this node is restarted, it can't \
+             rebuild a corrupted database"
         );
 
         // Ignore the error: the witness file also shows that the mirror lacks later changes.

@@ -48,7 +48,8 @@ impl SnapshotBuilder {
                 Err(DbError::Closed) => return Err(DbError::Closed),
                 Err(error) => tracing::error!(
                     %error,
-                    "failed to write a Raft snapshot; will retry. Until then, the log of this node keeps growing"
+                    "failed to write a Raft snapshot; will retry. Until then, the log of this node \
+                     keeps growing"
                 ),
             }
 

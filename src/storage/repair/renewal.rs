@@ -54,7 +54,8 @@ const RENEWAL_LOG_BYTES_MAX: usize = 16 << 20;
 pub enum RenewalError {
     /// There is no space for a second copy of the database.
     #[error(
-        "a new copy of the database needs {needed} bytes of free space on the disk, and there are {free}"
+        "a new copy of the database needs {needed} bytes of free space on the disk, and there are \
+         {free}"
     )]
     InsufficientSpace {
         /// Required free space in bytes.

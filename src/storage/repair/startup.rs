@@ -61,7 +61,8 @@ pub(crate) fn open(
     if has_other {
         tracing::warn!(
             other = %path.join(working_copy::COPY_DIR).display(),
-            "a renewal of the database was interrupted: the other one is removed as soon as this one has been read"
+            "a renewal of the database was interrupted: the other one is removed as soon as this \
+             one has been read"
         );
     } else if let Err(error) = working_copy::remove_leftover(&dir) {
         // Only warn: the leftover files may be owned by root, in which case this process can't remove them.
@@ -193,7 +194,8 @@ fn rebuild(
     let damage = format!("the database is corrupted ({reason}); {effect}");
     tracing::error!(
         corrupted = %replaced.display(),
-        "{damage}. This node has rebuilt the database; check the disk, and then delete the corrupted database"
+        "{damage}. This node has rebuilt the database; check the disk, and then delete the \
+         corrupted database"
     );
     Ok(damage)
 }

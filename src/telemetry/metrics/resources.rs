@@ -34,11 +34,16 @@ impl ResourceStats {
     }
 
     pub(super) fn add_to(&self, families: &mut MetricFamilyBuilder) {
-        families.gauges("kes_tls_certificates_due", "Number of certificate files or clients with a certificate that should be replaced now.", |family| {
-            for (kind, (_, due)) in &self.certificates {
-                family.add(&[("certificate", kind)], f64::from(*due));
-            }
-        });
+        families.gauges(
+            "kes_tls_certificates_due",
+            "Number of certificate files or clients with a certificate that should be replaced \
+             now.",
+            |family| {
+                for (kind, (_, due)) in &self.certificates {
+                    family.add(&[("certificate", kind)], f64::from(*due));
+                }
+            },
+        );
 
         families.gauges(
             "kes_folder_free_bytes",

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 pub const ROOT_KEY_AS_JOIN_SECRET: &str = "root-key";
 
 /// Remedies for a configured unseal service that has not wrapped the root key.
-pub const WRAP_OR_REMOVE_SERVICE: &str = "wrap the key again with 'kes cluster root-key wrap', or remove a retired service from \
-    `cluster.root_key.unseal`; see 'Wrap the key again' in deploy/auto-unseal.md";
+pub const WRAP_OR_REMOVE_SERVICE: &str = "wrap the key again with 'kes cluster root-key wrap', or \
+                                          remove a retired service from `cluster.root_key.unseal`; \
+                                          see 'Wrap the key again' in deploy/auto-unseal.md";
 
 /// The root keys and join secrets of a running node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

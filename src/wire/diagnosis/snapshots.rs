@@ -54,12 +54,12 @@ impl fmt::Display for BucketEncryption {
         match &self.key {
             Some(key) => write!(
                 f,
-                "the object store encrypts snapshots with '{key}', which is a key of this cluster: they can't be read \
-                 after the cluster is lost"
+                "the object store encrypts snapshots with '{key}', which is a key of this cluster: \
+                 they can't be read after the cluster is lost"
             ),
             None => f.write_str(
-                "the object store encrypts snapshots: if it gets its keys from this cluster, they can't be read after \
-                 the cluster is lost",
+                "the object store encrypts snapshots: if it gets its keys from this cluster, they \
+                 can't be read after the cluster is lost",
             ),
         }
     }

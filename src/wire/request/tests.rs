@@ -161,7 +161,8 @@ proptest! {
 
     #[test]
     fn no_damaged_json_makes_a_parser_panic(
-        body in "[{}\\[\\]\":,0-9a-f\\\\ ]{0,40}(plaintext|key|context|message|null|\"){0,4}[{}\\[\\]\":,]{0,9}"
+        body in "[{}\\[\\]\":,0-9a-f\\\\ \
+                 ]{0,40}(plaintext|key|context|message|null|\"){0,4}[{}\\[\\]\":,]{0,9}"
     ) {
         let _ = parse_import(body.as_bytes());
         let _ = parse_encrypt(body.as_bytes());

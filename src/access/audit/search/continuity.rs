@@ -139,7 +139,8 @@ impl Continuity {
             self.rate_limited = self.rate_limited.saturating_add(denied);
             if lost > 0 || refused > 0 || denied == 0 {
                 let text = format!(
-                    "{from}Z to {time}Z: the records of {lost} requests were lost, and {refused} were rejected without a record"
+                    "{from}Z to {time}Z: the records of {lost} requests were lost, and {refused} \
+                     were rejected without a record"
                 );
                 push(&mut self.gaps, text);
             }
@@ -189,7 +190,10 @@ impl Continuity {
         }
 
         if rate_limited > 0 {
-            notes.push(format!("{rate_limited} requests of clients without a policy have no record, because of the rate limit"));
+            notes.push(format!(
+                "{rate_limited} requests of clients without a policy have no record, because of \
+                 the rate limit"
+            ));
         }
 
         SearchPart {

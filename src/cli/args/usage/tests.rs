@@ -29,7 +29,8 @@ fn error_messages_match_pflag() {
         ("kes --bogus", "unknown flag: --bogus. See 'kes --help'"),
         (
             "kes key restore k --hmac",
-            "the following required arguments were not provided: --add[=<ADD>]. See 'kes key restore --help'",
+            "the following required arguments were not provided: --add[=<ADD>]. See 'kes key \
+             restore --help'",
         ),
         (
             "kes -k key ls",
@@ -49,7 +50,8 @@ fn error_messages_match_pflag() {
         ),
         (
             "kes policy add",
-            "\"add\" is not a policy command (did you mean 'kes policy create'?). See 'kes policy --help'",
+            "\"add\" is not a policy command (did you mean 'kes policy create'?). See 'kes policy \
+             --help'",
         ),
         (
             "kes key ls --foo",
@@ -81,23 +83,28 @@ fn error_messages_match_pflag() {
         ),
         (
             "kes key ls --insecure=foo",
-            "invalid argument \"foo\" for \"-k, --insecure\" flag: strconv.ParseBool: parsing \"foo\": invalid syntax. See 'kes key ls --help'",
+            "invalid argument \"foo\" for \"-k, --insecure\" flag: strconv.ParseBool: parsing \
+             \"foo\": invalid syntax. See 'kes key ls --help'",
         ),
         (
             "kes identity new --expiry 10",
-            "invalid argument \"10\" for \"--expiry\" flag: time: missing unit in duration \"10\". See 'kes identity new --help'",
+            "invalid argument \"10\" for \"--expiry\" flag: time: missing unit in duration \"10\". \
+             See 'kes identity new --help'",
         ),
         (
             "kes identity new --expiry foo",
-            "invalid argument \"foo\" for \"--expiry\" flag: time: invalid duration \"foo\". See 'kes identity new --help'",
+            "invalid argument \"foo\" for \"--expiry\" flag: time: invalid duration \"foo\". See \
+             'kes identity new --help'",
         ),
         (
             "kes identity new --ip foo",
-            "invalid argument \"foo\" for \"--ip\" flag: invalid string being converted to IP address: foo. See 'kes identity new --help'",
+            "invalid argument \"foo\" for \"--ip\" flag: invalid string being converted to IP \
+             address: foo. See 'kes identity new --help'",
         ),
         (
             "kes status --color foo",
-            "invalid argument \"foo\" for \"--color\" flag: invalid color option. See 'kes status --help'",
+            "invalid argument \"foo\" for \"--color\" flag: invalid color option. See 'kes status \
+             --help'",
         ),
         ("kes ls --bogus", "unknown flag: --bogus"),
         ("kes identity --bogus", "unknown flag: --bogus"),
@@ -115,7 +122,8 @@ fn error_messages_match_pflag() {
         ),
         (
             "kes log --audit=x",
-            "invalid argument \"x\" for \"--audit\" flag: strconv.ParseBool: parsing \"x\": invalid syntax. See 'kes log --help'",
+            "invalid argument \"x\" for \"--audit\" flag: strconv.ParseBool: parsing \"x\": \
+             invalid syntax. See 'kes log --help'",
         ),
     ] {
         assert_eq!(message(line), expected, "{line}");

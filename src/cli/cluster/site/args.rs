@@ -32,7 +32,8 @@ pub(crate) struct PlanFlags {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster site switch [options] <site>",
-    after_help = "The members of SITE become the voters, and all other members learners. No key is lost, and clients\n\
+    after_help = "The members of SITE become the voters, and all other members learners. No key is \
+                  lost, and clients\n\
                   can keep using every node.\n\n\
                   Examples:\n    $ kes cluster site switch west"
 )]
@@ -47,9 +48,12 @@ pub(crate) struct SwitchArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster site take-over [options] --config <file>",
-    after_help = "Make sure that all nodes of the lost site are stopped. Then stop one node of this site, run this command\n\
-                  on its host, and start the node, which repeats the checks before it leads. The other nodes of this site\n\
-                  keep running. Changes that have not reached this site are missing until you merge them.\n\n\
+    after_help = "Make sure that all nodes of the lost site are stopped. Then stop one node of \
+                  this site, run this command\n\
+                  on its host, and start the node, which repeats the checks before it leads. The \
+                  other nodes of this site\n\
+                  keep running. Changes that have not reached this site are missing until you \
+                  merge them.\n\n\
                   Examples:\n    $ kes cluster site take-over --config /etc/kes/config.yml"
 )]
 pub(crate) struct TakeOverArgs {
@@ -70,10 +74,14 @@ pub(crate) struct TakeOverArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster site rejoin [options] --config <file>",
-    after_help = "Run this on the host of the stopped node, with a server of the site that has taken over. It moves the\n\
-                  old data aside, saves it as a snapshot, waits for you to start the node, and adds it as a learner.\n\
-                  Then it lists the keys, policies and identities that differ, but merges nothing.\n\n\
-                  Examples:\n    $ kes cluster site rejoin --server node4.example.org:7373 --config /etc/kes/config.yml"
+    after_help = "Run this on the host of the stopped node, with a server of the site that has \
+                  taken over. It moves the\n\
+                  old data aside, saves it as a snapshot, waits for you to start the node, and \
+                  adds it as a learner.\n\
+                  Then it lists the keys, policies and identities that differ, but merges \
+                  nothing.\n\n\
+                  Examples:\n    $ kes cluster site rejoin --server node4.example.org:7373 \
+                  --config /etc/kes/config.yml"
 )]
 pub(crate) struct RejoinArgs {
     /// Configuration file of the stopped node
@@ -89,8 +97,10 @@ pub(crate) struct RejoinArgs {
 #[derive(Args)]
 #[command(
     override_usage = "kes cluster site end-takeover [options]",
-    after_help = "Run this when you have merged the keys of the lost site, or accept their loss. Until then, unknown\n\
-                  keys, creates and rotations get 503, so that no name or version number is used twice.\n\n\
+    after_help = "Run this when you have merged the keys of the lost site, or accept their loss. \
+                  Until then, unknown\n\
+                  keys, creates and rotations get 503, so that no name or version number is used \
+                  twice.\n\n\
                   Examples:\n    $ kes cluster site end-takeover"
 )]
 pub(crate) struct EndTakeoverArgs {

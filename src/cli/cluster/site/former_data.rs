@@ -101,7 +101,8 @@ pub(super) fn print_differences(snapshot: &FormerSnapshot) -> Result<(), Failure
         .iter()
         .map(|line| format!("  {}\n", line.replace(char::is_control, " ")));
     print_line(&format!(
-        "{} differs from the cluster:\n{}Repeat the changes that the cluster has missed: a merge only adds keys and versions. Keep the old data until then.",
+        "{} differs from the cluster:\n{}Repeat the changes that the cluster has missed: a merge \
+         only adds keys and versions. Keep the old data until then.",
         shell_word(&snapshot.file),
         String::from_iter(lines)
     ))

@@ -216,7 +216,8 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
     let address = node.advertise.clone();
     if !is_running {
         print_line(&format!(
-            "Start {name} now. If its root key has key shares, enter them with 'kes cluster unseal'."
+            "Start {name} now. If its root key has key shares, enter them with 'kes cluster \
+             unseal'."
         ))?;
     }
 
@@ -229,7 +230,8 @@ async fn join(client: &Client, node: &ClusterConfig, is_running: bool) -> Result
     let joined = wait_until(&format!("Waiting for {}", node.name), START_TIMEOUT, join).await;
     joined.map_err(|error| {
         Failure::Refused(format!(
-            "failed to add {}: {error}. If it runs with its old data, stop it, and repeat this command",
+            "failed to add {}: {error}. If it runs with its old data, stop it, and repeat this \
+             command",
             node.name
         ))
     })
@@ -254,7 +256,8 @@ async fn compare(
         status.takeover_excluded.is_empty() || status.level >= Some(TAKEOVER_RESTORES_LEVEL.into());
     if status.keys_elsewhere {
         print_line(
-            "The keys are in an external keystore, and were not compared. Keep the first site's copy of it, if there is one.",
+            "The keys are in an external keystore, and were not compared. Keep the first site's \
+             copy of it, if there is one.",
         )?;
     }
 
@@ -289,7 +292,8 @@ async fn compare(
                 print_labeled_error(
                     "WARNING:",
                     &format!(
-                        "keep '{}': {name} has not compared its policies, identities and key states ({reason})",
+                        "keep '{}': {name} has not compared its policies, identities and key \
+                         states ({reason})",
                         file.display()
                     ),
                 );
@@ -305,8 +309,8 @@ async fn compare(
 /// Tells the operator what to do about each kind of difference between the snapshot `file` and the cluster.
 fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<String> {
     let restore = format!(
-        "The deleted keys were in use in the old data, and a merge leaves them deleted. Check them, and run \
-         'kes key restore' for those that you need{}.",
+        "The deleted keys were in use in the old data, and a merge leaves them deleted. Check \
+         them, and run 'kes key restore' for those that you need{}.",
         if can_restore {
             ""
         } else {
@@ -321,7 +325,8 @@ fn next_steps(compared: &MergeSummary, file: &Path, can_restore: bool) -> Vec<St
     let steps = [
         (
             compared.conflicts.count,
-            "Keep the snapshot: a merge does not resolve the conflicts. See 'Two keys with one name' in operate/backup.md.",
+            "Keep the snapshot: a merge does not resolve the conflicts. See 'Two keys with one \
+             name' in operate/backup.md.",
         ),
         (compared.deleted.count, &restore),
         (compared.missing.count + compared.removed.count, &merge),

@@ -42,8 +42,8 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
     let labels = &node.state.sites().labels;
     if node.state.level() < SITES_LEVEL || labels.get(&node.id) != Some(&site) {
         return Err(Failure::Refused(format!(
-            "the cluster has not recorded that {name} belongs to site {site}; use another node of the site, or see 'A lost \
-             majority' in repair/recovery.md"
+            "the cluster has not recorded that {name} belongs to site {site}; use another node of \
+             the site, or see 'A lost majority' in repair/recovery.md"
         )));
     }
 
@@ -67,17 +67,20 @@ pub(super) async fn begin(args: &TakeOverArgs) -> Result<(), Failure> {
 
     let result = match done.replaced {
         Some(_) => format!(
-            "Site {site} has taken over. Start {name} at once: because of the damage, it does not repeat the checks."
+            "Site {site} has taken over. Start {name} at once: because of the damage, it does not \
+             repeat the checks."
         ),
         None => format!(
-            "The takeover is prepared. Start {name}: it repeats the checks, and then leads. Until then, '--cancel' undoes this."
+            "The takeover is prepared. Start {name}: it repeats the checks, and then leads. Until \
+             then, '--cancel' undoes this."
         ),
     };
     print_line(&match args.plan.dry_run {
         true if args.force => "Nothing was changed.".to_owned(),
         true => "No member objects; nothing was changed.".to_owned(),
         false => format!(
-            "{result}\nWhen the other site returns, run 'kes cluster site rejoin' on each of its hosts before you start their nodes."
+            "{result}\nWhen the other site returns, run 'kes cluster site rejoin' on each of its \
+             hosts before you start their nodes."
         ),
     })
 }
@@ -87,7 +90,8 @@ fn cancel(node: &ClusterConfig) -> Result<(), Failure> {
     let path = &node.path;
     if matches!(PreparedTakeover::read(path), Ok(None)) {
         return print_line(&format!(
-            "No takeover is prepared on {name}. One that a start has carried out cannot be cancelled."
+            "No takeover is prepared on {name}. One that a start has carried out cannot be \
+             cancelled."
         ));
     }
 
@@ -114,7 +118,8 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
     let mut steps = vec![
         format!("exclude {} from the cluster for good", names(false)),
         format!(
-            "continue on {name} after entry {} of term {}; later changes, including revocations, are missing",
+            "continue on {name} after entry {} of term {}; later changes, including revocations, \
+             are missing",
             last.index, last.leader_id.term
         ),
     ];
@@ -128,7 +133,8 @@ fn plan(node: &RecoveryPreview, own_site: &BTreeSet<u64>) -> Vec<String> {
     let unknown_keys = match node.state.keys_elsewhere() {
         true => "trust the external keystore: keys that it lacks get 404, and can be created again",
         false => {
-            "respond with 503 to unknown keys, creates and rotations until 'kes cluster site end-takeover'"
+            "respond with 503 to unknown keys, creates and rotations until 'kes cluster site \
+             end-takeover'"
         }
     };
     steps.push(unknown_keys.to_owned());
@@ -155,7 +161,11 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
         print_labeled_error("WARNING:", obstacle);
     }
     if !obstacles.is_empty() && !args.force {
-        return Err(Failure::Refused("the cluster may still lack keys, so nothing was changed. To accept their loss, use '--force'".to_owned()));
+        return Err(Failure::Refused(
+            "the cluster may still lack keys, so nothing was changed. To accept their loss, use \
+             '--force'"
+                .to_owned(),
+        ));
     }
 
     holders.retain(|name| status.members.iter().all(|member| member.name != *name));
@@ -175,12 +185,14 @@ pub(super) async fn end(args: &EndTakeoverArgs) -> Result<(), Failure> {
             print_labeled_error(
                 "WARNING:",
                 &format!(
-                    "the data of {names} was not compared; unless it is lost, run 'kes cluster site rejoin' there first"
+                    "the data of {names} was not compared; unless it is lost, run 'kes cluster \
+                     site rejoin' there first"
                 ),
             );
             (
                 format!("report keys as absent that only the old data of {names} has"),
-                "Have you merged the latest snapshot of these nodes, and do you accept the loss of newer keys?",
+                "Have you merged the latest snapshot of these nodes, and do you accept the loss of \
+                 newer keys?",
             )
         }
     };
@@ -263,7 +275,10 @@ async fn obstacles(client: &Client, status: &ClusterStatus) -> Result<Vec<String
             if let Some(error) = snapshot.error {
                 found.push(format!("{name} cannot compare {file}: {error}"));
             } else if snapshot.missing > 0 {
-                found.push(format!("{name} has keys that the cluster lacks; run there: kes cluster snapshot merge {file}"));
+                found.push(format!(
+                    "{name} has keys that the cluster lacks; run there: kes cluster snapshot merge \
+                     {file}"
+                ));
             }
         }
     }

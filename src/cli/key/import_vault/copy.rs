@@ -268,7 +268,8 @@ fn check_public_keys(key: &VaultKey, info: &TransitKeyInfo) -> Result<(), CopyEr
         if info.public_key(number).map(str::trim) != Some(version.public_key.to_vault_text().trim())
         {
             return Err(CopyError::Key(format!(
-                "source: version {number} of the backup does not have the public key that the source shows"
+                "source: version {number} of the backup does not have the public key that the \
+                 source shows"
             )));
         }
     }

@@ -237,8 +237,8 @@ async fn select_names<'a>(
     match conflicts.is_empty() {
         true => Ok(names),
         false => Err(Failure::Refused(format!(
-            "conflict: all mounts of the cluster have the same keys, but these names occur twice at the source. Nothing was changed; \
-             see 'Conflicts' in deploy/from-vault.md{}",
+            "conflict: all mounts of the cluster have the same keys, but these names occur twice \
+             at the source. Nothing was changed; see 'Conflicts' in deploy/from-vault.md{}",
             conflicts.concat()
         ))),
     }

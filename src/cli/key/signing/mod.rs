@@ -162,8 +162,8 @@ pub(super) async fn is_signing_key(client: &Client, name: &str) -> bool {
 pub(super) async fn note_rotation(client: &Client, name: &str) {
     if is_signing_key(client, name).await {
         print_note(&format!(
-            "each version of {} has its own public key, which verifiers need: see 'kes key public'. Clients of the AWS KMS API keep \
-             using version 1",
+            "each version of {} has its own public key, which verifiers need: see 'kes key \
+             public'. Clients of the AWS KMS API keep using version 1",
             quote(name)
         ));
     }

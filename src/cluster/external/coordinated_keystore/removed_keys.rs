@@ -51,8 +51,8 @@ impl<R: Replica> CoordinatedKeyStore<R> {
             })?,
             RestoreMode::AddToKey { .. } => {
                 return Err(StoreError::Refused(
-                    "a key in an external keystore cannot include another key; restore the removed key under another \
-                     name with --as, or migrate the keys into the cluster first"
+                    "a key in an external keystore cannot include another key; restore the removed \
+                     key under another name with --as, or migrate the keys into the cluster first"
                         .to_owned(),
                 ));
             }

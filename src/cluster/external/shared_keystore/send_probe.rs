@@ -49,8 +49,8 @@ impl<M: MemberProber> SharedKeyStore<M> {
                 Err(problem) => {
                     tracing::warn!(
                         %problem,
-                        "failed to create a temporary entry in the keystore; only some keys are compared \
-                         to find out whether all nodes use the same keystore"
+                        "failed to create a temporary entry in the keystore; only some keys are \
+                         compared to find out whether all nodes use the same keystore"
                     );
                     None
                 }

@@ -103,7 +103,10 @@ fn describe(old: &Properties, cluster: &Properties, lines: &mut Vec<String>) {
         let [old, own] =
             [old, cluster].map(|side| side.get(subject).map_or("absent", String::as_str));
         if old != own {
-            lines.push(format!("{subject}: {old:.VALUE_CHARS_MAX$} in the old data, {own:.VALUE_CHARS_MAX$} in the cluster"));
+            lines.push(format!(
+                "{subject}: {old:.VALUE_CHARS_MAX$} in the old data, {own:.VALUE_CHARS_MAX$} in \
+                 the cluster"
+            ));
         }
     }
 }

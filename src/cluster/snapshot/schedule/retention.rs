@@ -25,8 +25,9 @@ const SUFFIX: &str = ".snapshot";
 const EARLY_SUFFIX: &str = ".early.snapshot";
 const LOST_KEYS_REASON: &str =
     "it has keys that the cluster has lost; see 'kes cluster snapshot merge --dry-run'";
-const LOST_SETTINGS_REASON: &str = "it has aliases, deletion protections, tags or added keys that the cluster has lost; \
-    see 'kes cluster snapshot merge --dry-run'";
+const LOST_SETTINGS_REASON: &str = "it has aliases, deletion protections, tags or added keys that \
+                                    the cluster has lost; see 'kes cluster snapshot merge \
+                                    --dry-run'";
 const FORGOTTEN_DELETIONS_REASON: &str =
     "it has keys that the cluster lacks, which may be lost or deleted on purpose";
 
@@ -42,7 +43,8 @@ pub(super) enum SnapshotFileError {
     Storage(String, StorageError),
     /// The kind and location of the storage, and the name of the file.
     #[error(
-        "{0}: the listing lacks the new snapshot '{1}', so snapshots can be neither found nor removed"
+        "{0}: the listing lacks the new snapshot '{1}', so snapshots can be neither found nor \
+         removed"
     )]
     NotListed(String, String),
     #[error("the directory or bucket does not respond")]
@@ -309,7 +311,9 @@ impl ClusterSnapshots {
                 encryption: dependency_on(opened.state(), encryption),
             },
             Err(error) => {
-                tracing::warn!(file = %self.storage.path_of(name), "the latest scheduled snapshot does not count as a backup: {error}");
+                tracing::warn!(file = %self.storage.path_of(name), "the latest scheduled snapshot \
+                                                                    does not count as a backup: \
+                                                                    {error}");
                 LatestFile::default()
             }
         }

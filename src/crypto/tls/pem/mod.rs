@@ -135,7 +135,8 @@ pub fn skipped_parts(pem: &[u8]) -> Option<String> {
         0 => (blocks.iter().filter(|block| block.is_private_key()).count() > 1)
             .then(|| "only the first private key is used".to_owned()),
         skipped => Some(format!(
-            "{skipped} of {written} PEM blocks are ignored, because they are damaged or have an unsupported form"
+            "{skipped} of {written} PEM blocks are ignored, because they are damaged or have an \
+             unsupported form"
         )),
     }
 }

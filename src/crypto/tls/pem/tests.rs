@@ -292,7 +292,8 @@ proptest! {
     #[test]
     fn parsing_arbitrary_lines_never_panics(
         lines in proptest::collection::vec(
-            "-----(BEGIN|END) (A|PRIVATE KEY|CERTIFICATE)-----|DEK-Info: .{0,40}|[A-Za-z0-9+/=]{0,20}",
+            "-----(BEGIN|END) (A|PRIVATE KEY|CERTIFICATE)-----|DEK-Info: \
+             .{0,40}|[A-Za-z0-9+/=]{0,20}",
             0..12,
         ),
     ) {

@@ -26,10 +26,11 @@ pub enum MigrationStartError {
     OutOfUse(#[from] KeystoreUnusable),
     /// The new keystore has keys that the old one lacks.
     #[error(
-        "the target {to} has keys that {from} does not have, which would be served: {names}. If clients last used the target, \
-         remove 'migrate' from the configuration. If the source should have these keys, check its volume and settings. \
-         If they are left from an earlier migration, remove them from the target, or set `allow_missing_keys: true` in \
-         the section `keystore`"
+        "the target {to} has keys that {from} does not have, which would be served: {names}. If \
+         clients last used the target, remove 'migrate' from the configuration. If the source \
+         should have these keys, check its volume and settings. If they are left from an earlier \
+         migration, remove them from the target, or set `allow_missing_keys: true` in the section \
+         `keystore`"
     )]
     OnlyInNew {
         /// Kind and location of the old keystore.
@@ -55,7 +56,8 @@ pub enum MigrationStartError {
     },
     /// Both configuration sections refer to this keystore.
     #[error(
-        "`keystore` and 'migrate: from:' are the same keystore ({0}); remove 'migrate' from the configuration"
+        "`keystore` and 'migrate: from:' are the same keystore ({0}); remove 'migrate' from the \
+         configuration"
     )]
     SameKeystore(String),
     /// A keystore can't be read.
@@ -77,7 +79,8 @@ pub async fn ensure_distinct(
         Ok(true) => Err(MigrationStartError::SameKeystore(describe_store(from))),
         Err(error) if error.is_transient() => Err(error.into()),
         Err(problem) => {
-            tracing::warn!(%problem, "failed to verify that `keystore` and 'migrate: from:' are different keystores");
+            tracing::warn!(%problem, "failed to verify that `keystore` and 'migrate: from:' are \
+                                      different keystores");
             Ok(())
         }
     }

@@ -24,7 +24,8 @@ pub enum CutOverError {
     Incomplete,
     /// The keystores do not have the same keys.
     #[error(
-        "the old and the new keystore do not have the same keys: '{0}' is in only one of them, or differs"
+        "the old and the new keystore do not have the same keys: '{0}' is in only one of them, or \
+         differs"
     )]
     Differs(String),
     /// The configured keystore is neither the old nor the new one.

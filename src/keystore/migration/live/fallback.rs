@@ -73,8 +73,8 @@ impl FallbackKeyStore {
 
 fn old_keystore_error(cause: impl Display) -> StoreError {
     let message = format!(
-        "failed to look for the key in the old keystore of the migration: {cause}; if that keystore has been shut down, \
-         run 'kes reload'"
+        "failed to look for the key in the old keystore of the migration: {cause}; if that \
+         keystore has been shut down, run 'kes reload'"
     );
     StoreError::Unavailable {
         store: "keystore",

@@ -73,7 +73,8 @@ impl Drop for ChangeGuard<'_> {
 
             tracing::warn!(
                 key = %self.name,
-                "the change of a key has an unknown outcome; the cut-over waits until the key has been compared again"
+                "the change of a key has an unknown outcome; the cut-over waits until the key has \
+                 been compared again"
             );
         } else if self.is_first {
             map.remove(&self.name);

@@ -70,8 +70,8 @@ async fn a_missing_permission_is_an_error_without_a_new_login() {
     let denied = Fault::Answer(error(403, "permission denied"));
     let is_read = |request: &FakeRequest| request.path.contains("/data/");
     vault.server.inject_for(is_read, &denied, 1000);
-    let expected = "read a key (GET /v1/kv2/data/key, which needs a valid token whose policies allow it): HTTP 403: \
-                    permission denied";
+    let expected = "read a key (GET /v1/kv2/data/key, which needs a valid token whose policies \
+                    allow it): HTTP 403: permission denied";
     for _ in 0..50 {
         let text = failure(get(&store, "key").await);
         assert!(text.contains(expected), "{text}");

@@ -50,7 +50,8 @@ impl MemberCopies {
         if now - copy.first_seen >= REPORT_DELAY && !std::mem::replace(&mut copy.is_reported, true)
         {
             tracing::warn!(
-                "a copy of member {} runs at another address than {}, and gets no votes; stop the copy",
+                "a copy of member {} runs at another address than {}, and gets no votes; stop the \
+                 copy",
                 member.name,
                 member.cluster_address
             );

@@ -216,8 +216,8 @@ impl OldConnection {
     fn report(&mut self, address: &str, error: &DialError) {
         if !std::mem::replace(&mut self.is_reported, true) {
             tracing::warn!(
-                "the certificates between nodes were renewed, but no new connection to {address} can be opened: {error}. \
-                 The open connection remains in use, for {} h at the most",
+                "the certificates between nodes were renewed, but no new connection to {address} \
+                 can be opened: {error}. The open connection remains in use, for {} h at the most",
                 self.connection.time_left().as_secs().div_ceil(3600)
             );
         }

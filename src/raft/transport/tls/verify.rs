@@ -52,7 +52,8 @@ pub enum PeerCertificateError {
     NoNode,
     /// The dialed server has a certificate for clients instead of a node certificate.
     #[error(
-        "the server at this address has no node certificate; use the port for other nodes (7374 by default), not the port for clients"
+        "the server at this address has no node certificate; use the port for other nodes (7374 by \
+         default), not the port for clients"
     )]
     NotClusterPort,
     /// The peer is not the node that was dialed.
